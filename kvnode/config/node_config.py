@@ -20,6 +20,8 @@ from kvnode.config import memory_plan, option_parsers
 from kvnode.config.option_parsers import parse_flag, parse_list
 from kvnode.config.options import OptionValues
 
+AUTO_TLS_FOLDER = "fixtures"  # in the data directory, as in etcd
+
 
 class LogRotation(NamedTuple):
     """When a log file is rotated, and which old files are kept (0: all)."""
@@ -36,6 +38,9 @@ class Config(OptionValues):
 
     listen_zmq_explicit: bool = False
     """Whether the user set --listen-zmq-urls. If so, a busy port is an error."""
+    machine_bytes: int = 0
+    """The machine's memory, or 0 if it is unknown. It sizes the buffers. Unlike a limit, it causes
+    no refusal, because the machine may have swap."""
 
     @property
     def log_json(self) -> bool:
@@ -62,10 +67,11 @@ class Config(OptionValues):
 
     @property
     def buffers(self) -> memory_plan.BufferSizes:
-        """The sizes that fit --memory-limit-bytes. Flags override those that have one."""
-        if not self.memory_limit_bytes:
+        """The sizes that fit the memory limit and the machine. Flags override some of them."""
+        known = [size for size in (self.memory_limit_bytes, self.machine_bytes) if size]
+        if not known:
             return memory_plan.BufferSizes()
-        return memory_plan.buffers_within(self.memory_limit_bytes - self.fixed_memory_bytes)
+        return memory_plan.buffers_within(min(known) - self.fixed_memory_bytes)
 
     @property
     def delete_bytes_max(self) -> int:
@@ -132,7 +138,7 @@ class Config(OptionValues):
         """Combines the client or peer settings in `own` with the settings that both share."""
         auto = auto and not own["cert_file"] and not own["key_file"]
         if auto:
-            path = f"{self.data_dir}/fixtures/{folder}"
+            path = f"{self.data_dir}/{AUTO_TLS_FOLDER}/{folder}"
             own |= {"cert_file": f"{path}/cert.pem", "key_file": f"{path}/key.pem"}
         return TlsOptions(
             auto=auto,
@@ -189,11 +195,33 @@ class Config(OptionValues):
 
     def cluster_members(self) -> dict[str, list[str]]:
         """Parses --initial-cluster into peer URLs by name. A name may appear several times. It is
-        empty for members that were added but have not started, as `member add` prints them."""
+        empty for members that were added but have not started, as `member add` prints them.
+
+        Errors: ConfigError. Loading doesn't check this flag, because a member with data ignores it.
+        """
         members: dict[str, list[str]] = {}
         for part in parse_list(self.initial_cluster):
             name, _, url = part.partition("=")
             if not url:
                 raise ConfigError(f'--initial-cluster: "{part}" is not NAME=PEER-URL')
             members.setdefault(name, []).append(ports.plain_url(url))
+        if self.name not in members:
+            raise ConfigError(
+                f'--initial-cluster has no member named "{self.name}": add '
+                f"{self.name}=PEER-URL, or correct --name"
+            )
+        _check_peers(members)
         return members
+
+
+def _check_peers(members: dict[str, list[str]]) -> None:
+    """Checks that each URL of --initial-cluster is valid and belongs to only one member."""
+    owners: dict[str, str] = {}
+    for name, urls in members.items():
+        for url in urls:
+            ports.parse_url(url, ports.SCHEMES)
+            if owners.setdefault(url, name) != name:
+                raise ConfigError(
+                    f"--initial-cluster has {url} for {owners[url]} and for {name}: each member "
+                    "needs a URL of its own"
+                )

@@ -1,7 +1,7 @@
 """Turns parsed options into a valid `Config`: derives defaults, and checks options together.
 
 Caller: config/loader. Invariant: a Config from `complete` is valid, and has its data directory,
-initial cluster and native listeners.
+initial cluster and native listeners. Only `Config.cluster_members` checks the initial cluster.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from kvnode.config import memory_plan
 from kvnode.config.node_config import Config
 
 
-def complete(settings: Mapping[str, Any]) -> Config:
+def complete(settings: Mapping[str, Any], machine_bytes: int) -> Config:
     """Builds a Config from parsed values by flag name. Errors: ConfigError if they conflict."""
     config = Config(**{name.replace("-", "_"): value for name, value in settings.items()})
     if not config.listen_client_urls:
@@ -43,11 +43,11 @@ def complete(settings: Mapping[str, Any]) -> Config:
     # These two raise ConfigError for a malformed value.
     config.compaction()
     config.rotation()
-    return _fit_memory(config, settings)
+    return _fit_memory(config, settings, machine_bytes)
 
 
-def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
-    """Lowers the defaults to fit the memory limit. Errors: ConfigError if the node can't fit."""
+def _fit_memory(config: Config, settings: Mapping[str, Any], machine_bytes: int) -> Config:
+    """Lowers the defaults to fit the memory. Errors: ConfigError if the limit is too low."""
     least = config.fixed_memory_bytes + memory_plan.BUFFERS_BYTES_MIN
     if 0 < config.memory_limit_bytes < least:
         raise ConfigError(
@@ -55,11 +55,14 @@ def _fit_memory(config: Config, settings: Mapping[str, Any]) -> Config:
             f"needs at least {least // limits.MIB} MiB: raise the limit of its container or unit. "
             "--memory-limit-bytes overrides the limit that the node assumes"
         )
+    # One client's share also bounds an atomic import, so a small machine alone must not lower it.
+    client_bytes = config.buffers.client
+    config = dataclasses.replace(config, machine_bytes=machine_bytes)
     buffers = config.buffers
     return dataclasses.replace(
         config,
         memtable_bytes=settings.get("memtable-bytes", buffers.memtable),
-        max_client_bytes=settings.get("max-client-bytes", buffers.client),
+        max_client_bytes=settings.get("max-client-bytes", client_bytes),
         max_all_clients_bytes=settings.get("max-all-clients-bytes", buffers.clients),
     )
 
@@ -82,13 +85,6 @@ def _check_cluster(config: Config) -> None:
             f"--election-timeout {config.election_timeout} (ms) must be at least 5 times "
             f"--heartbeat-interval {config.heartbeat_interval}"
         )
-    members = config.cluster_members()
-    if config.name not in members:
-        raise ConfigError(
-            f'--initial-cluster has no member named "{config.name}": add '
-            f"{config.name}=PEER-URL, or correct --name"
-        )
-    _check_peers(members)
     if config.founding_configmap and not config.auto_join:
         raise ConfigError("--founding-configmap needs --auto-join")
     if config.auto_join and not config.auto_promote:
@@ -113,16 +109,3 @@ def _check_security(config: Config) -> None:
         raise ConfigError(f"--tls-max-version {newest} is below --tls-min-version {oldest}")
     if config.cipher_suites and oldest == "TLS1.3":
         raise ConfigError("--cipher-suites applies only to TLS1.2, which is disabled: leave it out")
-
-
-def _check_peers(members: Mapping[str, list[str]]) -> None:
-    """Checks that each URL of --initial-cluster is valid and belongs to only one member."""
-    owners: dict[str, str] = {}
-    for name, urls in members.items():
-        for url in urls:
-            ports.parse_url(url, ports.SCHEMES)
-            if owners.setdefault(url, name) != name:
-                raise ConfigError(
-                    f"--initial-cluster has {url} for {owners[url]} and for {name}: each member "
-                    "needs a URL of its own"
-                )
