@@ -49,7 +49,7 @@ cdef enum:
     QUIET_PART = 32  # of the memory; while clients hold less, it is measured rarely
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
     STALLED_TICKS = 10  # after these, the ceiling for large responses rises
-    UNSENT_PART = 3  # of the memory for messages; above it, large responses wait
+    UNSENT_PART = 4  # of the memory for messages; above it, large responses wait
     CEILING_STEP_PART = 128  # of the same
 
 cdef WaitingRequest EMPTY
@@ -228,7 +228,7 @@ cdef class MemoryAccounts:
         """
         cdef int64_t step = self.message_room() // CEILING_STEP_PART
         if self.stalled_ticks == 0:
-            self.ceiling = max(0, self.ceiling - step // 2)
+            self.ceiling = max(0, self.ceiling - step // STALLED_TICKS)
         self.stalled_ticks += 1
         if self.stalled_ticks >= STALLED_TICKS:
             self.stalled_ticks = 0

@@ -23,6 +23,7 @@ import zlib
 from collections import defaultdict
 
 from libc.stdint cimport UINT64_MAX
+from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset
 
 from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, client_of
@@ -67,7 +68,8 @@ cdef enum:
     LOW_BYTES = 131072
     KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
     KEEP_OUTPUT_BYTES = 65536  # the same for the output of a call that is still open
-    FEW_STREAMS = 64  # with more open calls than this, they keep only KEEP_BYTES
+    FEW_STREAMS = 64  # with more open calls than this, their buffers are kept small
+    SLACK_MAX = 3  # such a buffer may be this many times the size of its unsent bytes
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
     PARKED_BYTES = 64  # the cost of a parked message besides its bytes
@@ -106,6 +108,23 @@ cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
     kv_buf_trim(&stream.metadata, keep)
     kv_buf_trim(&stream.out, keep)
     kv_buf_trim(&stream.text, keep)
+
+
+cdef void trim_output(Stream *stream, bint is_in_crowd) noexcept:
+    """Frees the space of sent output, for which nobody is charged. A few streams may keep some."""
+    cdef size_t unsent = stream.out.n - stream.out_at
+    cdef size_t keep = HIGH_BYTES if stream.long_left else KEEP_OUTPUT_BYTES
+    cdef uint8_t *smaller
+    if unsent == 0:
+        stream.out_at = 0
+        kv_buf_trim(&stream.out, KEEP_BYTES if is_in_crowd else keep)
+    elif is_in_crowd and stream.out.cap > KEEP_BYTES + SLACK_MAX * unsent:
+        smaller = <uint8_t *> malloc(unsent)
+        if smaller != NULL:
+            memcpy(smaller, stream.out.p + stream.out_at, unsent)
+            kv_buf_free(&stream.out)
+            stream.out = kv_buf(p=smaller, n=unsent, cap=unsent, err=0)
+            stream.out_at = 0
 
 
 cdef inline bint is_unary(const Route *route) noexcept:
@@ -712,12 +731,8 @@ cdef class Streams(CallTransport):
                 stream.segments.begin(), stream.segments.begin() + stream.segments_at
             )
             stream.segments_at = 0
-        if stream.queued == 0 and not stream.in_message:
-            stream.out_at = 0
-            if self.streams.size() - self.unused.size() > FEW_STREAMS:
-                kv_buf_trim(&stream.out, KEEP_BYTES)  # nobody is charged for an empty buffer
-            else:
-                kv_buf_trim(&stream.out, HIGH_BYTES if stream.long_left else KEEP_OUTPUT_BYTES)
+        if not stream.in_message:
+            trim_output(stream, is_in_crowd=self.streams.size() - self.unused.size() > FEW_STREAMS)
         if stream.blocked:
             self.unblock(
                 stream, RESERVE_BYTES // 2 if self.accounts.crowded(parts=2) else LOW_BYTES

@@ -172,8 +172,7 @@ class MemoryGuard:
             self.fine_at = self.now()
             self.maybe_collect()
         elif self.now() > self.evicted_at + ROUND_SECONDS:
-            if self.evicted_at > self.fine_at:
-                self.collect()  # the last round may have been enough
+            self.collect()  # malloc may hold free memory, also from the last round
             if self.accounts.exhausted:
                 self.evict()
                 self.request_turn()

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import json
+import resource
 import select
 import socket
+import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from kvnode.base.limits import RESERVED_CONNECTIONS
+from kvnode.base.limits import GIB, MIB, RESERVED_CONNECTIONS
 from tests.faults.memory.crowd import plain
 from tests.faults.memory.hoarder import PREFACE
 from tests.support.clients.http_requests import ask
+from tests.support.faults.cgroups import memory_cgroup
 from tests.support.metrics import values
+from tests.support.servers import etcd
+from tests.support.servers.authority import Authority
 from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
@@ -56,3 +62,42 @@ def test_a_full_node_answers_on_its_metrics_port(tmp_path: Path, limit: str) -> 
             client.close()
         assert clients[-1].recv(1)  # it has waited
         assert metric(port, "kvnode_clients_ended_total") == 0
+
+
+@pytest.mark.slow(seconds=150)
+@pytest.mark.parametrize(("count", "limit"), [(2000, 512 * MIB), (10_000, 8 * GIB)])
+def test_tls_clients_list_and_watch_in_a_cgroup(tmp_path: Path, count: int, limit: int) -> None:
+    """Each of etcd's Go clients lists 1 MB, and then watches."""
+    crowd = etcd.find("crowd") or pytest.skip(etcd.why_missing())
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < count + 1000:
+        pytest.skip("the limit on open files is too low")
+    authority = Authority(tmp_path)
+    for name in ("root", "app", "guest"):
+        authority.issue(name)
+    own = authority.server()
+    (port,) = free_ports(1)
+    with ExitStack() as stack:
+        try:
+            group = stack.enter_context(memory_cgroup(limit))
+        except OSError as error:
+            pytest.skip(f"no memory cgroup can be created: {error}")
+        node = Node(
+            tmp_path / "data", f"--cert-file={own.cert}", f"--key-file={own.key}",
+            f"--trusted-ca-file={authority.root.cert}", "--client-cert-auth", "--zmq-insecure",
+            f"--listen-metrics-urls=http://127.0.0.1:{port}", prefix=group.prefix,
+        )  # fmt: skip
+        node.argv[node.argv.index(f"http://{node.address}")] = f"https://{node.address}"
+        stack.enter_context(node)
+        command = [
+            crowd, "-habit=connections", f"-size={count}", f"-endpoints=https://{node.address}",
+            f"-metrics=http://127.0.0.1:{port}", f"-certificates={tmp_path}", "-patience=280s",
+        ]  # fmt: skip
+        with node.watch_memory(seconds=1) as peak:
+            # The two lines let it go on without a restart.
+            output = subprocess.check_output(command, input=b"\n\n", timeout=300)
+        print(f"\nthe node took {peak.unevictable // MIB} MiB, and {node.cpu_seconds()} s of CPU")
+        report = json.loads(output.splitlines()[-1])
+        assert not report["errors"] and report["attempts"]["resume"] == count
+        assert metric(port, "kvnode_clients_ended_total") == 0
+        assert metric(port, "kvnode_accepts_delayed_total") == 0
+        assert group.oom_kills() == 0
