@@ -103,7 +103,8 @@ def delete(
 
     A key with a lease that is created between the read and the write stays, as guards ignore it.
     """
-    found = client.range(key, range_end, limit=PUBLISH_CHANGES_MAX)  # keys_only hides leases
+    # With keys_only, etcd 3.7 and kvnode 0.1 would hide the leases.
+    found = client.range(key, range_end, limit=PUBLISH_CHANGES_MAX)
     size = sum(len(stored.key) + len(stored.value) for stored in found.kvs)
     if found.more or size > PUBLISH_BYTES_MAX:
         raise Fault(

@@ -8,7 +8,7 @@ Invariants:
    the order they were given.
 2. A result is (gRPC status, text, response message). The comparison ignores only cluster_id,
    member_id and raft_term in the outermost header, a lease's remaining TTL, and the order of its
-   keys.
+   keys. It also allows the leases that etcd leaves out with keys_only.
 """
 
 from __future__ import annotations
@@ -182,6 +182,19 @@ def comparable(answer: Answer) -> tuple[int, str, bytes]:
     return answer.grpc, answer.text, message.SerializeToString(deterministic=True)
 
 
+def copy_omitted_leases(request: Any, expected: Any, found: Any) -> None:
+    """Gives `expected` the leases that etcd leaves out with keys_only (etcd#22209)."""
+    if isinstance(request, pb.RangeRequest):
+        if request.keys_only and request.sort_target != pb.RangeRequest.VALUE:
+            for theirs, ours in zip(expected.kvs, found.kvs, strict=False):
+                theirs.lease = theirs.lease or ours.lease
+    elif isinstance(request, pb.TxnRequest):
+        branch = request.success if expected.succeeded else request.failure
+        for op, theirs, ours in zip(branch, expected.responses, found.responses, strict=False):
+            copy_omitted_leases(op.request_range, theirs.response_range, ours.response_range)
+            copy_omitted_leases(op.request_txn, theirs.response_txn, ours.response_txn)
+
+
 def compare(
     steps: Iterator[Step] | Sequence[Step],
     reference: Target,
@@ -197,6 +210,8 @@ def compare(
         requests += len(step)
         expected, found = reference.send(step), subject.send(step)
         for at, (op, left, right) in enumerate(zip(step, expected, found, strict=True)):
+            if left.response is not None and right.response is not None:
+                copy_omitted_leases(op.message, left.response, right.response)
             if comparable(left) != comparable(right):
                 return Report(sent, requests, texts, Mismatch(number, at, op, left, right))
             texts[left.text] = texts.get(left.text, 0) + 1

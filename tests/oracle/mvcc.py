@@ -231,8 +231,6 @@ class Mvcc:
         plain = req.order == 0 or (req.target == 0 and req.order == 1)
         if plain and req.limit > 0 and not req.filters():
             kvs = kvs[: req.limit + 1]  # before sorting, even when there is a target to sort by
-        if req.keys_only and req.target != 4:
-            kvs = [KeyValue(kv.key, kv.create, kv.mod, kv.version, kv.value) for kv in kvs]
         kvs = [
             kv
             for kv in kvs

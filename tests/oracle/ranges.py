@@ -70,9 +70,6 @@ def execute(history: History, r: Request) -> Answer:
     kvs, count = fetch(history, r, revision, fetch_limit)
     if r.count_only:
         return Answer(count=count)
-    if r.keys_only and r.sort_target != VALUE:
-        for kv in kvs:
-            kv.value, kv.lease = b"", 0
     kvs = [
         kv
         for kv in kvs

@@ -13,31 +13,19 @@ from kvnode._core.bytes.buf cimport (
     kv_get_varint,
     kv_rd,
     kv_slice,
+    kv_slice_cmp,
     kv_varint_size,
     kv_varint_write,
 )
-from kvnode._core.codec.field_numbers cimport (
-    TAG_KEY_VALUE_CREATE_REVISION,
-    TAG_KEY_VALUE_MOD_REVISION,
-    TAG_KEY_VALUE_VERSION,
-    TAG_RANGE_RESPONSE_KVS,
-)
-from kvnode._core.codec.kv_messages cimport (
-    SORT_BY_VALUE,
-    KeyValue,
-    RangeReq,
-    kv_size,
-    kv_write,
-    range_add,
-    range_add_keys_only,
-)
+from kvnode._core.codec.field_numbers cimport TAG_RANGE_RESPONSE_KVS
+from kvnode._core.codec.kv_messages cimport KeyValue, RangeReq, kv_size, kv_write, range_add
 from kvnode._core.mvcc.key_index cimport IndexEntry, entry_kv_bytes, index_at
+from kvnode._core.mvcc.record_fields cimport read_fields
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NONE,
     REC_OK,
     Record,
-    key_of_kv,
     read_head,
     read_record,
     required,
@@ -45,47 +33,15 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.storage.store cimport kv_store
 
-cdef enum KeysMode:
-    KEYS_WITH_VALUE = 0  # the whole KeyValue
-    KEYS_BARE = 1  # key, create, mod, version: from the index, no record is read
-    KEYS_WITH_LEASE = 2  # everything but the value
-
 # The version of a key that a Range sees.
 ctypedef struct VisibleVersion:
     uint64_t main
     uint32_t sub
     int64_t create
     int64_t version
+    int64_t lease  # only if `from_index`
+    bint from_index  # all fields are known without reading the record
     size_t kv_bytes  # size of its message; 0 if the index does not have it
-
-
-cdef inline int keys_mode_of(const RangeReq *request) noexcept nogil:
-    if not request.keys_only:
-        return KEYS_WITH_VALUE
-    return KEYS_WITH_LEASE if request.sort_target == SORT_BY_VALUE else KEYS_BARE
-
-
-cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
-    if reader.p == reader.end or reader.p[0] != tag:
-        return 0
-    reader.p += 1
-    return kv_get_varint(reader)
-
-
-cdef inline int read_fields(
-    const kv_store *ops, void *txn, VisibleVersion *visible, kv_slice *key
-) noexcept nogil:
-    """Reads the key, create revision and version from the first chunk of the record."""
-    cdef Record record
-    cdef int rc = read_head(ops, txn, visible.main, visible.sub, &record)
-    rc = rc or key_of_kv(record.kv, key)
-    if rc != REC_OK:
-        return required(rc)
-    cdef kv_rd reader = kv_rd(p=key.p + key.n, end=record.kv.p + record.kv.n, bad=False)
-    visible.create = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
-    optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
-    visible.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
-    return REC_CORRUPT if reader.bad else REC_OK
 
 
 cdef inline int find_version(
@@ -100,6 +56,7 @@ cdef inline int find_version(
     uint32_t *steps,
 ) noexcept nogil:
     """Finds the key's version at `at`. Its create and version need `with_fields`."""
+    cdef KeyValue kv
     if entry.mod_main <= at:
         if entry.is_tombstone:
             return REC_NONE
@@ -108,28 +65,49 @@ cdef inline int find_version(
             sub=entry.mod_sub,
             create=entry.create,
             version=entry.version,
+            lease=entry.lease,
+            from_index=True,
             kv_bytes=entry_kv_bytes(key.n, entry),
         )
         return REC_OK
     visible.kv_bytes = 0
+    visible.from_index = False
     cdef int rc = index_at(ops, txn, key, entry, at, floor, &visible.main, &visible.sub, steps)
-    return read_fields(ops, txn, visible, &key) if rc == REC_OK and with_fields else rc
+    if rc != REC_OK or not with_fields:
+        return rc
+    rc = read_fields(ops, txn, visible.main, visible.sub, with_lease=False, kv=&kv)
+    if rc == REC_OK:
+        visible.create = kv.create_revision
+        visible.version = kv.version
+    return rc
 
 
-cdef inline void add_bare(kv_buf *out, kv_slice key, const VisibleVersion *visible) noexcept nogil:
-    cdef KeyValue kv = KeyValue(
-        key=key,
-        create_revision=visible.create,
-        mod_revision=visible.main,
-        version=visible.version,
-        value=kv_slice(NULL, 0),
-        lease=0,
-    )
+cdef inline int emit_without_value(
+    const kv_store *ops, void *txn, kv_slice key, const VisibleVersion *visible, kv_buf *out
+) noexcept nogil:
+    cdef KeyValue kv
+    cdef int rc
+    if visible.from_index:
+        kv = KeyValue(
+            key=key,
+            create_revision=visible.create,
+            mod_revision=visible.main,
+            version=visible.version,
+            value=kv_slice(NULL, 0),
+            lease=visible.lease,
+        )
+    else:
+        rc = read_fields(ops, txn, visible.main, visible.sub, with_lease=True, kv=&kv)
+        if rc != REC_OK:
+            return rc
+        if key.n and kv_slice_cmp(kv.key, key) != 0:
+            return REC_CORRUPT
     cdef size_t n = kv_size(&kv)
     cdef uint8_t *dst = kv_buf_grow(out, 1 + kv_varint_size(n) + n)
     if dst != NULL:
         dst[0] = TAG_RANGE_RESPONSE_KVS
         kv_write(kv_varint_write(dst + 1, n), &kv)
+    return REC_OK
 
 
 cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
@@ -138,31 +116,21 @@ cdef inline bint is_key(kv_slice kv, kv_slice key) noexcept nogil:
     return kv.n >= lead + key.n and memcmp(kv.p + lead, key.p, key.n) == 0
 
 
-cdef inline int emit_plain(
+cdef inline int emit_with_value(
     const kv_store *ops,
     void *txn,
-    int keys_mode,
     kv_slice key,
     VisibleVersion *visible,
     kv_buf *scratch,
     kv_buf *out,
 ) noexcept nogil:
     cdef Record record
-    cdef int rc
-    if keys_mode == KEYS_BARE:
-        rc = REC_OK if key.n else read_fields(ops, txn, visible, &key)
-        if rc == REC_OK:
-            add_bare(out, key, visible)
-        return rc
-    rc = read_record(ops, txn, visible.main, visible.sub, &record, scratch)
+    cdef int rc = read_record(ops, txn, visible.main, visible.sub, &record, scratch)
     if rc != REC_OK:
         return required(rc)
     if key.n and not is_key(record.kv, key):
         return REC_CORRUPT
-    if keys_mode == KEYS_WITH_VALUE:
-        range_add(out, record.kv)
-    elif range_add_keys_only(out, record.kv) != 0:
-        return REC_CORRUPT
+    range_add(out, record.kv)
     return REC_OK
 
 
@@ -198,5 +166,9 @@ cdef inline int emit(
 ) noexcept nogil:
     """Appends one `kvs` field. `key` is empty for a sorted item, whose key is in the record."""
     cdef size_t at = out.n
-    cdef int rc = emit_plain(ops, txn, keys_mode_of(req), key, visible, scratch, out)
+    cdef int rc
+    if req.keys_only:
+        rc = emit_without_value(ops, txn, key, visible, out)
+    else:
+        rc = emit_with_value(ops, txn, key, visible, scratch, out)
     return add_stamp(ops, txn, visible, at, out) if with_stamp and rc == REC_OK else rc

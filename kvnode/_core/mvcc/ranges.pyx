@@ -11,7 +11,7 @@ Rules taken from etcd (server/etcdserver/txn/range.go, server/storage/mvcc):
 4. Order NONE with a target other than KEY sorts ascending. Without filters, it sorts only the
    first limit + 1 keys in key order.
 5. Ties are ordered as by Go's sort.Sort (go_sort.pyx).
-6. keys_only also leaves out the lease, unless the target is VALUE.
+6. keys_only leaves out only the value, as in etcd 3.6. etcd 3.7 also loses the lease (etcd#22209).
 7. count_only overrides everything else.
 
 Invariants:
@@ -41,6 +41,7 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
     kv_varint_size,
 )
+from kvnode._core.bytes.crc32c cimport kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE,
     SORT_BY_KEY,
@@ -73,14 +74,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_next,
     iter_use_gaps,
 )
-from kvnode._core.mvcc.range_output cimport (
-    KEYS_BARE,
-    KEYS_WITH_VALUE,
-    VisibleVersion,
-    emit,
-    find_version,
-    keys_mode_of,
-)
+from kvnode._core.mvcc.range_output cimport VisibleVersion, emit, find_version
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NOMEM,
@@ -95,6 +89,8 @@ from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
+
+kv_crc_init()
 
 cdef enum:
     ITEMS_MIN = 64
@@ -158,7 +154,7 @@ cdef int emit_or_measure(
     if not state.sizing:
         return emit(ops, txn, state.req, key, visible, with_stamp, &state.scratch, out)
     kv_buf_clear(&state.second_scratch)
-    if state.keys_mode != KEYS_WITH_VALUE:
+    if state.req.keys_only:
         rc = emit(
             ops, txn, state.req, key, visible, with_stamp, &state.scratch, &state.second_scratch
         )
@@ -192,7 +188,6 @@ cdef int range_init(
     cdef int code = start_response(req, current, compacted, header, out, &state.revision)
     if code != CODE_OK:
         return code
-    state.keys_mode = keys_mode_of(req)
     state.limit = max(req.limit, 0)
     if req.count_only:
         state.phase = PHASE_COUNT
@@ -388,11 +383,8 @@ cdef int scan(
     cdef bint out_of_work
     cdef uint32_t steps = 0
     cdef bint filters = has_filters(req) and state.phase != PHASE_COUNT
-    cdef bint with_fields = (
-        filters
-        or state.keys_mode == KEYS_BARE
-        or (state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE)
-    )
+    cdef bint sorts_by_fields = state.phase == PHASE_COLLECT and req.sort_target != SORT_BY_VALUE
+    cdef bint with_fields = filters or sorts_by_fields
     cdef int rc = REC_OK
     cdef kv_slice resume = kv_slice(state.at.p, state.at.n)
     iter_init(&it, ops, txn, resume if resume.n else req.key, req.range_end)
@@ -518,6 +510,7 @@ cdef int emit_items(
         visible.main = state.items[state.items_at].main
         visible.sub = state.items[state.items_at].sub
         visible.kv_bytes = 0
+        visible.from_index = False
         if state.req.sort_target != SORT_BY_VALUE:
             visible.kv_bytes = <size_t>state.items[state.items_at].detail.kv_bytes
         rc = emit_or_measure(state, ops, txn, kv_slice(NULL, 0), &visible, out)

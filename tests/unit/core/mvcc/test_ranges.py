@@ -114,6 +114,22 @@ def test_sorting_with_many_ties(target: int, order: int) -> None:
     w.close()
 
 
+@pytest.mark.parametrize("around", [40, 2000, 4060, 65_480, 131_000])
+def test_keys_only_has_the_lease(around: int) -> None:
+    """The sizes move the lease across the end of a chunk. Old and sorted reads find it there."""
+    w = Writer(MemStore())
+    sizes = range(around - 40, around + 10)
+    leases = [(0, 7, 2**63 - 1)[size % 3] for size in sizes]
+    w.write(*((b"k%06d" % n, bytes(n), lease) for n, lease in zip(sizes, leases, strict=True)))
+    old = w.history.revision
+    for _ in range(2):
+        for target in (oracle.KEY, oracle.MOD, oracle.VALUE):
+            found = in_txn(w, Request(b"k", b"l", 0, old, 0, target, keys_only=True)).kvs
+            assert [(kv.value, kv.lease) for kv in found] == [(b"", lease) for lease in leases]
+        w.write(*((b"k%06d" % size, b"", 9) for size in sizes))
+    w.close()
+
+
 def test_on_lmdb_with_big_values(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 30)
     rng = random.Random(4)

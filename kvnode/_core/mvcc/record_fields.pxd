@@ -1,0 +1,120 @@
+"""Reads all fields of a record's KeyValue but its value. records.pyx has the layout.
+
+Caller: range_output.pxd. The lease follows the value, so it is read from the end of the record, and
+the work does not grow with the value. The functions return REC_* (records.pxd). A module that uses
+them must call `kv_crc_init`.
+"""
+
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.string cimport memcpy
+
+from kvnode._core.bytes.buf cimport kv_get_varint, kv_load_u32, kv_rd, kv_slice
+from kvnode._core.bytes.crc32c cimport kv_crc32c
+from kvnode._core.codec.field_numbers cimport (
+    TAG_KEY_VALUE_CREATE_REVISION,
+    TAG_KEY_VALUE_LEASE,
+    TAG_KEY_VALUE_MOD_REVISION,
+    TAG_KEY_VALUE_VALUE,
+    TAG_KEY_VALUE_VERSION,
+)
+from kvnode._core.codec.kv_messages cimport KeyValue
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT,
+    REC_KEY_BYTES,
+    REC_OK,
+    Record,
+    key_of_kv,
+    read_head,
+    record_chunks,
+    record_key,
+    required,
+)
+from kvnode._core.storage.store cimport TREE_REVS, kv_store
+
+cdef enum:
+    LEASE_FIELD_BYTES_MAX = 11  # a tag and a varint
+
+
+cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
+    if reader.p == reader.end or reader.p[0] != tag:
+        return 0
+    reader.p += 1
+    return kv_get_varint(reader)
+
+
+cdef inline int split_chunk(
+    const kv_store *ops,
+    void *txn,
+    const Record *record,
+    uint32_t chunk,
+    uint32_t *crc,
+    kv_slice *rest,
+) noexcept nogil:
+    """Finds a chunk's stored CRC and the bytes after it, without checking them."""
+    cdef uint8_t space[REC_KEY_BYTES]
+    cdef kv_slice value
+    cdef int rc = ops.get(txn, TREE_REVS, record_key(space, record.main, record.sub, chunk), &value)
+    if rc != REC_OK:
+        return required(rc)
+    if value.n <= sizeof(uint32_t):
+        return REC_CORRUPT
+    crc[0] = kv_load_u32(value.p)
+    rest[0] = kv_slice(value.p + sizeof(uint32_t), value.n - sizeof(uint32_t))
+    return REC_OK
+
+
+cdef inline int read_tail(
+    const kv_store *ops, void *txn, const Record *record, uint8_t *dst, size_t n
+) noexcept nogil:
+    """Copies the last n bytes of a message, after read_head. They may span several chunks."""
+    cdef uint32_t chunk = record_chunks(record) - 1
+    cdef uint32_t previous_crc = 0
+    cdef uint32_t crc = 0
+    cdef kv_slice previous, part
+    cdef size_t taken
+    cdef int rc
+    while n and chunk:
+        rc = split_chunk(ops, txn, record, chunk - 1, &previous_crc, &previous)
+        rc = rc or split_chunk(ops, txn, record, chunk, &crc, &part)
+        if rc != REC_OK:
+            return rc
+        if kv_crc32c(previous_crc, part.p, part.n) != crc:
+            return REC_CORRUPT
+        taken = min(n, part.n)
+        n -= taken
+        memcpy(dst + n, part.p + part.n - taken, taken)
+        chunk -= 1
+    if n > record.kv.n:
+        return REC_CORRUPT
+    memcpy(dst, record.kv.p + record.kv.n - n, n)
+    return REC_OK
+
+
+cdef inline int read_fields(
+    const kv_store *ops, void *txn, uint64_t main, uint32_t sub, bint with_lease, KeyValue *kv
+) noexcept nogil:
+    """Fills `kv`, with an empty value. Without the lease, it reads only the first chunk."""
+    cdef Record record
+    cdef uint8_t tail[LEASE_FIELD_BYTES_MAX]
+    cdef int rc = read_head(ops, txn, main, sub, &record)
+    rc = rc or key_of_kv(record.kv, &kv.key)
+    if rc != REC_OK:
+        return required(rc)
+    cdef kv_rd reader = kv_rd(p=kv.key.p + kv.key.n, end=record.kv.p + record.kv.n, bad=False)
+    kv.create_revision = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
+    kv.mod_revision = optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
+    kv.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
+    kv.value = kv_slice(NULL, 0)
+    kv.lease = 0
+    cdef uint64_t value_bytes = optional_field(&reader, TAG_KEY_VALUE_VALUE)
+    cdef uint64_t lease_bytes = record.kv_bytes - (reader.p - record.kv.p) - value_bytes
+    if reader.bad or lease_bytes > LEASE_FIELD_BYTES_MAX:
+        return REC_CORRUPT
+    if not with_lease or lease_bytes == 0:
+        return REC_OK
+    rc = read_tail(ops, txn, &record, tail, lease_bytes)
+    if rc != REC_OK:
+        return rc
+    reader = kv_rd(p=&tail[0], end=&tail[0] + lease_bytes, bad=False)
+    kv.lease = optional_field(&reader, TAG_KEY_VALUE_LEASE)
+    return REC_CORRUPT if reader.bad or reader.p != reader.end else REC_OK
