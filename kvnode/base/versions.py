@@ -33,6 +33,9 @@ FORMAT_FIRST = 2
 FORMAT_STORE_ID = 3
 """From this format on, a store has a random ID (state/members)."""
 
+FORMAT_GRANT_REPLACES = 3
+"""From this format on, a grant replaces every permission with its range (_core/auth/users)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

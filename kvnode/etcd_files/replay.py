@@ -20,6 +20,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
@@ -31,6 +32,9 @@ _HEADER_FIELD = 100  # of etcdserverpb.InternalRaftRequest
 _REQUEST_HEADER = MessageType(username=2, auth_revision=3)  # etcdserverpb.RequestHeader
 _V2_METHOD = 2  # a request of the v2 API has this field, and its other fields mean other things
 _SESSION = 1
+_FORMAT = FORMAT_FIRST
+"""In this format, a grant does what it does in etcd. In later ones it can take away a permission
+that etcd kept, so the replay would drop writes that etcd has acknowledged."""
 
 _UNCHECKED = {Kind.COMPACT, Kind.LEASE_GRANT, Kind.ALARM, Kind.LEASE_CHECKPOINT}
 """etcd applies these without checking permissions. Some are issued by the server itself."""
@@ -78,7 +82,7 @@ def replay(machine: Machine, store: Store, entries: Iterable[EtcdEntry]) -> None
             )
         if entry.type == ENTRY_NORMAL and entry.data:
             groups += _groups(store, entry)
-        data = build_batch(groups) if groups else b""
+        data = build_batch(groups, _FORMAT) if groups else b""
         head = ENTRY.pack(entry.position, entry.term, ENTRY_NORMAL, len(data))
         machine.apply(head + data, respond=False)
         groups = []

@@ -269,7 +269,14 @@ def compare_random_calls(pair: tuple[Server, Server], count: int) -> None:
         if rng.random() < 0.3:
             ours, theirs = [server.log_in(user) for server in pair]
             assert blank(ours) == blank(theirs), user
-        alike(pair, *random_change(rng), user)
+        name, request = random_change(rng)
+        if isinstance(request, pb.AuthRoleGrantPermissionRequest):
+            # etcd may keep the permission that a grant should replace (etcd#21845).
+            revoke = pb.AuthRoleRevokePermissionRequest(
+                role=request.name, key=request.perm.key, range_end=request.perm.range_end
+            )
+            alike(pair, "Auth/RoleRevokePermission", revoke, user)
+        alike(pair, name, request, user)
         if rng.random() < 0.3:
             key, end = rng.choice(KEYS[1:]), rng.choice(KEYS)
             alike(pair, "KV/Range", pb.RangeRequest(key=key, range_end=end), rng.choice(["u", ""]))

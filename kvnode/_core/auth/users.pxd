@@ -16,6 +16,7 @@ cdef int auth_execute(
     int kind,
     kv_slice body,
     uint64_t index,
+    int format,
     uint64_t *epoch,
     int *code,
 ) noexcept nogil

@@ -2,8 +2,9 @@
 """Applies logged requests of etcd's Auth service to users, roles and tokens.
 
 The checks, their order and their error codes are etcd's, so the same requests lead to the same
-users, roles and auth revision. `_core/state/requests` calls this inside its transaction. Passwords
-arrive as bcrypt hashes. See records.pyx for the stored layout.
+users, roles and auth revision. `role_grant_permission` describes the one exception.
+`_core/state/requests` calls this inside its transaction. Passwords arrive as bcrypt hashes. See
+records.pyx for the stored layout.
 
 Invariants:
 1. A refused request writes nothing: each of the `RULES` checks before it writes.
@@ -62,6 +63,7 @@ from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
+from kvnode.base.versions import FORMAT_GRANT_REPLACES
 from kvnode.base.wire.protobuf_wire import encode_fields
 
 ROOT = b"root"
@@ -139,13 +141,14 @@ class StoredUser:
 
 
 class AuthChange:
-    """Applies one request to the stored users."""
+    """Applies one request to the stored users. `index` and `format` are those of its entry."""
 
-    def __init__(self, tree: AuthTree, epoch: int, index: int) -> None:
+    def __init__(self, tree: AuthTree, epoch: int, index: int, format: int) -> None:
         self.tree = tree
         self.revision = epoch >> 1
         self.enabled = bool(epoch & 1)
         self.index = index
+        self.format = format
 
     # --- records
 
@@ -301,9 +304,10 @@ class AuthChange:
         self.bump_revision()
 
     def role_grant_permission(self, message: list) -> None:
-        """Adds a permission, or changes the type of an existing one with the same range.
+        """Adds a permission, which replaces all those with the same range.
 
-        As in etcd, only the first permission with the same key is compared.
+        Format 2 has etcd's bug (etcd#21845): it compares only the first permission with the same
+        key. So a role can hold one range several times.
         """
         given = [
             value
@@ -326,9 +330,14 @@ class AuthChange:
         )
         new = [(field, value) for field, value in fields if value]
         ranges = [key_range(permission) for permission in permissions]
-        at = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
-        if at is not None and ranges[at] == (key, end):
-            permissions[at] = encode_fields(new)
+        replaced = [at for at, other in enumerate(ranges) if other == (key, end)]
+        if self.format < FORMAT_GRANT_REPLACES:
+            first = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
+            replaced = [first] if first in replaced else []
+        if replaced:
+            permissions[replaced[0]] = encode_fields(new)
+            for at in reversed(replaced[1:]):
+                del permissions[at]
         else:
             permissions.append(encode_fields(new))
             permissions.sort(key=lambda permission: key_range(permission)[0])
@@ -425,12 +434,13 @@ cdef int auth_execute(
     int kind,
     kv_slice body,
     uint64_t index,
+    int format,
     uint64_t *epoch,
     int *code,
 ) noexcept nogil:
     with gil:
         try:
-            change = AuthChange(auth_tree(ops, txn), epoch[0], index)
+            change = AuthChange(auth_tree(ops, txn), epoch[0], index, format)
             RULES[kind](change, parse(body.p[:body.n] if body.n else b""))
             epoch[0] = change.revision << 1 | change.enabled
         except AuthRefusal as refusal:

@@ -532,7 +532,10 @@ cdef int do_auth(RequestExecutor *executor, int kind, kv_slice body) except -1 n
     cdef uint64_t epoch = executor.grants.epoch
     cdef int code = CODE_OK
     cdef KeyWriter *writer = &executor.writer
-    must(auth_execute(writer.ops, writer.txn, kind, body, executor.index, &epoch, &code))
+    cdef int rc = auth_execute(
+        writer.ops, writer.txn, kind, body, executor.index, executor.format, &epoch, &code
+    )
+    must(rc)
     if code == CODE_OK:
         grants_set_epoch(&executor.grants, epoch)
         fold_event_with_data(&executor.writer.hash, EVENT_AUTH, body, kind, epoch)

@@ -54,8 +54,8 @@ from tests.oracle.state_machine import SessionLimits, StateMachine
 Entry = tuple[int, int, list[Group] | None]
 
 
-def encode_entry(index: int, term: int, groups: list[Group] | None) -> bytes:
-    data = b"\xff\xff" if groups is None else encode_batch(groups)
+def encode_entry(index: int, term: int, groups: list[Group] | None, format: int = 2) -> bytes:
+    data = b"\xff\xff" if groups is None else encode_batch(groups, format)
     return struct.pack("<QQII", index, term, 0, len(data)) + data
 
 

@@ -14,11 +14,11 @@ from tests.support.in_memory.state_machine import encode_entry
 AL = 1
 
 
-def send(machine: Machine, *requests: Request, user: int = USER_NODE) -> int:
+def send(machine: Machine, *requests: Request, user: int = USER_NODE, format: int = 2) -> int:
     """Returns the code of the last request."""
     index = machine.applied_index + 1
     group = Group(list(requests), int(index > 1), index, index, user=user)
-    ((_, results),) = machine.apply(encode_entry(index, 1, [group]))
+    ((_, results),) = machine.apply(encode_entry(index, 1, [group], format))
     return decode_results(results)[0].results[-1][0]
 
 
