@@ -19,7 +19,8 @@ import logging
 import os
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import product, starmap
 from pathlib import Path
 from typing import Any, TypeVar
@@ -56,6 +57,10 @@ WARN_AGAIN_SECONDS = 86400.0
 LOAD_TIMEOUT_SECONDS = 20.0
 RETRY_SECONDS = 0.5
 _PEM_CRL = re.compile(b"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
+_SEPARATE = (
+    "A member can read and change everything, without a login. Give the members a CA of "
+    "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
+)
 
 
 def _files(options: TlsOptions) -> dict[str, str]:
@@ -304,18 +309,19 @@ def check(kind: type[Certificates], options: TlsOptions) -> None:
         log.warning(problem)
 
 
+def _admits_by_ca_alone(members: TlsOptions) -> bool:
+    has_names = members.allowed_cn or members.allowed_hostname
+    return members.used and members.requires_certificates and not has_names
+
+
 def check_separation(clients: TlsOptions, members: TlsOptions) -> None:
     """Warns if the peer port accepts certificates that were not issued for members."""
-    if members.allowed_cn or members.allowed_hostname:
+    if not _admits_by_ca_alone(members):
         return
-    remedy = (
-        "A member can read and change everything, without a login. Give the members a CA of "
-        "their own, or list them in --peer-cert-allowed-cn or --peer-cert-allowed-hostname"
-    )
     if not members.trusted_ca_file:
         log.warning(
             "--peer-trusted-ca-file is not set, so any certificate from one of the "
-            f"system's CAs can act as a member. {remedy}"
+            f"system's CAs can act as a member. {_SEPARATE}"
         )
         return
     pairs = product(
@@ -326,17 +332,51 @@ def check_separation(clients: TlsOptions, members: TlsOptions) -> None:
         log.warning(
             f"--peer-trusted-ca-file {members.trusted_ca_file} accepts the certificates of "
             f"--trusted-ca-file {clients.trusted_ca_file}, so EVERY CLIENT CAN ACT AS A "
-            f"MEMBER. {remedy}"
+            f"MEMBER. {_SEPARATE}"
         )
+
+
+class SeparationWarning:
+    """Warns once if a peer's verified chain passes through a clients' CA.
+
+    `check_separation` can't see that if the two CAs are linked by one that is in neither file.
+    """
+
+    def __init__(self, clients: TlsOptions, members: TlsOptions) -> None:
+        self.path = clients.trusted_ca_file
+        self.may_warn = clients.used and _admits_by_ca_alone(members)
+        self.file_state: tuple[int, ...] = ()
+        self.authorities: list[x509.Certificate] = []
+
+    def on_verified(self, chain: Sequence[x509.Certificate]) -> None:
+        if not self.may_warn:
+            return
+        if (state := file_state(self.path)) != self.file_state:
+            with suppress(OSError, ConfigError):  # the gateways report a file that can't be used
+                self.authorities = _certificates_in(self.path)
+                self.file_state = state
+        if any(starmap(_have_same_key, product(chain, self.authorities))):
+            self.may_warn = False
+            log.warning(
+                f"a peer has a valid certificate from a CA in --trusted-ca-file {self.path}, so "
+                f"EVERY CLIENT CAN ACT AS A MEMBER. {_SEPARATE}"
+            )
+
+
+def _have_same_key(one: x509.Certificate, other: x509.Certificate) -> bool:
+    """Returns whether two certificates are of one CA, which may be renewed or cross-signed."""
+    try:
+        return one.public_key() == other.public_key()
+    except (UnsupportedAlgorithm, *UNREADABLE):
+        return one == other
 
 
 def _vouches_for(trusted: x509.Certificate, other: x509.Certificate) -> bool:
     """Returns whether the CA `other` is `trusted`, a renewal of it, or was signed by it."""
     try:
-        if trusted.public_key() != other.public_key():
-            other.verify_directly_issued_by(trusted)
+        other.verify_directly_issued_by(trusted)
     except (InvalidSignature, UnsupportedAlgorithm, *UNREADABLE):
-        return trusted == other
+        return _have_same_key(trusted, other)
     return True
 
 

@@ -33,6 +33,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 import uvloop
+from cryptography import x509
 
 from kvnode._core.shared import connection_errors
 from kvnode.base.connections.peer_certificate import Certificate, is_for
@@ -41,7 +42,7 @@ from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.net.peers.peer_endpoints import open_requests, receive_request, router_path
 from kvnode.net.resolver import DnsAnswer, Resolver, addresses_of, is_address, names_of
-from kvnode.net.tls.certificates import PeerCertificates, wait_for
+from kvnode.net.tls.certificates import PeerCertificates, SeparationWarning, wait_for
 from kvnode.net.tls.transport import (
     CertificateError,
     HandshakeThreads,
@@ -71,9 +72,18 @@ READ_BYTES = 65536
 
 
 class Relay:
-    """Serves the sockets of a node's run `folder`. Errors: ConfigError for unusable files."""
+    """Serves the sockets of a node's run `folder`. Errors: ConfigError for unusable files.
 
-    def __init__(self, options: TlsOptions, folder: str) -> None:
+    `on_verified` gets the chain of each peer whose handshake succeeds.
+    """
+
+    def __init__(
+        self,
+        options: TlsOptions,
+        folder: str,
+        on_verified: Callable[[Sequence[x509.Certificate]], None] = lambda chain: None,
+    ) -> None:
+        self.on_verified = on_verified
         self.options = options
         self.folder = folder
         self.certificates = wait_for(PeerCertificates, options)
@@ -144,6 +154,7 @@ class Relay:
             with self._handshake_slot(source_of(host)):
                 try:
                     await handshake.run(sock, self.threads)
+                    self.on_verified(handshake.path)
                     await self._check_client(handshake, host)
                 except TlsError as error:
                     self._log_refusal(host, str(error))
@@ -248,6 +259,7 @@ class Relay:
         with await self._open_socket(address) as sock:
             handshake = TlsHandshake(self.certificates.outgoing, host)
             await handshake.run(sock, self.threads)
+            self.on_verified(handshake.path)
             self.certificates.check_allowed(handshake)
             if not self.options.auto and not is_for(handshake.certificate or {}, host):
                 raise CertificateError(f"its certificate is not for {host}")
@@ -305,7 +317,9 @@ def main(context: ProcessContext) -> None:
     # systemd may send SIGTERM to all processes, and consensus needs the relay for its handover.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     requests, *listeners = (socket.socket(fileno=fd) for fd in context.relay_fds)
-    relay = Relay(context.config.peer_tls, context.layout.run)
+    config = context.config
+    warning = SeparationWarning(config.client_tls, config.peer_tls)
+    relay = Relay(config.peer_tls, context.layout.run, warning.on_verified)
 
     def on_ready() -> None:
         context.heartbeats.keep_beating("relay", relay.loop.call_later)

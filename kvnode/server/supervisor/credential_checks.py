@@ -21,8 +21,7 @@ def check_certificates(config: Config) -> None:
             certificates.check(certificates.Certificates, clients)
         if members.cert_file:  # It is also used for outgoing connections.
             certificates.check(certificates.PeerCertificates, members)
-        if members.used and members.requires_certificates:
-            certificates.check_separation(clients, members)
+        certificates.check_separation(clients, members)
     for options in (clients, members):
         if not options.used and (options.cert_file or options.requires_certificates):
             log.warning(

@@ -22,7 +22,7 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.loadgen.connections import connections
 from kvnode.loadgen.target import Target
-from kvnode.net.tls.certificates import Certificates, PeerCertificates, check
+from kvnode.net.tls.certificates import Certificates, PeerCertificates, SeparationWarning, check
 from kvnode.net.tls.transport import CertificateError, TlsError, TlsHandshake, new_context
 from kvnode.server.supervisor.credential_checks import check_certificates
 from tests.support.config import load
@@ -218,6 +218,41 @@ def test_one_ca_for_both_ports_is_reported(
         ).config
     )
     assert ("EVERY CLIENT CAN ACT AS A MEMBER" in caplog.text) == warns
+
+
+@pytest.mark.parametrize(
+    ("issuer", "more", "warnings"),
+    [("clients", "", 1), ("between", "", 0), ("clients", "--peer-cert-allowed-cn=member", 0)],
+)
+def test_a_clients_ca_in_a_peers_chain_is_reported_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, issuer: str, more: str, warnings: int
+) -> None:
+    """The clients' CA is two levels below the peers' CA. It enters the file later, renewed."""
+    ca = Authority(tmp_path)
+    between = Authority(tmp_path, root=ca.issue("between", uses=(), is_authority=True))
+    clients = Authority(tmp_path, root=between.issue("clients", uses=(), is_authority=True))
+    peer = {"clients": clients, "between": between}[issuer].issue("al")
+    peer.cert.write_bytes(
+        b"".join(one.cert.read_bytes() for one in (peer, clients.root, between.root))
+    )
+    trusted = Authority(tmp_path, "trusted").root.cert
+    config = load(
+        "--listen-client-urls=https://127.0.0.1:1",
+        "--listen-peer-urls=https://127.0.0.1:2",
+        *flags(ca.server(), trusted),
+        *ca.peer_flags(),
+        *more.split(),
+    ).config
+    ours = TlsHandshake(PeerCertificates(config.peer_tls).context)
+    shake(TlsHandshake(new_context(str(peer.cert), str(peer.key)), "localhost"), ours)
+    warning = SeparationWarning(config.client_tls, config.peer_tls)
+    warning.on_verified(ours.path)
+    between.issue("trusted", cn="clients", uses=(), is_authority=True, key=clients.root.secret)
+    check_certificates(config)
+    assert "ACT AS A MEMBER" not in caplog.text
+    for _ in range(2):
+        warning.on_verified(ours.path)
+    assert caplog.text.count("EVERY CLIENT CAN ACT AS A MEMBER") == warnings
 
 
 def test_the_systems_cas_for_members_are_reported(

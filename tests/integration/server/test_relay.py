@@ -36,6 +36,7 @@ from tests.support.config import load
 from tests.support.faults.tcp_proxy import Flow, TcpProxy
 from tests.support.servers.authority import CLIENT, Authority, Certificate, client_context
 from tests.support.servers.etcd import Etcd, find
+from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports, memory
 from tests.support.waiting import wait_until
 
@@ -139,6 +140,27 @@ def probe(port: int, trusted: Path, own: Certificate | None, hello: bytes) -> by
             return sock.recv(1)
     except (ssl.SSLError, ConnectionError):
         return b""
+
+
+@pytest.mark.slow(seconds=10)
+def test_a_node_warns_when_a_client_enters_the_peer_port(ca: Authority, tmp_path: Path) -> None:
+    port, client_port = free_ports(2)
+    own = ca.server()
+    url = f"https://127.0.0.1:{port}"
+    node = Node(
+        tmp_path / "data",
+        f"--listen-peer-urls={url}",
+        f"--initial-advertise-peer-urls={url}",
+        *ca.peer_flags(),
+        f"--listen-client-urls=https://127.0.0.1:{client_port}",
+        f"--cert-file={own.cert}",
+        f"--key-file={own.key}",
+        f"--trusted-ca-file={ca.root.cert}",
+        "--zmq-insecure",
+    )
+    with node:
+        probe(port, ca.root.cert, ca.issue("al"), GREETING)
+        node.wait_line("a peer has a valid certificate from a CA in --trusted-ca-file")
 
 
 def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Path) -> None:
