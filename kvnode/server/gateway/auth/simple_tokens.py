@@ -5,6 +5,10 @@ through the log in batches, each token at most twice per TTL. The leader's first
 records and deletes those that were unused for a whole TTL. A new leader restarts that clock, so a
 token may expire late but never early. Caller: server/gateway/auth/authenticator.
 
+etcd's Go client logs in for each stream, and can do so hundreds of times a second. That many tokens
+would evict the user's other ones. So a user gets TICK_TOKENS_MAX new tokens in a tick, and further
+logins share the last one. A token says only who the user is, and no client can revoke one.
+
 Invariants:
   1. Using a token only sets a flag. Each gateway looks a token up once per epoch.
   2. A gateway caches only tokens that were recently used there.
@@ -13,13 +17,14 @@ Invariants:
 from __future__ import annotations
 
 import hashlib
+import math
 import secrets
 import struct
 from collections.abc import Callable, Sequence
 
 from kvnode._core.admission.admission import Admission, Login
 from kvnode._core.auth.records import TOKEN
-from kvnode.base.codes import USER_UNRESOLVED, Kind
+from kvnode.base.codes import USER_UNRESOLVED, Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 from kvnode.server.gateway.cluster_view import ClusterView
@@ -28,6 +33,7 @@ from kvnode.server.gateway.requests.own_requests import OwnRequests
 TTL_DEFAULT = 300.0
 TICKS_PER_TTL = 16
 TICK_SECONDS_MAX = 5.0
+TICK_TOKENS_MAX = 8
 ENTRY_TOKENS_MAX = 10_000
 _RECORD = struct.Struct("<IQI")
 """A token's user, stamp and idle time in milliseconds (`_core/auth/records`)."""
@@ -57,6 +63,8 @@ class SimpleTokens:
         self.tick_seconds = min(self.ttl / TICKS_PER_TTL, TICK_SECONDS_MAX)
         self.expires = expires
         self.generate: Callable[[], str] = lambda: secrets.token_urlsafe(32)
+        self.issued: dict[int, list[str]] = {}
+        """The tokens that this gateway has stored for each user since the last tick."""
         self.used: dict[bytes, float] = {}
         """The last tick at which each token had been used at this gateway."""
         self.reported: dict[bytes, float] = {}
@@ -74,16 +82,29 @@ class SimpleTokens:
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
+        issued = self.issued.get(user, [])
+        if len(issued) >= TICK_TOKENS_MAX:
+            shared = issued[-1]
+            login = self.login_of(shared.encode())
+            if login.user == user:  # it is still valid
+                self.admission.logins[shared.encode()] = login  # this counts as a use
+                done(Code.OK, shared)
+                return
+
+        def on_stored(code: int, _: bytes) -> None:
+            if code == Code.OK:
+                self.issued.setdefault(user, []).append(token)
+            done(code, token)
+
         token = self.generate()
         given = kvnodepb.Token(sha256=digest(token.encode()), user=user)
         self.requests.propose(
-            Kind.TOKENS,
-            kvnodepb.TokenChanges(given=[given]).SerializeToString(),
-            lambda code, _: done(code, token),
+            Kind.TOKENS, kvnodepb.TokenChanges(given=[given]).SerializeToString(), on_stored
         )
 
     def tick(self, now: float) -> None:
         """Report the tokens that are in use. On the leader, expire the unused ones."""
+        self.issued.clear()
         if self.admission.auth_enabled:
             self.report_used(now, self.admission.logins)
         may_expire = self.admission.auth_enabled and self.expires
@@ -98,7 +119,8 @@ class SimpleTokens:
             if login.used:
                 login.clear_used()
                 self.used[token] = now
-                self.reported.setdefault(token, now)
+                # A token that is new to this gateway may be about to expire, so it is due at once.
+                self.reported.setdefault(token, -math.inf)
             elif token not in self.used or now - self.used[token] > self.ttl / 2:
                 del logins[token]
         tokens = []

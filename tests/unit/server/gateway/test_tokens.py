@@ -27,7 +27,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.auth.jwt_tokens import METHODS, JwtKeys, SignedTokens, parse_options
 from kvnode.server.gateway.auth.login_queue import LoginAttempt
 from kvnode.server.gateway.auth.passwords import PasswordHasher
-from kvnode.server.gateway.auth.simple_tokens import SimpleTokens, digest
+from kvnode.server.gateway.auth.simple_tokens import TICK_TOKENS_MAX, SimpleTokens, digest
 
 CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
 
@@ -214,9 +214,10 @@ class Log:
 
     def propose(self, kind: int, body: bytes, done: Any) -> None:
         self.changes.append(kvnodepb.TokenChanges.FromString(body))
+        done(Code.OK, b"")
 
 
-def test_token_use_is_reported_once_per_half_ttl() -> None:
+def test_token_use_is_reported_at_once_and_then_once_per_half_ttl() -> None:
     admission, log = Admission(), Log()
     made = SimpleTokens(admission, FakeUsers(), None, log, 100.0, True)  # type: ignore[arg-type]
     logins = {b"busy": Login(1), b"once": Login(2)}
@@ -225,8 +226,28 @@ def test_token_use_is_reported_once_per_half_ttl() -> None:
             logins[b"busy"].used = True
         made.report_used(now, logins)
     used = [[one.sha256 for one in change.used] for change in log.changes]
-    assert used == [[digest(b"busy")]] * 5
+    assert used == [[digest(b"busy"), digest(b"once")], *[[digest(b"busy")]] * 5]
     assert list(logins) == [b"busy"], "the idle token must be evicted from the cache"
+
+
+def test_a_storm_of_logins_shares_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
+    made = SimpleTokens(Admission(), FakeUsers(), None, Log(), 100.0, True)  # type: ignore[arg-type]
+    users: dict[bytes, int] = {}
+    monkeypatch.setattr(made, "login_of", lambda token: Login(users.get(token, USER_INVALID)))
+
+    def count_new(user: int, logins: int) -> int:
+        before = len(users)
+        for _ in range(logins):
+            made.issue(user, "", lambda _, token: users.update({token.encode(): user}))
+        return len(users) - before
+
+    assert count_new(1, TICK_TOKENS_MAX) == TICK_TOKENS_MAX
+    assert count_new(1, 100) == 0
+    assert count_new(2, 1) == 1
+    users.clear()
+    assert count_new(1, 100) == 1, "a token that has ended must not be shared"
+    made.tick(0.0)
+    assert count_new(1, 100) == TICK_TOKENS_MAX
 
 
 # --- passwords ------------------------------------------------------------------------------------
@@ -242,7 +263,7 @@ def test_passwords() -> None:
             return await done
 
         hashed = loop.create_future()
-        assert made.create_hash("é" * 36, hashed.set_result)
+        made.create_hash("é" * 36, hashed.set_result)
         stored = await hashed
         assert stored.startswith(b"$2a$04$")
         assert await check("é" * 36, stored)
