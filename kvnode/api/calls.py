@@ -20,7 +20,7 @@ from kvnode._core.http2.python_calls import InProcessStreams, PythonCall
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
-from kvnode.api.node import NodeInterface
+from kvnode.api.node import Caller, NodeInterface
 from kvnode.api.rpc_table import RPCS, Rpc
 from kvnode.base.codes import USER_NOBODY, Code, Grpc
 from kvnode.base.connections.source_address import SocketAddress
@@ -48,19 +48,16 @@ def _on_task_done(task: asyncio.Task[Any]) -> None:
         connection_errors.report(error)
 
 
-class Reply:
+class Reply(Caller):
     """The response side of one call."""
 
     user = USER_NOBODY
     """The caller, known from the first message on."""
-    open = True
-    """False once the call has finished or its client has disconnected."""
 
     def __init__(self, call: PythonCall) -> None:
         self.call = call
         self.author = call.author
         """The client's certificate name or address (base/connections/authors)."""
-        self._on_disconnect: Callable[[], object] | None = None
 
     def listen(self, rpc: Rpc, handler: Handler) -> None:
         """Run `handler(request, reply)` for each message of the client."""
@@ -72,21 +69,11 @@ class Reply:
         self.call.listen(
             on_message=on_message,
             on_half_close=self.finish if rpc.client_streams else None,
-            on_gone=self._disconnected,
+            on_gone=self.on_disconnected,
         )
 
-    def when_disconnected(self, callback: Callable[[], object] | None) -> None:
-        """Call `callback` if the client disconnects. It replaces any earlier one."""
-        self._on_disconnect = callback
-
     def peer(self) -> SocketAddress:
-        """Return the address of the client's connection."""
         return self.call.peer
-
-    def _disconnected(self) -> None:
-        self.open = False
-        if self._on_disconnect is not None:
-            self._on_disconnect()
 
     def handle(self, path: str, handler: Handler, data: bytes) -> None:
         """Decode a request of the RPC at `path` and run its handler."""

@@ -6,6 +6,7 @@ its `done` callback later, once, on the same loop.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
@@ -104,6 +105,29 @@ def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
     )
 
 
+class Caller(ABC):
+    """A client that waits for the response to one request."""
+
+    open = True
+    """False once the call has finished or its client has disconnected."""
+    _on_disconnect: Callable[[], object] | None = None
+
+    @abstractmethod
+    def peer(self) -> SocketAddress:
+        """Return the address of the client's connection."""
+
+    def when_disconnected(self, callback: Callable[[], object] | None) -> None:
+        """Call `callback` if the client disconnects. It replaces any earlier one."""
+        self._on_disconnect = callback
+
+    def on_disconnected(self) -> None:
+        self.open = False
+        # The callback often refers back to this object, and the cycle would delay freeing.
+        callback, self._on_disconnect = self._on_disconnect, None
+        if callback is not None:
+            callback()
+
+
 class NumberedUser(NamedTuple):
     number: int
     """A user gets a new number with each new password."""
@@ -127,14 +151,15 @@ class UserDirectory(Protocol):
 
     def role_names(self) -> list[str]: ...
 
-    def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
-        """Call done(hash) later, or return False if too many passwords are queued. Raises
-        ValueError if the password is too long."""
+    def hash_password(self, password: str, caller: Caller, done: Callable[[bytes], None]) -> None:
+        """Call done(hash), unless the caller leaves before its turn. Raises ValueError if the
+        password is too long."""
 
     def log_in(
-        self, name: str, password: str, peer: SocketAddress, done: Callable[[int, str, int], None]
+        self, name: str, password: str, caller: Caller, done: Callable[[int, str, int], None]
     ) -> None:
-        """Call done(code, token, user number). The caller must have waited for a read index."""
+        """Call done(code, token, user number), unless the caller leaves first. It must have waited
+        for a read index."""
 
 
 class NodeInterface(Protocol):

@@ -116,7 +116,9 @@ def serve_native(
     user: int,
     peer: Callable[[], SocketAddress],
     author: bytes = b"",
-) -> None:
+) -> NativeReply:
     """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""
     handler = partial(NATIVE_HANDLERS[kind], node)
-    NativeReply(done, user, peer, author).handle(REQUESTS[kind].rpc, handler, body)
+    reply = NativeReply(done, user, peer, author)
+    reply.handle(REQUESTS[kind].rpc, handler, body)
+    return reply

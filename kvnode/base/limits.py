@@ -22,7 +22,6 @@ REQUEST_BYTES_DEFAULT = MIB + MIB // 2  # --max-request-bytes
 REQUEST_BYTES_CEILING = 64 * MIB
 NAME_BYTES_MAX = 500  # of a user or a role
 TOKENS_PER_USER_MAX = 10_000  # a new token evicts the least recently used
-PASSWORDS_WAITING_MAX = 256  # waiting to be hashed or checked; more are refused
 TXN_OPS_DEFAULT = 128  # --max-txn-ops
 TXN_DEPTH_MAX = 64
 REQUEST_WORK_MAX = 1 << 23  # part of the log format (_core/txn/work_budget)

@@ -475,7 +475,10 @@ cdef class NativeConnections(ResponseWriter):
             conn.streams = 0
             self.ended.push_back(key_of(conn))
         self.accounts.count_out(conn.account, -conn.charged)
-        self.holder_of[conn.number].close()
+        cdef AccountHolder holder = self.holder_of[conn.number]
+        if holder.added:  # Python may still handle some of its requests
+            self.add_event(("closed", conn.number, conn.generation))
+        holder.close()
         cdef AcceptedSocket socket = self.socket_of[conn.number]
         if queued_bytes(conn) > STREAMS_BYTES and not socket.ended:
             socket.end()  # no account is left to charge for these bytes
@@ -491,6 +494,17 @@ cdef class NativeConnections(ResponseWriter):
     def is_open(self, uint32_t number, uint32_t generation) -> bool:
         """Returns whether this connection can still get responses."""
         return self.find(number, generation) != NULL
+
+    def add_charge(self, uint32_t number, uint32_t generation, int64_t n) -> bool:
+        """Charges n bytes that Python holds for a connection, or refunds them if n is negative.
+
+        Returns whether the connection is open and within its limit.
+        """
+        cdef ClientConnection *conn = self.find(number, generation)
+        if conn == NULL:
+            return False
+        self.holder_of[number].add(n)
+        return not self.accounts.over_limit(conn.account)
 
     def descriptor(self, uint32_t number, uint32_t generation) -> int:
         """Returns the client's TCP socket, or -1 if it is gone. Use it at once."""
@@ -543,6 +557,10 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     def take_events(self) -> list:
-        """Returns and clears the events that Python handles: hello and request."""
+        """Returns and clears the events that Python handles: hello, request and closed."""
         events, self.events = self.events, []
-        return [event for event in events if not (<AcceptedSocket> self.socket_of[event[1]]).ended]
+        return [
+            event
+            for event in events
+            if event[0] == "closed" or not (<AcceptedSocket> self.socket_of[event[1]]).ended
+        ]

@@ -408,7 +408,7 @@ LOGINS_REFUSED = Counter(
     "kvnode_logins_refused_total", "Logins refused for a wrong user name or password."
 )
 LOGINS_DROPPED = Counter(
-    "kvnode_logins_dropped_total", "Logins refused unchecked, because too many were waiting."
+    "kvnode_logins_dropped_total", "Logins whose client left before their turn."
 )
 CONNECTION_ERRORS = Counter(
     "kvnode_connection_errors_total",

@@ -24,6 +24,8 @@ ROOT = "root"
 ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
 CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 """The kinds of requests that go through the log."""
+PASSWORD_KINDS = {Kind.AUTHENTICATE, Kind.USER_ADD, Kind.USER_CHANGE_PASSWORD}
+"""The kinds of requests that wait for bcrypt, which can take minutes in a crowd."""
 
 
 def propose(kind: int, node: NodeInterface, request: Message, reply: Reply) -> None:
@@ -39,11 +41,9 @@ def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -
         reply.run(propose, kind, node, request, reply)
 
     try:
-        accepted = node.users.hash_password(request.password, on_hash)
+        node.users.hash_password(request.password, reply, on_hash)
     except ValueError as error:
         raise Refused(Grpc.UNKNOWN, str(error), Code.AUTH_FAILED) from None
-    if not accepted:
-        raise refusal(Code.TOO_MANY_REQUESTS)
 
 
 def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
@@ -75,7 +75,7 @@ def authenticate(node: NodeInterface, request: rpcpb.AuthenticateRequest, reply:
     node.users.log_in(
         request.name,
         request.password,
-        reply.peer(),
+        reply,
         reply.then(lambda token, _: rpcpb.AuthenticateResponse(header=node.header(), token=token)),
     )
 

@@ -63,7 +63,7 @@ SLICE_SECONDS = 0.001
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
 
-BLOCKING_RPCS = ("Lock", "Campaign")
+BLOCKING_RPCS = ("Lock", "Campaign", "Authenticate")
 """The unary calls that may wait for ever. Only these are cancelled when a client half-closes."""
 
 _PARSER = ThreadPoolExecutor(1, "json")
@@ -514,6 +514,7 @@ class JsonCall:
             self.rpc.path,
             self.metadata,
             queue_bytes_max=limits.HTTP_QUEUE_BYTES,
+            peer=self.scope["client"],
             author=self.holder.author,
         )
         reader = asyncio.create_task(self.forward(requests, call))

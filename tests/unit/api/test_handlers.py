@@ -42,12 +42,11 @@ class FakeUsers:
     def role_names(self) -> list[str]:
         return []
 
-    def log_in(self, name: str, password: str, peer, done) -> None:
+    def log_in(self, name: str, password: str, caller, done) -> None:
         done(Code.AUTH_NOT_ENABLED, "", 0)
 
-    def hash_password(self, password: str, done) -> bool:
+    def hash_password(self, password: str, caller, done) -> None:
         done(b"hash")
-        return True
 
 
 class FakeNode:

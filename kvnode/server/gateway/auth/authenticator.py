@@ -14,8 +14,8 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
+from kvnode.api.node import Caller
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
-from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.auth.login_queue import LoginAttempt
@@ -93,11 +93,14 @@ class Authenticator(StoredUsers):
         return USER_NOBODY
 
     def log_in(
-        self, name: str, password: str, peer: SocketAddress, done: Callable[[int, str, int], None]
+        self, name: str, password: str, caller: Caller, done: Callable[[int, str, int], None]
     ) -> None:
         def refuse(code: Code) -> None:
             done(code, "", USER_NOBODY)
 
+        if not caller.open:
+            metrics.LOGINS_DROPPED.add()
+            return
         auth_enabled, _ = self.refresh_state()
         if not auth_enabled:
             refuse(Code.AUTH_NOT_ENABLED)
@@ -108,17 +111,15 @@ class Authenticator(StoredUsers):
         password = password[:BYTES_MAX]
         found = self.user(name)
 
-        def checked(matches: bool | None) -> None:
-            if matches is None:
-                metrics.LOGINS_DROPPED.add()
-                refuse(Code.TOO_MANY_REQUESTS)
-            elif found is not None and found.record.options.no_password:
+        def checked(matches: bool) -> None:
+            caller.when_disconnected(None)
+            if found is not None and found.record.options.no_password:
                 metrics.LOGINS_REFUSED.add()
                 refuse(Code.NO_PASSWORD_USER)
             elif not matches or found is None:
                 metrics.LOGINS_REFUSED.add()
                 refuse(Code.AUTH_FAILED)
-            else:
+            elif caller.open:
                 self.tokens.issue(
                     found.number, name, lambda code, token: issued(code, token, found.number)
                 )
@@ -127,19 +128,20 @@ class Authenticator(StoredUsers):
         def issued(code: int, token: str, number: int) -> None:
             latest = self.user(name)
             if latest is not None and latest.number != number:
-                self.log_in(name, password, peer, done)  # the password has changed meanwhile
+                self.log_in(name, password, caller, done)  # the password has changed meanwhile
             else:
                 done(code, token, number)
 
         stored = found.record.password if found is not None else None
         on_checked = guarded(checked, lambda: refuse(Code.UNAVAILABLE))
-        self.passwords.verify(
-            LoginAttempt(peer, name, password.encode()[:BYTES_MAX], stored or None, on_checked)
-        )
+        encoded = password.encode()[:BYTES_MAX]
+        attempt = LoginAttempt(caller.peer(), name, encoded, stored or None, on_checked)
+        caller.when_disconnected(self.passwords.verify(attempt))
 
-    def hash_password(self, password: str, done: Callable[[bytes], None]) -> bool:
+    def hash_password(self, password: str, caller: Caller, done: Callable[[bytes], None]) -> None:
         def hashed(result: bytes) -> None:
+            caller.when_disconnected(None)
             done(result)
             self.turns.soon()
 
-        return self.passwords.create_hash(password, hashed)
+        caller.when_disconnected(self.passwords.create_hash(password, hashed))

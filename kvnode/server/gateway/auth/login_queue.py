@@ -1,48 +1,62 @@
-"""Decides which waiting login is checked next, and which is dropped. Caller: passwords.
+"""Decides which waiting login is checked next. Caller: passwords.
 
 A stranger can send more passwords than a member can check. So the queue counts the attempts since
-it was last idle, and prefers the logins that look least like a flood. A login that succeeds is not
-counted. The address with the fewest attempts goes first. Among the logins of one address:
+it was last idle, and prefers the logins that look least like a flood.
+
+The address with the lowest score goes first. Each wrong password adds one to it, and so does each
+of the first few waiting logins. So a crowd behind one address soon overtakes a stranger. Among the
+logins of one address, these go first:
 
   1. those whose password is not known to be wrong,
-  2. then the connection with the fewest attempts,
-  3. then a user name that has had few attempts, and root before other names,
-  4. then the newest, whose client is most likely still waiting.
+  2. then the connection with the fewest attempts that have not succeeded,
+  3. then a user name that has had few such attempts, and root before other names,
+  4. then the newest, whose client has the most time left.
+
+The queue has no limit. Each login is charged to its connection, and leaves with its client.
 
 Invariants:
   1. The order reveals neither whether a user exists, nor whether an unchecked password is right.
-  2. At most PASSWORDS_WAITING_MAX logins wait, and about COUNTS_MAX counts are kept.
+  2. About COUNTS_MAX counts are kept, and at most twice as many penalties.
 """
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from functools import cached_property
 from itertools import count
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 from kvnode.base.connections.source_address import SocketAddress, host_of, source_of
-from kvnode.base.limits import PASSWORDS_WAITING_MAX
 
 COUNTS_MAX = 8192
 FEW_ATTEMPTS = 4
+WRONG_PENALTY = 1.0
+RIGHT_PENALTY = 0.001  # so that a flood of right passwords can't keep other addresses waiting
+
+_Item = TypeVar("_Item", bound=Hashable)
+_Rank = TypeVar("_Rank", bound=tuple[float, ...])
 
 
-class LoginAttempt(NamedTuple):
+@dataclass(eq=False, repr=False)
+class LoginAttempt:
     """One login. `stored` is the user's hash, or None for an unknown user."""
 
     peer: SocketAddress
     name: str
     password: bytes
     stored: bytes | None
-    done: Callable[[bool | None], None]
-    """Gets whether the password matches, or None if the login was dropped unchecked."""
+    done: Callable[[bool], None]
+    """Gets whether the password matches."""
+
+    @cached_property
+    def source(self) -> str:
+        return source_of(host_of(self.peer))
 
 
-class _Rank(NamedTuple):
-    """Orders the logins of one address. The lowest goes first."""
-
+class _LoginRank(NamedTuple):
     is_known_wrong: bool
     connection_attempts: int
     name_has_many_attempts: bool
@@ -50,69 +64,122 @@ class _Rank(NamedTuple):
     negated_arrival: int
 
 
-def _count_keys(attempt: LoginAttempt) -> tuple[str, Hashable, Hashable]:
-    """Returns the keys that count an attempt's address, connection and user name."""
-    source = source_of(host_of(attempt.peer))
-    return source, ("connection", attempt.peer), hash((source, attempt.name))
+class _Ranking(Generic[_Item, _Rank]):
+    """Items in the order of their ranks, the lowest first. No two ranks may be equal."""
+
+    def __init__(self) -> None:
+        self.ranks: dict[_Item, _Rank] = {}
+        self.order: list[tuple[_Rank, _Item]] = []
+
+    def place(self, item: _Item, rank: _Rank) -> None:
+        """Adds an item, or moves it."""
+        self.discard(item)
+        self.ranks[item] = rank
+        insort(self.order, (rank, item))
+
+    def discard(self, item: _Item) -> None:
+        if item in self.ranks:
+            del self.order[bisect_left(self.order, (self.ranks.pop(item), item))]
+
+    def check(self) -> None:
+        assert self.order == sorted((rank, item) for item, rank in self.ranks.items())
+
+
+def _count_keys(attempt: LoginAttempt) -> tuple[Hashable, Hashable]:
+    """Returns the keys that count an attempt's connection and user name."""
+    return ("connection", attempt.peer), hash(("name", attempt.source, attempt.name))
 
 
 def _password_key(attempt: LoginAttempt) -> int:
-    return hash((attempt.name, attempt.password))
+    return hash((attempt.name, attempt.password, attempt.stored))
 
 
 class LoginQueue:
     def __init__(self) -> None:
-        self.waiting: dict[str, list[tuple[_Rank, LoginAttempt]]] = {}
-        """The logins of each address with their ranks, the best first."""
-        self.size = 0
+        self.waiting: dict[str, _Ranking[LoginAttempt, _LoginRank]] = {}
+        """The logins of each address that has some."""
+        self.sources: _Ranking[str, tuple[float, int]] = _Ranking()
         self.counts: Counter[Hashable] = Counter()
+        self.penalties: dict[str, float] = {}
+        """What the checked logins add to the score of each address."""
         self.arrivals = count()
+        self.checks = count(1)
 
-    def add(self, attempt: LoginAttempt) -> LoginAttempt | None:
-        """Queues a login. If the queue is full, removes and returns the least preferred one."""
-        if len(self.counts) > COUNTS_MAX:
-            self.counts = Counter({key: n // 2 for key, n in self.counts.items() if n > 1})
-        counts = self.counts
-        source, connection, name = _count_keys(attempt)
-        rank = _Rank(
-            is_known_wrong=_password_key(attempt) in counts,
-            connection_attempts=counts[connection],
-            name_has_many_attempts=counts[name] > FEW_ATTEMPTS,
+    def add(self, attempt: LoginAttempt) -> None:
+        connection, name = _count_keys(attempt)
+        rank = _LoginRank(
+            is_known_wrong=_password_key(attempt) in self.counts,
+            connection_attempts=self.counts[connection],
+            name_has_many_attempts=self.counts[name] > FEW_ATTEMPTS,
             is_not_root=attempt.name != "root",
             negated_arrival=-next(self.arrivals),
         )
-        counts.update([source, connection, name])
-        insort(self.waiting.setdefault(source, []), (rank, attempt))
-        self.size += 1
-        if self.size <= PASSWORDS_WAITING_MAX:
-            return None
-        busiest = max(self.waiting, key=counts.__getitem__)
-        return self._remove(busiest, position=-1)
+        self._count(connection, name)
+        self.waiting.setdefault(attempt.source, _Ranking()).place(attempt, rank)
+        self._place_source(attempt.source)
 
     def take(self) -> LoginAttempt:
         """Removes and returns the most preferred login. One must be waiting."""
-        quietest = min(reversed(self.waiting), key=self.counts.__getitem__)
-        return self._remove(quietest, position=0)
-
-    def _remove(self, source: str, position: int) -> LoginAttempt:
-        _, attempt = self.waiting[source].pop(position)
-        self.size -= 1
-        if not self.waiting[source]:
-            del self.waiting[source]
+        _, source = self.sources.order[0]
+        logins = self.waiting[source]
+        rank, attempt = logins.order[0]
+        # Its password may have failed since it arrived.
+        while not rank.is_known_wrong and _password_key(attempt) in self.counts:
+            logins.place(attempt, rank._replace(is_known_wrong=True))
+            rank, attempt = logins.order[0]
+        self.remove(attempt)
         return attempt
+
+    def remove(self, attempt: LoginAttempt) -> bool:
+        """Removes a login, which still counts as an attempt. Returns whether it was waiting."""
+        logins = self.waiting.get(attempt.source)
+        if logins is None or attempt not in logins.ranks:
+            return False
+        logins.discard(attempt)
+        if not logins.order:
+            del self.waiting[attempt.source]
+        self._place_source(attempt.source)
+        return True
 
     def on_checked(self, attempt: LoginAttempt, matches: bool) -> None:
         """Records the result for a login that `take` has returned."""
-        if not self.size:
+        if not self.waiting:
             self.counts.clear()
+            self.penalties.clear()
         elif matches:
             self.counts.subtract(key for key in _count_keys(attempt) if self.counts[key])
+            self._penalize(attempt.source, RIGHT_PENALTY)
         else:
-            self.counts[_password_key(attempt)] += 1
+            self._count(_password_key(attempt))
+            self._penalize(attempt.source, WRONG_PENALTY)
+
+    def _count(self, *keys: Hashable) -> None:
+        if len(self.counts) > COUNTS_MAX:
+            self.counts = Counter({key: n // 2 for key, n in self.counts.items() if n > 1})
+        self.counts.update(keys)
+
+    def _penalize(self, source: str, penalty: float) -> None:
+        self.penalties[source] = self.penalties.get(source, 0) + penalty
+        self._place_source(source)
+        if next(self.checks) % COUNTS_MAX == 0:
+            earlier = self.penalties
+            self.penalties = {key: n / 2 for key, n in earlier.items() if n >= 2 * WRONG_PENALTY}
+            for key in earlier:
+                self._place_source(key)
+
+    def _place_source(self, source: str) -> None:
+        logins = self.waiting.get(source)
+        if logins is None:
+            self.sources.discard(source)
+            return
+        score = self.penalties.get(source, 0) + min(len(logins.order), FEW_ATTEMPTS)
+        rank, _ = logins.order[0]
+        self.sources.place(source, (score, rank.negated_arrival))
 
     def check(self) -> None:
-        """Asserts the invariants. For tests."""
-        assert self.size == sum(map(len, self.waiting.values())), "logins are miscounted"
-        assert self.size <= PASSWORDS_WAITING_MAX
+        """Asserts that the rankings agree. For tests."""
+        assert self.sources.ranks.keys() == self.waiting.keys(), "an address has no place"
+        self.sources.check()
         for logins in self.waiting.values():
-            assert logins and logins == sorted(logins)
+            assert logins.order
+            logins.check()

@@ -3,20 +3,31 @@
 A check deliberately costs about 50 ms of CPU, so it runs in a low-priority thread without the GIL.
 Logins wait in `login_queue`. New passwords, which only root can set, don't wait for them.
 
+etcd's Go client logs in for each stream that it opens, so a restart makes all clients log in at
+once. A password that bcrypt has accepted is therefore remembered, as a *proof*: a keyed digest of
+the password and the user's stored hash.
+
 Invariants:
   1. A wrong password and an unknown user take the same time.
-  2. Only hashes leave this module, never passwords.
+  2. Only hashes leave this module, never passwords or proofs.
+  3. A proof is consulted only when a login's turn has come and a thread is free. A miss then takes
+     that thread for a whole check, even if its client leaves. Otherwise a stranger could tell a
+     wrong guess by the lack of a quick answer, without paying for it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import secrets
+import time
+from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from hashlib import blake2s
 
-from kvnode.base.limits import PASSWORDS_WAITING_MAX
+from kvnode._core.shared import metrics
 from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 from kvnode.server.gateway.turns import lower_thread_priority
 
@@ -25,6 +36,34 @@ BYTES_MAX = 72
 COST_DEFAULT = 10
 COST_MIN = 4
 COST_MAX = 31
+PROOFS_MAX = 16_384  # 3 MiB
+SLICE_SECONDS = 0.005  # for proven logins, in one iteration of the loop
+
+Cancel = Callable[[], object]
+
+
+class Proofs:
+    """The last password that bcrypt has accepted for each stored hash."""
+
+    def __init__(self) -> None:
+        self.key = secrets.token_bytes(32)
+        self.digests: OrderedDict[bytes, bytes] = OrderedDict()
+        """The proofs by the digest of their stored hash, the least recently used first."""
+
+    def _digests_of(self, attempt: LoginAttempt) -> tuple[bytes, bytes]:
+        stored = blake2s(attempt.stored or b"", key=self.key).digest()
+        return stored, blake2s(stored + attempt.password, key=self.key).digest()
+
+    def has(self, attempt: LoginAttempt) -> bool:
+        stored, proof = self._digests_of(attempt)
+        return secrets.compare_digest(self.digests.get(stored, b""), proof)
+
+    def add(self, attempt: LoginAttempt) -> None:
+        stored, proof = self._digests_of(attempt)
+        self.digests[stored] = proof
+        self.digests.move_to_end(stored)
+        if len(self.digests) > PROOFS_MAX:
+            self.digests.popitem(last=False)
 
 
 class PasswordHasher:
@@ -34,50 +73,81 @@ class PasswordHasher:
         self.loop = loop
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
         self.logins = LoginQueue()
-        self.open_hashes = 0
+        self.proofs = Proofs()
+        self.slice_is_due = False
+        self.new_passwords: OrderedDict[Callable[[bytes], None], bytes] = OrderedDict()
+        """Those that wait to be hashed, by their `done` callbacks."""
         self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2)  # started on demand
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
+        self.free_hashes = self.free_threads  # so a login waits for at most one new hash
         self.dummy_hash = b""
 
-    def create_hash(self, password: str, done: Callable[[bytes], None]) -> bool:
-        """Call done(hash) later, or return False if the queue is full. Raises ValueError."""
+    def create_hash(self, password: str, done: Callable[[bytes], None]) -> Cancel:
+        """Call done(hash) later, unless it is cancelled before its turn. Raises ValueError."""
         encoded = password.encode()
         if len(encoded) > BYTES_MAX:
             raise ValueError("bcrypt: password length exceeds 72 bytes")
-        if self.open_hashes >= PASSWORDS_WAITING_MAX:
-            return False
+        self.new_passwords[done] = encoded
+        self._hash_next()
+        return lambda: self.new_passwords.pop(done, None)
 
-        def hashed(result: asyncio.Future[bytes]) -> None:
-            self.open_hashes -= 1
-            done(result.result())
+    def _hash_next(self) -> None:
+        if self.free_hashes and self.new_passwords:
+            self.free_hashes -= 1
+            done, password = self.new_passwords.popitem(last=False)
+            hashing = self.loop.run_in_executor(self.threads, self._hash, password)
+            hashing.add_done_callback(partial(self._on_hashed, done))
 
-        self.open_hashes += 1
-        self.loop.run_in_executor(self.threads, self._hash, encoded).add_done_callback(hashed)
-        return True
+    def _on_hashed(self, done: Callable[[bytes], None], result: asyncio.Future[bytes]) -> None:
+        self.free_hashes += 1
+        self._hash_next()
+        done(result.result())
 
-    def verify(self, attempt: LoginAttempt) -> None:
-        """Call `attempt.done`, now or later. Its password has at most BYTES_MAX bytes."""
-        dropped = self.logins.add(attempt)
-        self._verify_next()
-        if dropped is not None:
-            dropped.done(None)
+    def verify(self, attempt: LoginAttempt) -> Cancel:
+        """Call `attempt.done` later, unless it is cancelled before its turn. Its password has at
+        most BYTES_MAX bytes."""
+        self.logins.add(attempt)
+        self._verify_soon()
+        return partial(self._cancel, attempt)
 
-    def _verify_next(self) -> None:
-        if self.free_threads and self.logins.size:
-            self.free_threads -= 1
+    def _cancel(self, attempt: LoginAttempt) -> None:
+        if self.logins.remove(attempt):
+            metrics.LOGINS_DROPPED.add()
+
+    def _can_verify(self) -> bool:
+        return bool(self.free_threads and self.logins.waiting)
+
+    def _verify_soon(self) -> None:
+        if self._can_verify() and not self.slice_is_due:
+            self.slice_is_due = True
+            self.loop.call_soon(self._verify_slice)
+
+    def _verify_slice(self) -> None:
+        """Give the next logins their turns. It goes by the clock, because `done` may sign a JWT."""
+        self.slice_is_due = False
+        until = time.monotonic() + SLICE_SECONDS
+        while self._can_verify() and time.monotonic() < until:
             attempt = self.logins.take()
-            self.loop.run_in_executor(
-                self.threads,
-                self._matches,
-                attempt.password,
-                attempt.stored,
-            ).add_done_callback(partial(self._on_checked, attempt))
+            if self.proofs.has(attempt):
+                self._finish(attempt, matches=True)
+            else:
+                self.free_threads -= 1
+                checking = self.loop.run_in_executor(
+                    self.threads, self._matches, attempt.password, attempt.stored
+                )
+                checking.add_done_callback(partial(self._on_checked, attempt))
+        self._verify_soon()
 
     def _on_checked(self, attempt: LoginAttempt, result: asyncio.Future[bool]) -> None:
         self.free_threads += 1
-        self.logins.on_checked(attempt, result.result())
-        self._verify_next()
-        attempt.done(result.result())
+        self._verify_soon()
+        self._finish(attempt, result.result())
+
+    def _finish(self, attempt: LoginAttempt, matches: bool) -> None:
+        if matches:
+            self.proofs.add(attempt)
+        self.logins.on_checked(attempt, matches)
+        attempt.done(matches)
 
     def _hash(self, password: bytes) -> bytes:
         import bcrypt
@@ -97,6 +167,6 @@ class PasswordHasher:
     def check(self) -> None:
         """Assert the invariants. For tests."""
         self.logins.check()
-        assert 0 <= self.open_hashes <= PASSWORDS_WAITING_MAX
-        assert self.free_threads >= 0
-        assert not (self.free_threads and self.logins.size), "a login waits beside a free thread"
+        assert self.free_threads >= 0 and self.free_hashes >= 0
+        assert not (self.free_hashes and self.new_passwords), "a new password was forgotten"
+        assert self.slice_is_due or not self._can_verify(), "a login waits beside a free thread"

@@ -14,6 +14,7 @@ from kvnode._core.admission.admission import Login
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
+from kvnode.api.node import Caller
 from kvnode.base.codes import USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.limits import SESSION_WINDOW
@@ -22,6 +23,7 @@ from kvnode.base.wire.protocol import VERSION, Limit
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.native.password_requests import PasswordRequests
 
 CLIENT_NAME_CHARS_MAX = 64
 NO_SESSION = 0
@@ -45,8 +47,8 @@ def peer_of(conns: NativeConnections, conn: int, generation: int) -> SocketAddre
         return None
 
 
-@dataclass
-class HelloExchange:
+@dataclass(eq=False)
+class HelloExchange(Caller):
     """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session.
 
     A step that has to wait passes the next one as a callback. The steps run in this order. Those
@@ -65,13 +67,16 @@ class HelloExchange:
     conn: int
     generation: int
     member: LocalMember
+    passwords: PasswordRequests
     batch_bytes_max: int
     login: Login | None = None
     """Set if the client has shown a token, which may expire."""
-    peer: SocketAddress = field(init=False)
     hello: kvnodepb.Hello = field(init=False)
     user: int = field(init=False)
     token: str = field(init=False)
+
+    def peer(self) -> SocketAddress:
+        return peer_of(self.conns, self.conn, self.generation)
 
     def reject(self, code: int, detail: str = "") -> None:
         self.conns.reject(self.conn, self.generation, code, detail.encode())
@@ -80,7 +85,6 @@ class HelloExchange:
         return guard_connection(self.conns, self.conn, self.generation, step)
 
     def start(self, body: bytes) -> None:
-        self.peer = peer_of(self.conns, self.conn, self.generation)
         try:
             self.hello = hello = kvnodepb.Hello.FromString(body)
         except DecodeError:
@@ -98,6 +102,7 @@ class HelloExchange:
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
+            self.passwords.add((self.conn, self.generation), self, len(body), self.on_disconnected)
             self.member.wait_read_index(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
@@ -109,7 +114,7 @@ class HelloExchange:
         if code:
             self.reject(code, "can't look up the user")
         elif not hello.token:
-            users.log_in(hello.user, hello.password, self.peer, self.guarded(self.on_login))
+            users.log_in(hello.user, hello.password, self, self.guarded(self.on_login))
         elif user >= USER_OLD:
             self.reject(Code.INVALID_AUTH_TOKEN)
         else:
@@ -170,6 +175,7 @@ class HelloExchange:
         )
 
     def accept(self, session: int) -> None:
+        self.passwords.remove((self.conn, self.generation), self)
         config = self.member.context.config
         cluster = self.member.cluster
         credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)
@@ -196,5 +202,5 @@ class HelloExchange:
             self.login,
             credit,
             body,
-            self.peer,
+            self.peer(),
         )

@@ -77,7 +77,7 @@ class NativeMember(OneMember):
     def receive(self) -> None:
         assert self.router.poll(60_000)
         self.requests.drain(now_us=1)
-        for _, number, generation, _ in self.conns.take_events():
+        for _, number, generation, *_ in self.conns.take_events():
             self.conns.accept_hello(
                 number, generation, session=0, user=0, login=None, credit=CREDIT_BYTES, body=b""
             )

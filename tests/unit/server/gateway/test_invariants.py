@@ -22,7 +22,7 @@ __all__ = ["gateway", "store"]  # fixtures
         ("paths.leases", {"ticks": [(0.0, 1 << 64)]}, "wrong order"),
         ("paths.hashes", {"wants_turn": True}, "queue of hashes"),
         ("ports.native.admin", {"wants_turn": True}, "disagrees with the requests"),
-        ("ports.member.users.passwords.logins", {"size": 1}, "miscounted"),
+        ("ports.member.users.passwords.logins", {"waiting": {"": None}}, "has no place"),
     ],
 )
 def test_a_wrong_field_is_noticed(

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.base.limits import PASSWORDS_WAITING_MAX
 from kvnode.server.gateway.auth import login_queue
 from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 
@@ -38,22 +37,61 @@ def test_root_is_checked_next(flood: Flood, monkeypatch: pytest.MonkeyPatch) -> 
     for step in range(600):
         root = attempt(HERE, 9000 + step, "root", "right") if step > 90 and step % 9 == 0 else None
         if root:
-            assert queue.add(root) is not root
+            queue.add(root)
         for number in range(5 * step, 5 * step + 5):
-            dropped = queue.add(attempt(*flood(number)))
-            assert dropped is None or dropped is not root
+            queue.add(attempt(*flood(number)))
         taken = queue.take()
         assert root is None or taken is root
         queue.on_checked(taken, taken is root)
-        assert queue.size <= PASSWORDS_WAITING_MAX and len(queue.counts) <= 2004
-        queue.check()
+        assert len(queue.counts) <= 2004
+    queue.check()
 
 
-def test_a_burst_of_right_logins_is_served_and_forgotten() -> None:
+def check_next(queue: LoginQueue) -> LoginAttempt:
+    taken = queue.take()
+    queue.on_checked(taken, taken.password == b"right")
+    return taken
+
+
+def test_a_burst_of_right_logins_is_served_and_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(login_queue, "COUNTS_MAX", 100)
     queue = LoginQueue()
-    burst = [attempt(HERE, port, "al", "right") for port in range(PASSWORDS_WAITING_MAX)]
-    assert not any(map(queue.add, burst))
-    for _ in range(PASSWORDS_WAITING_MAX):
-        burst.remove(taken := queue.take())
-        queue.on_checked(taken, True)
-    assert not (burst or queue.waiting or queue.counts)
+    burst = {attempt(f"host {port % 300}", port, "al", "right") for port in range(1000)}
+    for login in burst:
+        queue.add(login)
+    while burst:
+        burst.remove(check_next(queue))
+        assert len(queue.penalties) <= 200
+    assert not (queue.waiting or queue.counts or queue.penalties)
+    queue.check()
+
+
+@pytest.mark.parametrize("at_once", [1, 2, 500])
+def test_a_crowd_behind_one_address_overtakes_a_stranger(at_once: int) -> None:
+    queue = LoginQueue()
+    for port in range(1000):
+        queue.add(attempt(HERE, port, "al", "right"))
+    guesses = (attempt("10.0.0.2", n, "root", f"p{n}") for n in range(at_once + 6))
+    for _ in range(at_once):
+        queue.add(next(guesses))
+    while HERE in queue.waiting:
+        if check_next(queue).source != HERE:
+            queue.add(next(guesses))  # fails after six guesses
+
+
+def test_an_outdated_password_delays_a_crowd_only_once() -> None:
+    queue = LoginQueue()
+    for port in range(200):
+        queue.add(attempt(HERE, port, "al", "old" if port % 2 else "right"))
+    assert [check_next(queue).password for _ in range(101)].count(b"right") == 100
+
+
+def test_right_passwords_cannot_keep_another_address_waiting() -> None:
+    queue = LoginQueue()
+    for port in range(2):
+        queue.add(attempt(HERE, port, "al", "mistyped"))
+    check_next(queue)
+    for port in range(1100):
+        queue.add(attempt("10.0.0.2", port, "bo", "right"))
+        check_next(queue)
+    assert HERE not in queue.waiting

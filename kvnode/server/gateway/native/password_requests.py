@@ -1,0 +1,52 @@
+"""Charges the native requests that may wait for bcrypt to their connections.
+
+Callers: server/gateway/native/admin and hello. On the etcd port, a call's stream does the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+
+from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.shared import metrics
+from kvnode._core.shared.connection_errors import log
+from kvnode.base.codes import Code
+
+WAITING_BYTES = 6144  # the Python objects of one request, besides its message
+
+ConnectionKey = tuple[int, int]
+"""A connection's number and generation."""
+
+
+class PasswordRequests:
+    def __init__(self, conns: NativeConnections) -> None:
+        self.conns = conns
+        self.open: dict[ConnectionKey, dict[Hashable, tuple[int, Callable[[], None]]]] = {}
+        """What each request is charged, and how to cancel it."""
+
+    def add(
+        self, client: ConnectionKey, request: Hashable, body_bytes: int, cancel: Callable[[], None]
+    ) -> None:
+        """Charge a request until `remove`. If its connection closes first, call `cancel`."""
+        if not self.conns.is_open(*client):
+            cancel()
+            return
+        size = WAITING_BYTES + 2 * body_bytes
+        self.open.setdefault(client, {})[request] = size, cancel
+        if not self.conns.add_charge(*client, size):
+            metrics.CLIENTS_ENDED.add()
+            log.warning("a client was disconnected, because its logins exceed --max-client-bytes")
+            self.conns.reject(*client, Code.TOO_MANY_REQUESTS, b"too many logins at once")
+
+    def remove(self, client: ConnectionKey, request: Hashable) -> None:
+        """Refund a request that was answered, if it is charged."""
+        requests = self.open.get(client, {})
+        if request in requests:
+            size, _ = requests.pop(request)
+            self.conns.add_charge(*client, -size)
+            if not requests:
+                del self.open[client]
+
+    def on_closed(self, client: ConnectionKey) -> None:
+        for _, cancel in self.open.pop(client, {}).values():
+            cancel()

@@ -1,0 +1,128 @@
+"""A proven password skips bcrypt, but no guess is judged without it. The tests run the thread."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any
+
+import bcrypt
+import pytest
+
+from kvnode.server.gateway.auth import passwords
+from kvnode.server.gateway.auth.login_queue import LoginAttempt
+from kvnode.server.gateway.auth.passwords import Cancel, PasswordHasher
+
+STORED = bcrypt.hashpw(b"right", bcrypt.gensalt(4))
+CHANGED = bcrypt.hashpw(b"new", bcrypt.gensalt(4))
+
+
+class Loop:
+    """A loop and one thread for a PasswordHasher."""
+
+    def __init__(self) -> None:
+        self.ready: deque[Callable[[], None]] = deque()
+        self.jobs: deque[Callable[[], None]] = deque()
+        self.call_soon = self.ready.append
+        self.hasher = PasswordHasher(self, 4)  # type: ignore[arg-type]
+        self.hasher.free_threads = self.hasher.free_hashes = 1
+        self.answers: list[bool] = []
+
+    def run_in_executor(self, _: object, work: Callable[..., Any], *arguments: Any) -> Future[Any]:
+        result: Future[Any] = Future()
+        self.jobs.append(lambda: result.set_result(work(*arguments)))
+        return result
+
+    def log_in(self, password: bytes, stored: bytes | None = STORED) -> Cancel:
+        return self.hasher.verify(LoginAttempt(None, "al", password, stored, self.answers.append))
+
+    def run_loop(self) -> None:
+        while self.ready:
+            self.ready.popleft()()
+        self.hasher.check()
+
+    def run_all(self) -> int:
+        """Returns how often bcrypt has run."""
+        count = 0
+        self.run_loop()
+        while self.jobs:
+            count += 1
+            self.jobs.popleft()()
+            self.run_loop()
+        return count
+
+
+@pytest.fixture
+def loop() -> Loop:
+    """The right password has been proven."""
+    made = Loop()
+    made.log_in(b"right")
+    assert made.run_all() == 1 and made.answers.pop()
+    return made
+
+
+def test_a_crowd_with_one_password_costs_one_check() -> None:
+    loop = Loop()
+    for _ in range(5000):
+        loop.log_in(b"right")
+    assert loop.run_all() == 1
+    assert loop.answers == [True] * 5000
+
+
+@pytest.mark.parametrize(
+    ("password", "stored"),
+    [(b"wrong", STORED), (b"", STORED), (b"right", CHANGED), (b"right", None), (b"nobody's", None)],
+    ids=["wrong", "empty", "changed", "deleted", "the dummy's"],
+)
+def test_every_miss_pays_in_full(loop: Loop, password: bytes, stored: bytes | None) -> None:
+    for _ in range(3):
+        loop.log_in(password, stored)
+    assert loop.run_all() == 3
+    assert loop.answers == [False] * 3
+    loop.log_in(b"right")
+    assert loop.run_all() == 0, "a stranger has removed the proof"
+
+
+def test_a_proof_is_not_consulted_before_its_turn(loop: Loop) -> None:
+    guesses = [b"a", b"b", b"c", b"right", b"d"]
+    for guess in guesses:
+        loop.log_in(guess)
+    for answered in (0, 1, 2):
+        loop.run_loop()
+        assert loop.answers == [False] * answered
+        loop.jobs.popleft()()
+    loop.run_all()
+    assert loop.answers == [guess == b"right" for guess in guesses]
+
+
+def test_cancelled_guesses_reveal_nothing(loop: Loop) -> None:
+    """The first one keeps the thread, and the others leave unchecked."""
+    for guess in (b"a", b"b", b"right", b"c"):
+        cancel = loop.log_in(guess)
+        loop.run_loop()
+        cancel()
+    assert not loop.answers and not loop.hasher.logins.waiting
+    assert loop.run_all() == 1 and loop.answers == [False]
+
+
+@pytest.mark.parametrize(("limit", "checks"), [(2, 1), (1, 2)])
+def test_proofs_are_bounded(
+    loop: Loop, monkeypatch: pytest.MonkeyPatch, limit: int, checks: int
+) -> None:
+    monkeypatch.setattr(passwords, "PROOFS_MAX", limit)
+    loop.log_in(b"new", CHANGED)
+    loop.log_in(b"right")
+    assert loop.run_all() == checks
+
+
+def test_new_passwords_wait_and_let_logins_pass(loop: Loop) -> None:
+    hashes: list[bytes] = []
+    cancels = [loop.hasher.create_hash("pw", lambda made: hashes.append(made)) for _ in range(400)]
+    loop.log_in(b"new", CHANGED)
+    loop.run_loop()
+    assert len(loop.jobs) == 2
+    for cancel in cancels[1:-1]:
+        cancel()
+    loop.run_all()
+    assert len(hashes) == 2
