@@ -54,7 +54,9 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.users = FakeUsers()
-        self.config = complete({"name": "n1", "advertise-client-urls": ("http://10.0.0.1:2379",)})
+        self.config = complete(
+            {"name": "n1", "advertise-client-urls": ("http://10.0.0.1:2379",)}, 1 << 40
+        )
         self.member_id, self.cluster_id = 8, 7
         self.table = [
             Member(
