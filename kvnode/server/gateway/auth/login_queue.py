@@ -33,6 +33,7 @@ from kvnode.base.connections.source_address import SocketAddress, host_of, sourc
 
 COUNTS_MAX = 8192
 FEW_ATTEMPTS = 4
+MOVES_MAX = 256  # bounds the work of one `take`
 WRONG_PENALTY = 1.0
 RIGHT_PENALTY = 0.001  # so that a flood of right passwords can't keep other addresses waiting
 
@@ -122,11 +123,12 @@ class LoginQueue:
         """Removes and returns the most preferred login. One must be waiting."""
         _, source = self.sources.order[0]
         logins = self.waiting[source]
-        rank, attempt = logins.order[0]
-        # Its password may have failed since it arrived.
-        while not rank.is_known_wrong and _password_key(attempt) in self.counts:
-            logins.place(attempt, rank._replace(is_known_wrong=True))
+        for _ in range(MOVES_MAX):
             rank, attempt = logins.order[0]
+            if rank.is_known_wrong or _password_key(attempt) not in self.counts:
+                break
+            # Its password has failed since it arrived.
+            logins.place(attempt, rank._replace(is_known_wrong=True))
         self.remove(attempt)
         return attempt
 
