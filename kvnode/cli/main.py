@@ -25,6 +25,7 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 
 from kvnode.base.errors import ArgumentError, KvnodeError
+from kvnode.base.system.utf8_mode import use_utf8
 from kvnode.cli.catalog import COMMANDS, load, load_family
 from kvnode.cli.fault import (
     EXIT_ARGS,
@@ -256,6 +257,7 @@ def _fail(what: str, hint: str, status: int) -> int:
 
 def main() -> None:
     """Runs the console script."""
+    use_utf8()
     # A closed standard stream becomes /dev/null, so that no data file gets its number.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:

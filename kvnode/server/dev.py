@@ -32,6 +32,7 @@ from typing import NamedTuple
 from kvnode.base.connections.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError, require_format
 from kvnode.base.files.folders import names_in
+from kvnode.base.system.utf8_mode import use_utf8
 from kvnode.server.bootstrap.data_directory import lock, refuse_etcd_dir
 from kvnode.server.bootstrap.identity import replace_json
 from kvnode.server.supervisor.banner import command
@@ -381,6 +382,7 @@ def main() -> int:
     from kvnode.server.supervisor import supervisor
     from kvnode.server.supervisor.forked import die_with
 
+    use_utf8()
     die_with(int(sys.argv[1]))
     try:
         loaded = load_config(sys.argv[2:], {})

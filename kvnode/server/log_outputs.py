@@ -33,7 +33,7 @@ class LogFile(WatchedFileHandler):
     """Appends to `path`. Raises OSError when it can't be opened."""
 
     def __init__(self, path: str, rotation: LogRotation | None = None) -> None:
-        super().__init__(path, encoding="utf-8")
+        super().__init__(path, encoding="utf-8", errors="backslashreplace")
         self.rotation = rotation
 
     def emit(self, record: logging.LogRecord) -> None:

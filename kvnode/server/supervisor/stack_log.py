@@ -25,6 +25,7 @@ from pathlib import Path
 
 from kvnode import __version__
 from kvnode._core.shared import stack_dumps
+from kvnode.base.system import utf8_mode
 from kvnode.base.system.thread_activity import share_dump_time
 from kvnode.config.node_config import Config
 from kvnode.server.log_outputs import set_up_log
@@ -64,7 +65,7 @@ class StackLog:
         log_format = "json" if config.log_json else "console"
         settings = json.dumps([log_format, config.log_level, *config.log_outputs])
         # -P keeps Python from importing modules from the current directory.
-        reporter = [sys.executable, "-P", "-m", __name__, settings]
+        reporter = [*utf8_mode.PYTHON, "-P", "-m", __name__, settings]
         stack_dumps.install(sender.detach(), receiver.fileno(), reporter, share_dump_time())
         return cls(receiver)
 
