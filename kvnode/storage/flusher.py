@@ -47,6 +47,7 @@ from kvnode._core.storage.store_txn import TREE_META, StoreError
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
+from kvnode.base.system import address_space
 from kvnode.base.system.thread_activity import ActivityMonitor
 from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space
@@ -59,7 +60,6 @@ log = logging.getLogger("applier")
 
 # Two tables of this part of the memory leave a fifth for the transaction that is running.
 TABLE_PART = 0.4
-GROWTH_FACTOR = 2
 # A failing write fills the disk for a moment, so it is rarely repeated unless there is more space.
 RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
@@ -177,7 +177,7 @@ class LmdbFlushTarget:
         if not self.store.map_full:
             return False
         before = self.store.info()["map_bytes"]
-        self.store.grow(before * GROWTH_FACTOR)
+        self.store.grow(before + address_space.spare_bytes(before))
         fields = {"from-bytes": before, "to-bytes": self.store.info()["map_bytes"]}
         log.info("enlarged the database", extra={"fields": fields})
         return True

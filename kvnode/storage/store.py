@@ -28,6 +28,7 @@ from kvnode._core.storage.store_txn import TREE_COUNT, TREE_META, ReadTxn
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
+from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
 from kvnode.storage import layout
 from kvnode.storage.disk import files
@@ -51,8 +52,18 @@ def is_damage(error: Exception) -> bool:
 
 
 def map_bytes(quota_bytes: int) -> int:
-    """Returns the address space to reserve: enough that the database rarely has to grow."""
+    """Returns the address space that is wanted for growth: enough that a map is rarely full."""
     return min(max(MAP_BYTES_MIN, MAP_QUOTA_FACTOR * quota_bytes), MAP_BYTES_MAX)
+
+
+def fitting_map_bytes(data: Path, growth: int) -> int:
+    """Returns the size of a map for a database's file, and for as much of `growth` as fits.
+
+    Never let LMDB choose: it takes the largest map that the file has had on any machine.
+    Errors: AddressSpaceError, OSError.
+    """
+    file_bytes = data.stat().st_size
+    return file_bytes + address_space.spare_bytes(growth, beside=file_bytes)
 
 
 class LockedDatabase(LmdbStore):
@@ -79,9 +90,10 @@ def open_lmdb(
         on_error.callback(use.close)
         flushed = layout.require_flushed(folder)
         _check_length(folder / DATA, flushed)
-        size = map_bytes(quota_bytes)
-        if readonly:  # LMDB can't remap while an export reads, so map all that the disk can hold
-            size = max(size, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
+        growth = map_bytes(quota_bytes)
+        if readonly:  # LMDB can't remap while an export reads, so ask for all that the disk holds
+            growth = max(growth, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
+        size = fitting_map_bytes(folder / DATA, growth)
         store = LockedDatabase(folder, size, readonly, create=False, via=via)
         store.hold(use)
         on_error.callback(store.close)
@@ -137,7 +149,7 @@ def create_generation(
     """Creates a database, lets `fill` write to it, and seals it. Durability: on return."""
     folder = folder_of(root, generation)
     folder.mkdir(mode=0o700)
-    with closing(LmdbStore(folder, map_bytes(quota_bytes))) as store:
+    with closing(LmdbStore(folder, address_space.free_bytes(map_bytes(quota_bytes)))) as store:
         if fill is not None:
             fill(store)
         seal(store, folder)

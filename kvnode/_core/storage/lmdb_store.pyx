@@ -64,6 +64,7 @@ DAMAGED = damaged.decode()
 cdef enum:
     CRC_BYTES = 4
     IDLE_READS_MAX = 64
+    SPARE_PART = 4  # a reader that has to remap allows for a quarter of further growth
     RELEASE_CHUNK_BYTES = 16 << 20
     FIRST_TREES = 11  # those of the first format, which every database has
     MAIN_DBI = 1  # LMDB's list of the trees
@@ -330,11 +331,18 @@ cdef int renew(LmdbEnv *env, LmdbTxn *txn, int trees) noexcept nogil:
 
 
 cdef int adopt_map(LmdbEnv *env) noexcept nogil:
-    """Remaps after another process grew the database, unless the old mapping is still in use."""
+    """Remaps after another process grew the database, unless the old mapping is still in use.
+
+    The size that LMDB has recorded may be from a machine with more address space.
+    """
+    cdef MDB_envinfo info
+    cdef size_t pages
     cdef int rc = MDB_MAP_RESIZED
     pthread_mutex_lock(&env.lock)
     if env.active_reads == 1 and not env.writing:
-        rc = mdb_env_set_mapsize(env.mdb, 0)
+        mdb_env_info(env.mdb, &info)
+        pages = info.me_last_pgno + 1
+        rc = mdb_env_set_mapsize(env.mdb, (pages + pages // SPARE_PART) * env.page_bytes)
         env.address = NULL
     pthread_mutex_unlock(&env.lock)
     return rc
@@ -740,9 +748,9 @@ cdef class LmdbStore(Store):
         cdef size_t begin
         path = os.path.join(self.real_path, "data.mdb")
         self.env.address = NULL
-        with open("/proc/self/maps") as lines:
+        with open("/proc/self/maps", "rb") as lines:
             for line in lines:
-                fields = line.rstrip("\n").split(maxsplit=5)
+                fields = os.fsdecode(line).rstrip("\n").split(maxsplit=5)
                 if len(fields) == 6 and fields[5] == path:
                     begin, end = (int(address, 16) for address in fields[0].split("-"))
                     self.env.address = <char *>begin

@@ -27,13 +27,15 @@ tests/unit/core/storage/test_memtable.py checks each of them.
 
 import os
 
-from libc.errno cimport errno
+from libc.errno cimport ENOMEM, errno
 from libc.string cimport memcmp, memcpy
 from posix.mman cimport MAP_FAILED, MAP_SHARED, PROT_READ, PROT_WRITE, mmap, munmap
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
 from kvnode._core.storage.store cimport ST_FAILED, ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.storage.store_txn cimport WriteTxn
+
+from kvnode.base.system.address_space import AddressSpaceError
 
 cdef extern from * nogil:
     """
@@ -329,7 +331,7 @@ cdef class Memtable:
 
     capacity_bytes: if not 0, formats the empty file as a writable table of at most this size.
     seed: a secret random number for the new table's hash function and skip lists.
-    Errors: OSError.
+    Errors: AddressSpaceError, OSError.
     """
 
     def __cinit__(self, int fd, uint64_t capacity_bytes=0, uint64_t seed=0):
@@ -345,6 +347,8 @@ cdef class Memtable:
         self.inode = file.st_ino
         cdef void *address = mmap(NULL, file.st_size, protection, MAP_SHARED, fd, 0)
         if address == MAP_FAILED:
+            if errno == ENOMEM:
+                raise AddressSpaceError("a memtable", file.st_size)
             raise OSError(errno, f"can't map a memtable: {os.strerror(errno)}")
         self.mapped_bytes = file.st_size
         table.header = <MemtableHeader *>address

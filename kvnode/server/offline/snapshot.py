@@ -21,6 +21,7 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
 from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.limits import MIB
+from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
 from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.frames import ENTRY
@@ -46,7 +47,8 @@ def save_stopped(data_dir: str, path: Path) -> int:
     """
     with stopped_log(data_dir) as wal, closing(MemtableRegistry()) as registry:
         database, generation = open_database(NodeLayout(data_dir).state)
-        store = LayeredStore(database, registry, generation, TABLE_BYTES, random_u64())
+        table_bytes = address_space.spare_bytes(TABLE_BYTES)
+        store = LayeredStore(database, registry, generation, table_bytes, random_u64())
         with closing(store):
             revision = apply_log(store, wal).revision
             with store.begin_read() as txn, atomic_file(path, shared=True) as file:

@@ -50,7 +50,7 @@ from kvnode.storage.layout import (
     remove_folder,
 )
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail, decode_tail
-from kvnode.storage.store import map_bytes
+from kvnode.storage.store import MAP_ONLY_THE_FILE
 
 SYNC_BYTES = 16 * MIB
 UNSYNCED_BYTES_MAX = 128 * MIB  # reached when the disk is slower than the network
@@ -170,7 +170,7 @@ class IncomingFolder:
         os.ftruncate(self._fd, tail.database_bytes)
         os.fsync(self._fd)
         hit("snapshot-checked")
-        with closing(LmdbStore(self.path, map_bytes(quota_bytes=0), create=False)) as store:
+        with closing(LmdbStore(self.path, MAP_ONLY_THE_FILE, create=False)) as store:
             saved = seal(store, self.path)
         if (saved.index, saved.term) != (self.name.index, self.name.term):
             files.remove_durably(self.path / FLUSHED)

@@ -247,7 +247,7 @@ def test_a_flush_grows_a_full_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         txn.put(TREE_KEYS, b"large", bytes(5 * MIB))
         txn.commit()
     database.flusher.flush_now()
-    assert database.store.base.info()["map_bytes"] == 8 * MIB
+    assert database.store.base.info()["map_bytes"] // MIB == 8
     assert content(database.store.base)[-1] == [(b"large", bytes(5 * MIB))]
     database.close()
 
