@@ -21,8 +21,8 @@ def functions() -> Callable[[str], int | None]:
     Errors: KvnodeError unless exactly one libzmq is loaded.
     """
     zmq.zmq_version()
-    with open("/proc/self/maps") as maps:
-        mapped = {line.split(maxsplit=5)[-1].strip() for line in maps}
+    with open("/proc/self/maps", "rb") as maps:
+        mapped = {os.fsdecode(line.split(maxsplit=5)[-1].strip()) for line in maps}
     paths = sorted(path for path in mapped if os.path.basename(path).startswith("libzmq"))
     if len(paths) != 1:
         raise KvnodeError(f"expected one loaded libzmq, found {paths or 'none'}")

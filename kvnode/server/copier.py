@@ -12,8 +12,8 @@ Invariants:
   1. In a node, the `lmdb` package opens databases only in this process, and kvnode's own binding
      never does.
   2. The average rate since the start exceeds the limit by at most one chunk.
-  3. With `writes_back`, at most WINDOW_BYTES are written but not yet on the disk. This keeps the
-     final sync short, and also any sync of the log that has to wait for this file's data.
+  3. With `writes_back`, at most WINDOW_BYTES are written but not yet on the disk, if the system has
+     sync_file_range. This keeps the final sync short, and any sync of the log that waits for it.
   4. The copy fails rather than fill the disk, or become larger than the database.
   5. The read transaction has ended before the outcome is sent.
 """
@@ -21,7 +21,6 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import fcntl
 import os
 import re
@@ -30,6 +29,7 @@ import socket
 import time
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import lmdb
@@ -39,18 +39,20 @@ from kvnode._core.storage.lmdb_store import engine_version
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import private
-from kvnode.base.limits import KIB, MIB
+from kvnode.base.limits import KIB, MAP_BYTES_MIN, MIB
+from kvnode.base.system import system_calls
+from kvnode.base.system.priority import lower_thread_priority
 from kvnode.storage.database_copy import PACKET_BYTES_MAX, CopyOutcome, CopyRequest
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import write_at
 from kvnode.storage.layout import DATA
+from kvnode.storage.store import fitting_map_bytes
 
 CHUNK_BYTES = 256 * KIB
 WINDOW_BYTES = 2 * MIB
 PIPE_BYTES = MIB  # LMDB writes this much at once
 _WAIT_BEFORE, _WRITE, _WAIT_AFTER = 1, 2, 4  # the flags of sync_file_range
 _DEVELOPMENT = 70  # LMDB's development branches are called 0.9.70 and 0.9.90
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def check_formats() -> None:
@@ -91,7 +93,7 @@ def serve(link: socket.socket) -> None:
             return
         file = descriptors[0]
         request = CopyRequest.decode(packet)
-        os.nice(request.nice)
+        lower_thread_priority(request.nice)
         try:
             outcome = CopyOutcome(copy_database(request, file, link))
         except (lmdb.Error, DiskError, OSError) as error:
@@ -102,7 +104,7 @@ def serve(link: socket.socket) -> None:
 def copy_database(request: CopyRequest, file: int, link: socket.socket) -> int:
     """Writes the copy to `file` and returns its CRC32C. Errors: lmdb.Error, DiskError, OSError."""
     source = Path(os.fsdecode(request.source))
-    data = source / DATA if source.is_dir() else source
+    data = _data_file(source)
     space = DiskSpace(str(data))
     closed = select.poll()
     closed.register(link, select.POLLIN)
@@ -137,10 +139,14 @@ def copy_stopped(folder: Path, target: Path) -> None:
         raise DiskError(f"{folder} can't be copied: {error}") from None
 
 
+def _data_file(source: Path) -> Path:
+    return source / DATA if source.is_dir() else source
+
+
 def _chunks(source: Path) -> Generator[memoryview, None, None]:
     """Yields the bytes of a copy. A chunk is valid until the next one is requested."""
     read_end, write_end = os.pipe()
-    with contextlib.suppress(PermissionError):  # this user's pipes have reached their limit
+    with contextlib.suppress(OSError):  # this user's pipes may have reached their limit
         fcntl.fcntl(write_end, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
     buffer = memoryview(bytearray(CHUNK_BYTES))
     # The pipe closes first. That makes an unfinished copyfd fail, and ends its transaction.
@@ -153,16 +159,16 @@ def _chunks(source: Path) -> Generator[memoryview, None, None]:
 
 def _compact(source: Path, output: int) -> None:
     """Writes a compacting copy to a pipe or a file, and closes it."""
+    map_size = partial(fitting_map_bytes, _data_file(source), MAP_BYTES_MIN)
     try:
-        # A size of 0 adopts the writer's size.
         with lmdb.open(
-            str(source), map_size=0, subdir=source.is_dir(), readonly=True, create=False
+            str(source), map_size=map_size(), subdir=source.is_dir(), readonly=True, create=False
         ) as env:
             while True:
                 try:
                     return env.copyfd(output, compact=True)
                 except lmdb.MapResizedError:  # it grew before the transaction began
-                    env.set_mapsize(0)
+                    env.set_mapsize(map_size())
     finally:
         os.close(output)
 
@@ -178,7 +184,10 @@ def _write_back(file: int, offset: int, size: int) -> None:
 
 
 def _sync_file_range(file: int, offset: int, size: int, flags: int) -> None:
-    # An error that is reported here is not reported again by the final fsync.
-    if _libc.sync_file_range(file, ctypes.c_int64(offset), ctypes.c_int64(size), flags):
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+    try:
+        system_calls.call("sync_file_range", file, offset, size, flags)
+    except OSError as error:
+        # Without this call, the final fsync does all the work. But that would not report a failed
+        # write again.
+        if error.errno not in system_calls.REFUSALS:
+            raise

@@ -119,11 +119,16 @@ class ProcessContext:
         os.write(self.status_fd, b"no leader\n")
 
 
+def set_title(title: str) -> None:
+    """Sets what `ps` shows. It may have a path that is not UTF-8."""
+    setproctitle.setproctitle(os.fsencode(title).decode(errors="replace"))
+
+
 def set_up_process(title: str, config: Config, layout: NodeLayout) -> None:
     """Sets up a child's title, signals and failpoints. Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     stack_dumps.set_title(title)
-    setproctitle.setproctitle(f"kvnode: {title} [{config.name}] {layout.data}")
+    set_title(f"kvnode: {title} [{config.name}] {layout.data}")
     failpoint.arm(title.partition("-")[0])
 
 

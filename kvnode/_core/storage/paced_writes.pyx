@@ -47,6 +47,8 @@ cdef extern from * nogil:
       struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = SIGRTMIN,
                                .sigev_value.sival_ptr = pace};
       event.sigev_notify_thread_id = syscall(SYS_gettid);
+      // If a sandbox forbids deleting timers, this one would outlive `pace`.
+      if (syscall(SYS_timer_delete, -1) && errno != EINVAL) return 0;
       if (sigaction(SIGRTMIN, &action, NULL)
           || syscall(SYS_timer_create, CLOCK_MONOTONIC, &event, &pace->timer))
         return 0;

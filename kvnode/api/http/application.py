@@ -26,6 +26,7 @@ import json
 import posixpath
 import resource
 import time
+from contextlib import suppress
 from email.utils import formatdate
 from pathlib import Path
 from urllib.parse import quote
@@ -153,7 +154,9 @@ class Application:
         """Serve /debug/vars in the format of Go's expvar."""
         facts = self.site.facts()
         member = self.site.member_id
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB
+        peak = 0
+        with suppress(OSError):  # a sandbox may forbid it
+            peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB
         _, resident_pages, *_ = Path("/proc/self/statm").read_text().split()
         resident = int(resident_pages) * resource.getpagesize()
         descriptors_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -26,7 +26,7 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
 def folders(controller: str, root: Path = Path("/")) -> list[Path]:
     """Returns the folders whose limits hold for this process. Some of them may not exist."""
     try:
-        lines = (root / "proc/self/cgroup").read_text().splitlines()
+        lines = (root / "proc/self/cgroup").read_text(errors="surrogateescape").splitlines()
     except OSError:
         return []
     found = []

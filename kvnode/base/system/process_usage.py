@@ -15,6 +15,7 @@ import re
 import resource
 import time
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -43,20 +44,16 @@ class ProcessUsage:
 
 
 def read_usage(pids: Iterable[int]) -> ProcessUsage:
-    """Returns the current usage. Processes that have exited are skipped."""
+    """Returns the current usage. What /proc doesn't show counts as 0, as does an ended process."""
     cpu = own = files = virtual = 0
     descriptors = 0
     descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     start = 0.0
     for pid in pids:
-        try:
-            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
-            sizes = re.findall(r"(Rss\w+):\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
-            # Since Linux 6.2 the directory's size is its number of entries. Before, it was 0.
-            opened = os.stat(f"/proc/{pid}/fd").st_size or len(os.listdir(f"/proc/{pid}/fd"))
-            limit = max(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 0) or 1 << 30
-        except OSError:
+        fields = _read(f"/proc/{pid}/stat").rpartition(") ")[2].split()
+        if len(fields) <= _VIRTUAL_BYTES:
             continue
+        sizes = re.findall(r"(Rss\w+):\s+(\d+) kB", _read(f"/proc/{pid}/status"))
         cpu += sum(map(int, fields[_CPU_TICKS]))  # its own, and that of children that have exited
         status = {name: int(kib) << 10 for name, kib in sizes}
         started = int(fields[_START_TICKS]) / _TICKS
@@ -64,11 +61,15 @@ def read_usage(pids: Iterable[int]) -> ProcessUsage:
         virtual += int(fields[_VIRTUAL_BYTES])
         own += status.get("RssAnon", 0) + status.get("RssShmem", 0)
         files = max(files, status.get("RssFile", 0))
-        if opened / limit > descriptors / descriptors_max:
-            descriptors = opened
-            descriptors_max = limit
+        with suppress(OSError):
+            # Since Linux 6.2 the directory's size is its number of entries. Before, it was 0.
+            opened = os.stat(f"/proc/{pid}/fd").st_size or len(os.listdir(f"/proc/{pid}/fd"))
+            limit = max(resource.prlimit(pid, resource.RLIMIT_NOFILE)[0], 0) or 1 << 30
+            if opened / limit > descriptors / descriptors_max:
+                descriptors = opened
+                descriptors_max = limit
     boot = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
-    received_bytes, sent_bytes = _octets()
+    traffic = _ip_counters()
     return ProcessUsage(
         cpu_seconds=cpu / _TICKS,
         resident_bytes=own + files,
@@ -76,15 +77,23 @@ def read_usage(pids: Iterable[int]) -> ProcessUsage:
         descriptors=descriptors,
         descriptors_max=descriptors_max,
         start_seconds=round(boot + start, 2),
-        received_bytes=received_bytes,
-        sent_bytes=sent_bytes,
+        received_bytes=traffic.get("InOctets", 0),
+        sent_bytes=traffic.get("OutOctets", 0),
         virtual_bytes_max=resource.getrlimit(resource.RLIMIT_AS)[0] % 2**64,
     )
 
 
-def _octets() -> tuple[int, int]:
-    """Returns the bytes received and sent."""
-    lines = Path("/proc/net/netstat").read_text().splitlines()
-    names, values = (line.split() for line in lines if line.startswith("IpExt:"))
-    found = dict(zip(names, values, strict=True))
-    return int(found["InOctets"]), int(found["OutOctets"])
+def _read(path: str) -> str:
+    """Returns "" for a file that a sandbox hides, or whose process has exited."""
+    with suppress(OSError):
+        return Path(path).read_text(errors="replace")
+    return ""
+
+
+def _ip_counters() -> dict[str, int]:
+    """Returns the counters by name. gVisor has none of them."""
+    rows = [row.split() for row in re.findall(r"^IpExt:(.*)", _read("/proc/net/netstat"), re.M)]
+    with suppress(ValueError):
+        names, values = rows
+        return dict(zip(names, map(int, values), strict=True))
+    return {}

@@ -52,9 +52,9 @@ def read_activity(thread: int) -> Activity:
     try:
         fields = (folder / "stat").read_bytes().rpartition(b") ")[2].split()
         switches = re.findall(rb"ctxt_switches:\s+(\d+)", (folder / "status").read_bytes())
-    except OSError:
+        state = fields[0]
+    except (OSError, IndexError):
         return Activity()
-    state = fields[0]
     cpu_ticks = fields[11:13]  # utime and stime in proc_pid_stat(5)
     steps = sum(map(int, cpu_ticks + switches))
     return Activity(steps, waits_for_disk=state == b"D", is_asleep=state == b"S")

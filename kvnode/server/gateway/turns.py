@@ -3,20 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import threading
 from collections.abc import Callable, Coroutine
 
-NICE = 10
 QUIET_SECONDS = 0.25
 """The shortest period of an idle gateway's timers. A wake-up costs about 0.1 ms of CPU."""
 
 Hook = Callable[[], object]
-
-
-def lower_thread_priority() -> None:
-    """Let the loop take precedence over the calling thread. On Linux, niceness is per thread."""
-    os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)
 
 
 def seconds_to_next(period: float, loop: asyncio.AbstractEventLoop) -> float:

@@ -141,4 +141,7 @@ def announce(
         start = command() + ("" if endpoint == DEFAULT_ENDPOINT else f" --endpoints {endpoint}")
         lines += ["", "Try, in another terminal:"]
         lines += [f"  {start} {args}" for args in ("put greeting hello", "get greeting", "status")]
-    print("\n".join([*lines, "", READY, "ready"]), flush=True)
+    try:
+        print("\n".join([*lines, "", READY, "ready"]), flush=True)
+    except OSError as error:
+        log.warning(f"{READY}, but can't print that: {error.strerror}")

@@ -12,7 +12,6 @@ Invariants:
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import gc
 import os
 import select
@@ -22,12 +21,11 @@ import traceback
 from collections.abc import Callable
 from typing import NoReturn
 
-from kvnode.base.system.system_calls import pidfd_open, pidfd_send_signal
+from kvnode.base.system.system_calls import PR_SET_PDEATHSIG, call, pidfd_open, pidfd_send_signal
 
 HANDLED = (signal.SIGTERM, signal.SIGINT)
 # A new child must not dump its stacks while it still takes itself for the supervisor.
 _BLOCKED_IN_FORK = (*HANDLED, signal.SIGUSR1, signal.SIGQUIT)
-_PR_SET_PDEATHSIG = 1
 
 
 class ForkedProcess:
@@ -45,6 +43,11 @@ class ForkedProcess:
             self.pid = os.fork()
             if self.pid == 0:
                 _run_child(parent, main, release)
+        except OSError as error:
+            raise OSError(
+                f"a node needs more processes, but clone failed ({error.strerror}): allow that "
+                "call, or raise the limit on processes or memory"
+            ) from None
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, former_mask)
         self.pidfd = pidfd_open(self.pid)
@@ -68,9 +71,7 @@ class ForkedProcess:
 
 def die_with(parent: int) -> None:
     """Makes the kernel send this process SIGKILL when its parent exits."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
-        raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
+    call("prctl", PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:
         os._exit(1)  # The parent has already exited.
 

@@ -63,7 +63,7 @@ class StartMonitor:
         """Returns whether the process has run since the last call. A restart does not count."""
         before = self.activities.get(title, {})
         now = self.activities[title] = steps_by_thread(pid)
-        return not now or (pid in before and now != before)
+        return not any(now.values()) or (pid in before and now != before)
 
     def excuse(self, title: str) -> None:
         """Forgets that a process has made no progress."""

@@ -74,6 +74,7 @@ from kvnode.server.process import (
     NodeLayout,
     ProcessContext,
     run_folder,
+    set_title,
     set_up_process,
     short_path,
 )
@@ -85,6 +86,7 @@ from kvnode.server.supervisor.listeners import ListeningSockets, descriptors
 from kvnode.server.supervisor.service_manager import ServiceManager
 from kvnode.server.supervisor.stack_log import StackLog, signal_name
 from kvnode.server.supervisor.start_monitor import StartMonitor, monitor_own_start
+from kvnode.server.supervisor.system_checks import check_run_folder, check_system
 from kvnode.storage.disk.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.quarantine import write_quarantine
@@ -111,6 +113,7 @@ def _create_layout(data: str) -> NodeLayout:
         reader_tables=tuple(names_of(create_files())),
         run=short_path(os.open(folder, os.O_PATH)),
     )
+    check_run_folder(layout.run, data)
     private_folder(layout.state)
     return layout
 
@@ -487,16 +490,16 @@ class Supervisor:
                 process.wait()
 
 
-def _set_title(config: Config) -> None:
+def _set_own_title(config: Config) -> None:
     """Sets the title that `ps` shows. When kvnode runs as `etcd`, the title keeps that name and the
     flags, because scripts and audits look for them."""
     program = os.path.basename(sys.argv[0])
     if program == "etcd":
-        setproctitle.setproctitle(" ".join([program, *without_secrets(sys.argv[1:])]))
+        set_title(" ".join([program, *without_secrets(sys.argv[1:])]))
         setproctitle.setthreadtitle(program)
     else:
         data = os.path.abspath(config.data_dir)
-        setproctitle.setproctitle(f"kvnode: supervisor [{config.name}] {data}")
+        set_title(f"kvnode: supervisor [{config.name}] {data}")
 
 
 def run(config: Config, warnings: Sequence[str] = ()) -> int:
@@ -515,13 +518,18 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
     except OSError as error:
         print(f"kvnode: --log-outputs {error.filename}: {error.strerror}", file=sys.stderr)
         return 2
+    try:
+        check_system(config.memtable_bytes)
+    except CallerError as error:
+        log.critical(str(error))
+        return 2
     stacks = StackLog.install(config)
     for text in warnings:
         log.warning(text)
     if typed_modules.runs_from_source():
         log.warning(f"{typed_modules.SOURCE_VARIABLE} is set, so this node is slower than usual")
     failpoint.arm("supervisor")
-    _set_title(config)
+    _set_own_title(config)
     open_files.raise_limit()
     manager = ServiceManager(os.environ)
     waits_for_members = config.auto_join or bool(config.discovery_endpoints)

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Generic, TypeVar
 
+from kvnode.base.system.priority import lower_thread_priority
+
 Result = TypeVar("Result")
 
 
@@ -62,7 +64,7 @@ class Worker(Generic[Result]):
             os.close(self._event)
 
     def _run(self, nice: int) -> None:
-        os.nice(nice)  # on Linux, this affects only the calling thread
+        lower_thread_priority(nice)
         while job := self._jobs.get():
             try:
                 outcome: Result | Exception | None = job()

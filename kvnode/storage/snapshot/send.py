@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -120,7 +120,8 @@ class OutgoingFile:
 
     def read(self, offset: int, size: int) -> bytes:
         """Reads a chunk and prefetches the next ones. Blocking: on a page cache miss."""
-        os.posix_fadvise(self._fd, offset + size, 4 * size, os.POSIX_FADV_WILLNEED)
+        with suppress(OSError):  # It is only a hint.
+            os.posix_fadvise(self._fd, offset + size, 4 * size, os.POSIX_FADV_WILLNEED)
         data = os.pread(self._fd, size, offset)
         if len(data) != size:
             raise DiskError(f"{self.path} is truncated at {offset + len(data)}")

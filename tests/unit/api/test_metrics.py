@@ -12,6 +12,7 @@ import sys
 import time
 from typing import Any
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.api.metrics import render
@@ -115,6 +116,23 @@ def test_resource_usage_of_this_process() -> None:
     assert use.cpu_seconds > 0 and use.resident_bytes > 1 << 20
     assert 0 < use.descriptors < use.descriptors_max
     assert abs(use.start_seconds - time.time()) < 86400
+
+
+@pytest.mark.parametrize(
+    ("text", "received"),
+    [
+        ("", 0),
+        ("TcpExt: SyncookiesSent\n", 0),  # gVisor
+        ("IpExt: InOctets\n", 0),
+        ("IpExt: InNoRoutes\nIpExt: 1\n", 0),
+        ("IpExt: InOctets OutOctets\nIpExt: 7 8\n", 7),
+    ],
+)
+def test_incomplete_files_in_proc(
+    monkeypatch: pytest.MonkeyPatch, text: str, received: int
+) -> None:
+    monkeypatch.setattr("kvnode.base.system.process_usage._read", lambda path: text)
+    assert read_usage([os.getpid()]).received_bytes == received
 
 
 def test_cpu_time_includes_children_that_have_exited() -> None:

@@ -77,7 +77,7 @@ def test_a_node_refuses_a_libzmq_that_treats_the_option_differently(
         monkeypatch.setattr(zmq, "ROUTER_RAW", zmq.ROUTER_MANDATORY if change == "ignored" else 999)
     monkeypatch.setattr(supervisor, "set_up_log", lambda config: None)
     monkeypatch.setattr(supervisor, "StackLog", Mock())
-    monkeypatch.setattr(supervisor, "_set_title", lambda config: None)
+    monkeypatch.setattr(supervisor, "_set_own_title", lambda config: None)
     monkeypatch.setattr(supervisor, "Supervisor", lambda config: pytest.fail("the node started"))
     assert supervisor.run(Config(data_dir=str(tmp_path))) == 2
     assert problem in caplog.text and "Install a pyzmq" in caplog.text

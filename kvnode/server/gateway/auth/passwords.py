@@ -17,8 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from kvnode.base.limits import PASSWORDS_WAITING_MAX
+from kvnode.base.system.priority import lower_thread_priority
 from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
-from kvnode.server.gateway.turns import lower_thread_priority
 
 BYTES_MAX = 72
 """bcrypt ignores anything after this."""

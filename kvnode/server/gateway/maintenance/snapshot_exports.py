@@ -35,11 +35,12 @@ from kvnode.api.node import ExportChunk
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import HTTP_STALL_SECONDS, KIB, MIB
+from kvnode.base.system.priority import lower_thread_priority
 from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.members import Member
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.maintenance.spool import Spool
-from kvnode.server.gateway.turns import TurnScheduler, lower_thread_priority
+from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.storage.disk.disk_space import DiskSpace
 
 log = logging.getLogger("gateway")

@@ -1,30 +1,14 @@
 """Tests what the proposer does when an allocation fails."""
 
 import os
-import resource
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from tests.oracle.requests import Put
+from tests.support.faults.address_space import address_space_for
 from tests.unit.core.gateway.one_member import OneMember
-
-
-@contextmanager
-def address_space_for(more_bytes: int) -> Iterator[None]:
-    used_bytes = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
-    soft, hard = resource.getrlimit(resource.RLIMIT_AS)
-    resource.setrlimit(resource.RLIMIT_AS, (used_bytes + more_bytes, hard))
-    try:
-        if resource.getrlimit(resource.RLIMIT_AS) == (soft, hard):
-            pytest.skip("the limit is ignored, as under qemu-user")
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_AS, (soft, hard))
 
 
 @pytest.mark.skipif("asan" in os.environ.get("LD_PRELOAD", ""), reason="the sanitizer would abort")
