@@ -171,6 +171,23 @@ def test_growth_of_the_database(tmp_path: Path, env: dict[str, str]) -> None:
         assert node.process_ids() == pids
 
 
+@SLOW
+@pytest.mark.parametrize("gib", [4, 32, 512])
+def test_little_address_space(tmp_path: Path, gib: int) -> None:
+    """The data comes from a machine without a limit. The quota asks for maps of 1 TiB."""
+    with loaded(tmp_path, NO_SPOOL, "--quota-backend-bytes=128GiB") as (node, client):
+        node.stop()
+        node.argv[:0] = ["prlimit", f"--as={gib << 30}"]
+        node.start()
+        pids = node.process_ids()
+        download, expected = paused(node, NO_SPOOL, tmp_path / "a")
+        put_mib(client, b"during", 1)
+        client.defragment(timeout=SECONDS)
+        assert client.range(b"before/", prefix=True, count_only=True).count == DATA_MIB
+        assert download.finish(tmp_path / "b") == expected
+        assert node.process_ids() == pids
+
+
 @pytest.mark.slow(seconds=10)
 @PHASES
 def test_a_snapshot_from_the_leader(tmp_path: Path, env: dict[str, str]) -> None:
