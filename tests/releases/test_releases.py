@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvnode import __version__, connect
+from kvnode import __version__, connect, pipeline
 from kvnode.cli.main import run
 from kvnode.storage import layout, quarantine
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
@@ -110,6 +110,21 @@ def test_the_data_directory_is_served(release: Release) -> None:
     release.check(
         release.files / "data", "resent", "contents", "upgrade", "contents", "protocol", "version"
     )
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("release", ["0.1"], indirect=True)
+def test_the_upgrade_brings_a_store_id(release: Release) -> None:
+    with node_on(release.files / "data") as node:
+        url = f"http://{node.address}"
+        with connect(url, user="root", password=PASSWORD) as client:
+            before = client.store_identity()
+            pipeline.plan(client, {"new": "1"}).save(release.files / "new.plan")
+            assert run(["upgrade", "finish", f"--endpoints={url}", f"--user=root:{PASSWORD}"]) == 0
+            after = client.store_identity()
+            assert pipeline.load_plan(client, release.files / "new.plan").apply().total == 1
+    assert not before.store_id and not before.from_upgrade
+    assert after.store_id and after.from_upgrade and after.cluster_id == before.cluster_id
 
 
 def test_the_saved_plan_is_published(release: Release) -> None:

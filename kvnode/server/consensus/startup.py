@@ -9,10 +9,9 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
-from kvnode._core.shared.counters import WAITING, SharedCounters
+from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.integer_types import Index, MemberID, Term
@@ -185,13 +184,12 @@ def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: Consen
         random=io.random,
         storage=RaftLogStorage(wal),
         configuration=decode_configuration(state.configuration),
-        bootstrap_context=first_table(context),
+        bootstrap_context=first_table(context, io.random),
         configuration_index=Index(state.configuration_index),
         hard_state=HardState(Term(state.term), MemberID(state.vote), Index(state.commit)),
         snapshot_index=Index(state.snapshot_index),
         snapshot_term=Term(state.snapshot_term),
         applied=Index(applied),
-        clients_wait=partial(io.counters.get, WAITING),
         election_ticks=config.election_timeout // config.heartbeat_interval,
         pre_vote=config.pre_vote,
         tail_bytes_max=config.buffers.queue,
