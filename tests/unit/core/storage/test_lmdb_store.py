@@ -72,6 +72,7 @@ if held is not None:
     held.end()
 with store.begin_read() as txn:
     print(txn.entries(2), flush=True)
+assert store.info()["map_bytes"] < 64 << 20, "the recorded size may not fit this machine"
 """
 
 
