@@ -6,10 +6,15 @@ watch_calls handles the clients' requests and drives the hub once per turn. The 
 
 A *cursor* is the next main revision that a watcher must be sent. Watchers with the same cursor form
 a group. The head group reads new revisions, and all other groups lag. One loop serves both, a
-*slice* at a time: it reads records from the lowest cursor on, finds the interests that watch each
+*slice* at a time: it reads records from a group's cursor on, finds the interests that watch each
 key (watch_index), encodes each event once, and then sends. A lag slice serves every group whose
 cursor lies in the range that it read, and merges them. So 10,000 watchers that resume at as many
 revisions cost one pass. A group that reaches the head's cursor joins the head.
+
+The lagging groups fall into *bands* by their distance from the head: up to 8 revisions, up to 64,
+and so on. The bands take turns, so a watcher's wait depends on its own distance, not on older
+watchers. Each band is swept upwards. A group that appears behind the sweep waits for the next one,
+so newcomers can't hold up those that are under way.
 
     watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
@@ -38,7 +43,7 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
-from libc.stdint cimport UINT64_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, UINT64_MAX, uint8_t
 from libc.string cimport memset
 from libcpp.utility cimport pair
 
@@ -468,12 +473,13 @@ cdef class WatchHub:
         return True
 
     cdef bint start_lag(self) except -1:
-        """Starts a slice at the lowest lagging cursor. Returns False if no watcher needs one."""
+        """Starts a slice for a lagging group. Returns False if no watcher needs one."""
         cdef WatcherGroup *group
         cdef Watcher *watcher
         cdef Watcher *rest
         while not self.lagging.empty():
-            group = dereference(self.lagging.begin()).second
+            at = self.next_lagging()
+            group = dereference(at).second
             if group.cursor < self.head.cursor:
                 if group.cursor < self.compacted:
                     self.end_group(group, self.compacted, reason=b"")
@@ -487,9 +493,30 @@ cdef class WatchHub:
                     self.start_scan(AT_LAG, group.cursor, self.head.cursor)
                     return True
             # The group is empty or has caught up.
-            self.lagging.erase(self.lagging.begin())
+            self.lagging.erase(at)
             self.merge(group, &self.head)
         return False
+
+    cdef LaggingEntry next_lagging(self) noexcept:
+        """Gives the next band its turn, and returns the group to serve. There must be a group."""
+        cdef int64_t start
+        while True:
+            self.band = (self.band + 1) % BANDS
+            start = self.band_end(self.band + 1)
+            first = self.lagging.lower_bound(start)
+            ahead = self.lagging.lower_bound(max(start, self.swept[self.band]))
+            if ahead != self.lagging.end() and dereference(ahead).first < self.band_end(self.band):
+                return ahead
+            if first != self.lagging.end() and dereference(first).first < self.band_end(self.band):
+                return first  # a new sweep begins
+
+    cdef int64_t band_end(self, int band) noexcept:
+        """Returns the cursor just above a band. Band 0 is the nearest, and all cursors have one."""
+        if band == 0:
+            return INT64_MAX
+        if band == BANDS:
+            return INT64_MIN
+        return self.head.cursor - (<int64_t> 1 << (band * BAND_BITS))
 
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil:
         """Reads until the slice is full. Returns REC_*, or SCAN_MORE inside a large revision."""
@@ -575,7 +602,7 @@ cdef class WatchHub:
     cdef int end_scan(self) except -1:
         """Selects the groups that the slice serves, and switches from reading to sending."""
         cdef WatcherGroup *group
-        at = self.lagging.begin()
+        at = self.lagging.lower_bound(self.start)
         while self.side == AT_LAG and at != self.lagging.end() and dereference(at).first < self.end:
             group = dereference(at).second
             if group.created_in_slice < self.slice_number:
@@ -615,6 +642,7 @@ cdef class WatchHub:
         if self.side == AT_HEAD:
             self.head.cursor = self.end
         elif not self.served.empty():
+            self.swept[self.band] = self.end
             largest = self.served[0]
             for group in self.served:
                 if group.watchers.n > largest.watchers.n:

@@ -1,0 +1,59 @@
+"""Tests that lagging watchers don't starve each other. Time is counted in turns."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.oracle.watch import WatchSpec
+from tests.support.in_memory.watching import Client, Site
+
+LAST = 2000  # the revision of the only event that the observed watcher wants
+
+
+def long_history(**options: int) -> Site:
+    """Returns a hub that reads about 20 revisions in a turn."""
+    site = Site(slice_work=60, **options)
+    for revision in range(2, LAST):
+        site.writer.write((b"a%d" % revision, b"v"))
+    assert site.write((b"last", b"v")) == LAST
+    return site
+
+
+def turns_until_the_event(client: Client, behind: int, newcomers: list[WatchSpec]) -> int:
+    """Watches from `behind` revisions ago, while the newcomers start again in every fifth turn."""
+    client.watch(WatchSpec(b"last", start=LAST + 1 - behind))
+    for turn in range(2000):
+        if turn % 5 == 0:
+            for spec in newcomers:
+                client.watch(spec)
+        client.site.turn()
+        if any(event.kv.key == b"last" for one in client.read() for event in one.events):
+            return turn + 1
+    raise AssertionError("the watcher starves")
+
+
+@pytest.mark.parametrize("behind", [1, 8, 9, 300, 1500])
+@pytest.mark.parametrize("starts", [[2], [LAST - 200], [2, 1000, LAST - 400, LAST]], ids=str)
+def test_a_wait_depends_on_the_own_distance(behind: int, starts: list[int]) -> None:
+    client = Client(long_history())
+    alone = turns_until_the_event(client, behind, [])
+    newcomers = [WatchSpec(b"quiet", start=start) for start in starts]
+    assert turns_until_the_event(client, behind, newcomers) <= 5 * alone + 5
+
+
+def test_old_watchers_that_fill_the_stream_let_a_recent_one_pass() -> None:
+    client = Client(long_history(limit=200))
+    old = WatchSpec(b"a", b"b", start=2)
+    for _ in range(5):
+        assert turns_until_the_event(client, 1, [old]) <= 10
+
+
+def test_a_flow_of_old_watchers_shares_the_sweeps() -> None:
+    site = long_history()
+    client = Client(site)
+    for _ in range(50):
+        client.watch(WatchSpec(b"last", start=2))
+        site.turn()
+    site.settle()
+    assert sum(len(response.events) for response in client.read()) == 50
+    assert site.hub.events_read <= 2 * LAST
