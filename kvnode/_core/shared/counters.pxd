@@ -23,6 +23,8 @@ cpdef enum:
     QUARANTINE = 176  # 1 while the database awaits replacement; nothing is served
     OTHERS = 177  # number of other voters, according to consensus
     CONSENSUS_LIVENESS = 179  # monotonic microseconds of consensus' last tick
+    OTHERS_ASKED = 180  # monotonic microseconds of the supervisor's open QuorumQuestion, or 0
+    OTHERS_ANSWER = 181  # from consensus: a raft/quorum.VoteResult
     STORED_MAX = 184  # from the applier, for the groups that gateways propose (state/quota)
     # Each of the next three is a storage/disk/disk_space.Shortage. Gateways obey the highest.
     SHORTAGE = 185  # from the applier, for the database's disk

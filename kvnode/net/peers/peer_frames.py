@@ -19,7 +19,7 @@ Payloads:
     REMOVED          text. The receiver was removed from the cluster.
     OLD_COPY         text. The receiver runs on an older copy of its data directory.
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/bootstrap/auto_join)
-    REPORT           HashReport, to the leader
+    REPORT           HashReport, to all members. Release 0.1 sends it only to the leader.
     VERDICT          Verdict, from the leader
     DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
     STARTED          Started, until the receiver has recorded it
@@ -224,7 +224,12 @@ class Pong(Payload, layout="QQ"):
 
 
 class HashReport(NamedTuple):
-    """A member's state hashes at the indexes that it remembers."""
+    """A member's state hashes at the indexes that it remembers.
+
+    In quarantine, `applied` is the index that a snapshot must reach. Otherwise it is the applied
+    index, or 0 if the sender could not go on without the receiver. Release 0.1 uses it only in
+    quarantine.
+    """
 
     quarantined: bool
     applied: int

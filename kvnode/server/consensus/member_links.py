@@ -107,6 +107,13 @@ class MemberLinks:
         since = max(self.last_seen.get(member, 0.0), self.listening_since)
         return self.loop.now - since >= max(seconds, 2 * PING_SECONDS)
 
+    def is_gone(self, member: int) -> bool:
+        """Return whether another member is silent, or has lost its connection."""
+        if self.net is None or self.has_been_silent(member, seconds=0):
+            return True
+        was_seen = bool(self.last_seen.get(member))
+        return was_seen and member not in self.net.reached()
+
     def close(self) -> None:
         """Release the peer port."""
         if self.net is not None:

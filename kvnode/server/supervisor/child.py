@@ -99,6 +99,10 @@ class Child:
         self.start_at = now + pause
         return pause
 
+    def postpone(self, until: float) -> None:
+        """Moves the restart to a later time."""
+        self.start_at = until
+
     def back_off(self, now: float) -> float:
         """Counts a crash, and returns the seconds to wait: none if the process had run for long."""
         if now - self.start_at >= RESTARTS_SECONDS:

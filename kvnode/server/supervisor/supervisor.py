@@ -13,10 +13,9 @@ cleanly, all within five seconds.
 Invariants:
   1. No child outlives the supervisor (PR_SET_PDEATHSIG in each child).
   2. A child that dies is restarted at once. The node stops instead if a child exits with
-     EXIT_FATAL, if consensus or the applier has failed RESTARTS_MAX times within RESTARTS_SECONDS,
-     or if the applier has crashed in the database FAULTS_MAX times and can't be quarantined. The
-     node also stops when its member is removed. The exit status is then 0, as in etcd, so that a
-     service manager does not restart it.
+     EXIT_FATAL, or if consensus or the applier has failed RESTARTS_MAX times within
+     RESTARTS_SECONDS. The node also stops when its member is removed. The exit status is then 0, as
+     in etcd, so that a service manager does not restart it.
   3. The memtables outlive each child, because the supervisor holds their registry.
   4. Crashes of a gateway or the relay never stop or quarantine the member, because a stranger may
      be their cause. One that keeps crashing is restarted after a pause that doubles each time.
@@ -25,6 +24,8 @@ Invariants:
   7. A child that hangs is reported, asked once for its stacks, and never killed
      (server/heartbeats). But if it hangs before the node is ready, the node stops
      (server/supervisor/start_monitor).
+  8. FAULTS_MAX crashes of the applier cause a quarantine only if the other voters have a working
+     quorum. The applier's restart waits for that answer (server/supervisor/quorum_question).
 """
 
 from __future__ import annotations
@@ -56,8 +57,9 @@ from kvnode.config.loader import without_secrets
 from kvnode.config.node_config import Config
 from kvnode.net.peers.peer_frames import incarnation_after
 from kvnode.net.router import check_libzmq
+from kvnode.raft.quorum import VoteResult
 from kvnode.server import copier
-from kvnode.server.bootstrap.damage import has_other_voters, repair_small_files
+from kvnode.server.bootstrap.damage import repair_small_files
 from kvnode.server.bootstrap.data_directory import (
     lock_log,
     open_data_dir,
@@ -82,6 +84,7 @@ from kvnode.server.supervisor.child import NO_FAILURES, Child
 from kvnode.server.supervisor.credential_checks import check_certificates, check_keys
 from kvnode.server.supervisor.forked import ForkedProcess
 from kvnode.server.supervisor.listeners import ListeningSockets, descriptors
+from kvnode.server.supervisor.quorum_question import POLL_SECONDS, QuorumQuestion
 from kvnode.server.supervisor.service_manager import ServiceManager
 from kvnode.server.supervisor.stack_log import StackLog, signal_name
 from kvnode.server.supervisor.start_monitor import StartMonitor, monitor_own_start
@@ -164,6 +167,7 @@ class Supervisor:
         self.applier = Child("applier")
         self.children = [self.applier, Child("consensus")]
         self.children += [Child("gateway", n) for n in range(config.gateways)]
+        self.quorum_question = QuorumQuestion(self.counters)
         self.copiers: list[ForkedProcess] = []
         self.copy_requests = copier.listen(self.layout.copier_socket)
         self.poll = select.epoll()
@@ -307,6 +311,8 @@ class Supervisor:
     def restart_due(self) -> float:
         """Restarts the children whose pause is over. Returns the seconds until the next is due."""
         now = time.monotonic()
+        if self.quorum_question.is_open:
+            self._decide_on_quarantine(now)
         for child in self.children:
             if child.process is None and child.start_at <= now:
                 self.start(child)
@@ -315,7 +321,7 @@ class Supervisor:
         return min((child.start_at - now for child in waiting), default=inf)
 
     def _handle_failure(self, child: Child, status: int) -> str:
-        """Counts a failure, and quarantines the member if the database seems to be its cause.
+        """Counts a failure, and considers a quarantine if the database seems to be its cause.
 
         Returns why restarting the child can't help, or "" if it can.
         """
@@ -327,13 +333,8 @@ class Supervisor:
         child.count_death(now)
         if -status in CRASH_SIGNALS and child.role == "applier":
             child.count_fault(now, self.config.scrub_period)
-            if child.faults >= FAULTS_MAX and self._quarantine(child):
-                return ""
-            if child.faults >= FAULTS_MAX:
-                return (
-                    "reading the database crashed repeatedly: its file is damaged. Check it with "
-                    f"`kvnode verify`, then {REPLACE_MEMBER}"
-                )
+            if child.faults >= FAULTS_MAX and not self.counters.get(QUARANTINE):
+                self.quorum_question.ask(now)
         if len(child.deaths) >= RESTARTS_MAX:
             return (
                 "a process keeps exiting, see the lines above. If `kvnode verify` finds "
@@ -341,13 +342,23 @@ class Supervisor:
             )
         return ""
 
-    def _quarantine(self, child: Child) -> bool:
-        """Quarantines a database that crashes its readers. Returns False if no other member could
-        replace it, or if it is already quarantined."""
-        others = has_other_voters(self.layout, self.counters, self.identity.member)
-        if not others or self.counters.get(QUARANTINE):
-            return False
-        why = f"reading the database crashed {child.title} repeatedly"
+    def _decide_on_quarantine(self, now: float) -> None:
+        """Acts on the answer about the other voters, or lets the applier wait for it."""
+        answer = self.quorum_question.poll(now)
+        if answer == VoteResult.PENDING:
+            self.applier.postpone(now + POLL_SECONDS)
+        elif answer == VoteResult.WON:
+            self._quarantine()
+        else:
+            log.error(
+                "the applier keeps crashing, so the database may be damaged. It stays in use, "
+                "because no quorum is known to work without this member. Start any members that "
+                "are down, then check this one with `kvnode verify`"
+            )
+
+    def _quarantine(self) -> None:
+        """Quarantines a database that seems to crash the applier."""
+        why = "reading the database crashed applier repeatedly"
         log.error(f"this member goes into quarantine: {why}")
         self.counters.set(QUARANTINE, 1)
         try:
@@ -355,9 +366,8 @@ class Supervisor:
         except (DiskError, OSError) as error:
             # The next applier sees the counter without a quarantine file, and writes it.
             log.error(f"can't write the quarantine file: {error}")
-        for other in self.children:
-            other.forget_failures()
-        return True
+        for child in self.children:
+            child.forget_failures()
 
     # --- copiers --------------------------------------------------------------------------------
 

@@ -6,7 +6,6 @@ keep serving throughout.
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from collections.abc import Iterator
@@ -24,6 +23,7 @@ from tests.support.faults.corruption import (
     Probe,
     Reader,
     alarmed,
+    crash_applier,
     database_file,
     disarm,
     flip,
@@ -209,18 +209,26 @@ def test_quarantine_file_cannot_be_written_at_first(cluster: Cluster) -> None:
     print(f"\ndelayed quarantine file: {wait_serving(cluster, victim, ident, began)}")
 
 
-@pytest.mark.slow
-def test_repeated_crashes_in_the_database_trigger_a_repair(cluster: Cluster) -> None:
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("who", ["leader", "follower"])
+def test_crashes_trigger_a_repair_only_if_the_others_have_a_quorum(
+    cluster: Cluster, who: str
+) -> None:
     cluster.start()
-    load(cluster.leader())
-    victim = cluster.followers()[0]
+    absent, follower = cluster.followers()
+    victim = cluster.leader() if who == "leader" else follower
     ident, before = member_id(cluster, victim), database_file(victim)
-    for number in range(3):
-        pid = victim.process_ids()["applier"]
-        os.kill(pid, (signal.SIGSEGV, signal.SIGBUS)[number % 2])
-        wait_until(lambda: victim.process_ids().get("applier", pid) != pid)  # noqa: B023
+    absent.kill()
+    crash_applier(victim, *3 * [signal.SIGABRT])
+    victim.wait_line("no quorum is known to work without this member")
+    load(victim)
+    assert database_file(victim) == before
+
+    absent.start()
+    cluster.settle()
+    crash_applier(victim, signal.SIGSEGV)
     began = time.monotonic()
-    print(f"\nthree crashes in the database: {follow(cluster, victim, ident, began)}")
+    print(f"\ncrashes in the database: {follow(cluster, victim, ident, began)}")
     assert database_file(victim) != before
     assert "crashed applier repeatedly" in "\n".join(victim.tail)
 

@@ -15,7 +15,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
 from tests.support.clients.outcomes import call_all
-from tests.support.faults.corruption import disarm
+from tests.support.faults.corruption import crash_applier, disarm
 from tests.support.files.live_database import SHARED, wait_flushed
 from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
@@ -131,22 +131,11 @@ def test_a_damaged_role_grants_nothing_before_the_scrubber_arrives(tmp_path: Pat
     node.wait_line("tree auth has a wrong CRC")
 
 
-def test_repeated_crashes_in_the_database_stop_the_node(tmp_path: Path) -> None:
-    """Repeated SIGSEGV or SIGBUS is treated as corruption and does not cause a restart loop."""
-    node = Node(tmp_path / "data")
-    node.start()
-    for number in range(3):
-        pid = node.process_ids()["applier"]
-        os.kill(pid, (signal.SIGSEGV, signal.SIGBUS)[number % 2])
-        wait_until(
-            lambda pid=pid: node.process_ids().get("applier", pid) != pid or not node.running()
-        )
-    status = node._process.wait(10)
-    output = "\n".join(node.tail)
-    node.kill()
-    print(f"\nthree crashes in the database: exit status {status}")
-    assert status == 1
-    assert "its file is damaged" in output and "kvnode verify" in output
+def test_a_single_node_survives_three_crashes_and_warns(tmp_path: Path) -> None:
+    with Node(tmp_path / "data") as node:
+        crash_applier(node, signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT)
+        node.wait_line("the database may be damaged")
+        load(node)
 
 
 def test_verify_accepts_a_trimmed_log(tmp_path: Path) -> None:

@@ -105,12 +105,13 @@ def test_rare_crashes_are_not_taken_for_damage(
     clock = Mock()
     monkeypatch.setattr("kvnode.server.supervisor.supervisor.time", clock)
     supervisor = Mock()
+    supervisor.counters.get.return_value = 0
     supervisor.config.scrub_period = scrub_days * day
     child = Child("applier")
     for crash in range(FAULTS_MAX):
         clock.monotonic.return_value = crash * days_apart * day
         assert not Supervisor._handle_failure(supervisor, child, -signal.SIGSEGV)
-    assert supervisor._quarantine.called == quarantines
+    assert supervisor.quorum_question.ask.called == quarantines
 
 
 def test_only_frequent_crashes_stop_the_node() -> None:

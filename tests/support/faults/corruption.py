@@ -28,6 +28,7 @@ from tests.support.faults.flipped_bits import database_path
 from tests.support.files.live_database import wait_flushed
 from tests.support.servers.cluster import Cluster
 from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
 
 NEEDLE = b"needle-in-the-map-"
 KEYS = 200
@@ -265,3 +266,11 @@ def follow(cluster: Cluster, corrupt: Node, ident: int, began: float) -> RepairT
         stop.set()
         prober.join()
     return RepairTimes(alarm, time.monotonic() - began, sorted(refused))
+
+
+def crash_applier(node: Node, *signals: int) -> None:
+    """Ends the applier with each signal in turn, and waits for its successor."""
+    for number in signals:
+        pid = node.process_ids()["applier"]
+        os.kill(pid, number)
+        wait_until(lambda pid=pid: node.process_ids().get("applier", pid) != pid)

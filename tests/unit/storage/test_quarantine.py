@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.shared.counters import GENERATION, OTHERS, QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import GENERATION, QUARANTINE, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_META
@@ -24,9 +24,7 @@ from kvnode.net import frames
 from kvnode.net.peers import peer_frames
 from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.quarantine import resume_or_end
-from kvnode.server.bootstrap.identity import Identity
 from kvnode.server.process import EXIT_AGAIN, NodeLayout, ProcessContext
-from kvnode.server.supervisor.child import Child
 from kvnode.server.supervisor.supervisor import Supervisor
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flush_position import APPLIED, read_flushed, seal
@@ -210,9 +208,7 @@ def test_supervisor_leaves_the_quarantine_file_to_the_applier_if_the_disk_is_ful
     node = object.__new__(Supervisor)
     node.layout, node.children = context.layout, []
     node.counters = SharedCounters(context.layout.counters)
-    node.identity = Identity("n1", 1, 1, ())
-    node.counters.set(OTHERS, 2)
-    assert node._quarantine(Child("gateway"))
+    node._quarantine()
     assert node.counters.get(QUARANTINE)
 
 

@@ -1,7 +1,7 @@
 """Detects members whose state differs from the cluster's, then quarantines and repairs them.
 
-About once a second, each member gets its state hashes, by index, from its applier and reports
-them to the leader, which compares them (`hash_check`). A member is quarantined if it differs from
+About once a second, each member gets its state hashes, by index, from its applier and reports them
+to the others. The leader compares them (`hash_check`). A member is quarantined if it differs from
 the majority or if its applier finds damaged data. A stand-in then replaces its applier
 (server/applier/quarantine), and it takes no part in Raft. The leader raises CORRUPT for it through
 the log, sends it a snapshot, and clears the alarm when it reports hashes again. None of this is on
@@ -41,6 +41,7 @@ from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.consensus.safeguards.alarms import alarm_batch
 from kvnode.server.consensus.safeguards.handover import Handover
 from kvnode.server.consensus.safeguards.hash_check import compare
+from kvnode.server.consensus.safeguards.other_voters import NOT_WORKING, OtherVoters
 from kvnode.server.loop import Loop
 
 log = logging.getLogger("consensus")
@@ -83,6 +84,7 @@ class IntegrityMonitor:
         self.handover = handover
         self.snapshots = snapshots
         self.counters = counters
+        self.other_voters = OtherVoters(node, members, applier, counters)
         self.quarantine_reason = ""  # empty unless a quarantine is pending or has started
         self.hashes: dict[int, int] = {}
         self.alarms: set[int] = set()  # members with an active CORRUPT alarm, as applied here
@@ -161,7 +163,8 @@ class IntegrityMonitor:
             self.on_damage(f"state hash {own:016x} at index {index}, a majority has {right:016x}")
 
     def on_tick(self) -> None:
-        """Request the applier's hashes once a second."""
+        """Answer the supervisor, and request the applier's hashes once a second."""
+        self.other_voters.answer(self.reports)
         if self.now < self.report_at:
             return
         self.report_at = self.now + REPORT_SECONDS
@@ -174,14 +177,20 @@ class IntegrityMonitor:
             self.send_report()
 
     def send_report(self) -> None:
-        """Send this member's report to the leader. The leader compares all reports instead."""
+        """Send this member's report to the others. The leader also compares all reports."""
         if self.members.net is None:
             return
         if self.node.role == Role.LEADER:
             self.compare_reports()
-        elif self.node.leader:
-            report = HashReport(self.applier.quarantined, self.applier.floor, self.hashes)
-            self.members.send(self.node.leader, PeerFrame.REPORT, report.encode(), urgent=True)
+        for member in self.members.net.reached():
+            report = HashReport(self.applier.quarantined, self.applied_for(member), self.hashes)
+            self.members.send(member, PeerFrame.REPORT, report.encode(), urgent=True)
+
+    def applied_for(self, member: int) -> int:
+        """Return the field `applied` of a report to `member`."""
+        if self.applier.quarantined:
+            return self.applier.floor
+        return NOT_WORKING if self.quarantine_reason else self.other_voters.applied_for(member)
 
     # --- the leader -----------------------------------------------------------------------------
 

@@ -1,0 +1,71 @@
+"""Finds out whether the other voters have a working quorum without this member.
+
+Crashes of the applier only suggest a damaged database. A quarantine would stop a cluster that needs
+this member, so the supervisor asks first (server/supervisor/quorum_question). The evidence is the
+report that each member sends to all others once a second. Caller: `integrity`.
+
+Invariants:
+  1. A voter counts only if it has applied all that this member's applier was given. So an entry
+     that crashes every applier quarantines nobody.
+  2. A report counts only if it is newer than the question, and a member without an applier reports
+     that it doesn't work. So two members that crash together never rely on each other.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from kvnode._core.shared.counters import (
+    APPLIED,
+    LOG_SHORTAGE,
+    OTHERS_ANSWER,
+    OTHERS_ASKED,
+    SHORTAGE,
+    SharedCounters,
+)
+from kvnode.net.peers.peer_frames import HashReport
+from kvnode.raft.node import RaftNode
+from kvnode.raft.quorum import VoteResult, tally
+from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.member_links import MemberLinks
+
+TRAVEL_SECONDS = 0.5  # a report that arrives sooner may have been sent before the question
+NOT_WORKING = 0  # in place of an applied index
+
+
+@dataclass
+class OtherVoters:
+    node: RaftNode
+    members: MemberLinks
+    applier: ApplierLink
+    counters: SharedCounters
+
+    def applied_for(self, receiver: int) -> int:
+        """Return the applied index, or NOT_WORKING if this member can't do without `receiver`."""
+        voters = self.node.configuration.voters
+        present = {
+            voter: voter == self.node.id or not self.members.is_gone(voter)
+            for voter in voters
+            if voter != receiver
+        }
+        has_space = not self.counters.get(SHORTAGE) and not self.counters.get(LOG_SHORTAGE)
+        if self.applier.can_feed() and has_space and tally(voters, present) == VoteResult.WON:
+            return self.counters.get(APPLIED)
+        return NOT_WORKING
+
+    def answer(self, reports: Mapping[int, tuple[float, HashReport]]) -> None:
+        """Answer the supervisor, if it asks. `reports` has each member's latest, with its time."""
+        asked_us = self.counters.get(OTHERS_ASKED)
+        if not asked_us:
+            return
+        voters = self.node.configuration.voters
+        works = {}
+        for voter in voters:
+            arrived_at, report = reports.get(voter, (0.0, None))
+            if voter == self.node.id or self.members.is_gone(voter):
+                works[voter] = False
+            elif report is not None and arrived_at >= asked_us / 1e6 + TRAVEL_SECONDS:
+                if report.quarantined or report.applied == NOT_WORKING:
+                    works[voter] = False
+                elif report.applied >= self.applier.sent_commit:
+                    works[voter] = True
+        self.counters.set(OTHERS_ANSWER, tally(voters, works).value)
