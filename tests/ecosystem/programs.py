@@ -30,7 +30,7 @@ BUILT = HERE.parents[1] / "build" / "clients"
 BINDINGS = HERE.parents[1] / "bindings"
 FETCH_SECONDS_MAX = 600
 BUILD_SECONDS_MAX = 900
-_ADDRESS = '[std::env::var("TEST_ENDPOINT").unwrap()]'
+_ADDRESS = 'std::env::var("TEST_ENDPOINT").unwrap().split(",").collect::<Vec<_>>()'
 ENV: Mapping[str, str] = os.environ | {"GOTOOLCHAIN": "local", "GOFLAGS": "-buildvcs=false"}
 
 
@@ -337,4 +337,4 @@ def rust_own_tests() -> Path:
             if entry.get("executable") and entry["target"]["kind"] == ["test"]:
                 shutil.copy(entry["executable"], folder / entry["target"]["name"])
 
-    return cached("rust-own", source, version, make, ("Cargo.lock",))
+    return cached("rust-own", source, version + _ADDRESS, make, ("Cargo.lock",))

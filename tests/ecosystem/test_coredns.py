@@ -14,8 +14,8 @@ import pytest
 from kvnode import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need
+from tests.ecosystem.targets import Target
 from tests.support.clients.commands import in_background
 from tests.support.clients.dns_client import NXDOMAIN, SRV, TXT, A, ask
 from tests.support.clients.watch_stream import Kv, dial
@@ -36,7 +36,7 @@ def dns(server: Target, tmp_path: Path) -> Iterator[int]:
     (port,) = free_ports(1)
     (tmp_path / "Corefile").write_text(
         f".:{port} {{\n bind 127.0.0.1\n etcd test {{\n  path /skydns\n"
-        f"  endpoint {server.url}\n }}\n errors\n}}\n"
+        f"  endpoint {server.urls.replace(',', ' ')}\n }}\n errors\n}}\n"
     )
     process = subprocess.Popen(
         [str(program), "-conf", str(tmp_path / "Corefile")],
@@ -64,7 +64,7 @@ def expect_answer(dns: int, name: str, kind: int, expected: tuple[int, list[str]
 
 
 def test_names(server: Target, dns: int) -> None:
-    begun, kv = time.monotonic(), Kv(channel := dial(server.endpoint))
+    begun, kv = time.monotonic(), Kv(channel := dial(server.members[0].address))
     for key, record in RECORDS.items():
         kv.put(key.encode(), json.dumps(record).encode())
 
@@ -83,10 +83,10 @@ def test_names(server: Target, dns: int) -> None:
 
 def test_registered_services(server: Target, dns: int) -> None:
     expect = partial(expect_answer, dns, "api.shop.test")
-    with Client(server.url, timeout=60) as client:
+    with Client(server.urls, timeout=60) as client:
         with (
             client.register("api", "10.0.0.1:80", dns="API.shop.test."),
-            in_background(server.url, "register api 10.0.0.2:81 --dns api.shop.test") as command,
+            in_background(server.urls, "register api 10.0.0.2:81 --dns api.shop.test") as command,
         ):
             expect(A, (0, ["10.0.0.1", "10.0.0.2"]))
             expect(SRV, (0, ["10-0-0-1-80.api.shop.test:80", "10-0-0-2-81.api.shop.test:81"]))

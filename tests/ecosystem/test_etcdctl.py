@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result
+from tests.ecosystem.targets import Target
 from tests.support.servers.etcd import VERSION, find, why_missing
 from tests.support.waiting import wait_until
 
@@ -54,7 +54,7 @@ class Ctl:
         self._env = os.environ | ({"ETCDCTL_API": "3"} if version == "3.4" else {})
 
     def argv(self, *words: str) -> list[str]:
-        return [str(self.program), "--endpoints", self.target.endpoint, *words]
+        return [str(self.program), "--endpoints", self.target.endpoints, *words]
 
     def __call__(self, *words: str, stdin: str = "") -> str:
         """Runs a command, asserts that it succeeds, and returns its output."""
@@ -257,7 +257,8 @@ def lock_and_elect(c: Ctl) -> None:
 def mirror(c: Ctl) -> None:
     p = f"{c.prefix}m/"
     c("put", f"{p}a", "1")
-    words = ["make-mirror", "--prefix", p, "--dest-prefix", f"{c.prefix}copy/", c.target.endpoint]
+    destination = c.target.members[0].address
+    words = ["make-mirror", "--prefix", p, "--dest-prefix", f"{c.prefix}copy/", destination]
     if c.version == "3.4":
         words.insert(3, "--no-dest-prefix=false")
     with c.running(*words):
@@ -273,15 +274,15 @@ def mirror(c: Ctl) -> None:
 @case
 def maintenance(c: Ctl) -> None:
     members = c.json("member", "list")["members"]
-    assert len(members) == 1
+    assert len(members) == len(c.target.members)
     status = c.json("endpoint", "status")[0]["Status"]
-    assert status["leader"] == members[0]["ID"] and status["dbSize"] > 0
+    assert status["leader"] in [one["ID"] for one in members] and status["dbSize"] > 0
     assert "is healthy" in c("endpoint", "health") or c.version == "3.4"
     assert c.json("endpoint", "hashkv")[0]["HashKV"]["hash"] > 0
     assert c("alarm", "list") == ""
     assert c("alarm", "disarm") == ""
     assert "Finished defragmenting etcd member" in c("defrag")
-    assert len(c("endpoint", "status", "-w", "table").splitlines()) == 5
+    assert len(c("endpoint", "status", "-w", "table").splitlines()) == 4 + len(members)
 
 
 @case

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need, run
+from tests.ecosystem.targets import Target
 from tests.support.servers.etcd import find, why_missing
 from tests.support.servers.node import Node
 from tests.support.servers.process import Server, free_ports
@@ -17,13 +17,13 @@ from tests.support.servers.process import Server, free_ports
 
 def test_clientv3(server: Target) -> None:
     program = need(programs.go, "go", "suite")
-    run("go clientv3 3.7.1", server.name, [program, server.endpoint], cases_min=93)
+    run("go clientv3 3.7.1", server.name, [program, server.endpoints], cases_min=95)
 
 
 @pytest.mark.parametrize("version", ["3.4.13", "3.5.1", "3.6.5"])
 def test_older_clients(server: Target, version: str) -> None:
     program = need(programs.old_go, version)
-    run(f"go clientv3 {version}", server.name, [program, server.endpoint], cases_min=63)
+    run(f"go clientv3 {version}", server.name, [program, server.endpoints], cases_min=63)
 
 
 def test_client_3_5_0_is_refused_and_the_logged_remedy_works(tmp_path: Path) -> None:

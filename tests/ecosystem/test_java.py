@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import cast
 
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need, run
+from tests.ecosystem.targets import Target
 
 
 def test_jetcd(server: Target) -> None:
     command = cast(Sequence[str], need(programs.java))
-    run("java jetcd 0.8.6", server.name, [*command, server.url], cases_min=15)
+    run("java jetcd 0.8.6", server.name, [*command, server.urls], cases_min=15)

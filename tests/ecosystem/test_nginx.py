@@ -6,10 +6,12 @@ from contextlib import suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
+import pytest
+
 from kvnode import Client, pipeline
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need
+from tests.ecosystem.targets import SINGLE, Target
 from tests.support.clients.commands import in_background
 from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
@@ -31,6 +33,7 @@ http {
 """
 
 
+@pytest.mark.parametrize("server", SINGLE, indirect=True)
 def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: Path) -> None:
     def page() -> str:
         connection = HTTPConnection("127.0.0.1", port, timeout=30)
@@ -50,9 +53,9 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
     (tmp_path / "nginx.j2").write_text(TEMPLATE)
     command = f"render {tmp_path}/nginx.j2 {file} --prefix /web --check '{nginx} -t -c {{file}}'"
     watch = f"{command} --follow --reload '{nginx} -c {file} -s reload && echo >> {reloads}'"
-    with Client(server.url, timeout=60) as client:
+    with Client(server.urls, timeout=60) as client:
         publish("a b c", port=str(port))
-        with in_background(server.url, command) as once:
+        with in_background(server.urls, command) as once:
             assert once.wait_end() == 0
         running = Server(
             [*nginx.split(), "-c", str(file), "-g", "daemon off;"],
@@ -61,16 +64,16 @@ def test_nginx_follows_imports_and_survives_mistakes(server: Target, tmp_path: P
         with running:
             assert page() == "a b c"
             publish("d e f", port=str(port))
-            with in_background(server.url, watch) as render:
+            with in_background(server.urls, watch) as render:
                 wait_until(lambda: page() == "d e f", "the import is served")
                 good = file.read_bytes()
                 publish("g h i", port="99999")
                 render.wait_line("invalid port")
                 publish("g h i")
                 render.wait_line("the key '/web/port' does not exist")
-                server.process.stop()
+                server.members[0].stop()
                 assert (file.read_bytes(), page()) == (good, "d e f")
-                server.process.start()
+                server.members[0].start()
                 client.get("any")
                 publish("j k l", port=str(port))
                 wait_until(lambda: page() == "j k l", "the next good value is served")

@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import need, run
+from tests.ecosystem.targets import Target
 
 
 def test_etcd3(server: Target) -> None:
     folder = Path(str(need(programs.node)))
     script = programs.HERE / "node" / "suite.mjs"
-    argv = ["node", script, server.endpoint]
+    argv = ["node", script, server.endpoints]
     run("node etcd3 1.1.2", server.name, argv, cases_min=19, cwd=folder)

@@ -21,10 +21,9 @@ import yaml
 from kvnode.cli.main import run as ctl
 from tests.ecosystem import programs
 from tests.ecosystem.suite import Result, add_result, need
+from tests.ecosystem.targets import TARGETS, serve
 from tests.support.clients.users import FLAGS
 from tests.support.servers.authority import CLIENT, SERVER, Authority
-from tests.support.servers.etcd import Etcd, find, why_missing
-from tests.support.servers.node import Node
 from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
@@ -41,33 +40,27 @@ USERS = (
 )
 
 
-@pytest.fixture(params=["etcd", "kvnode"])
+@pytest.fixture(params=TARGETS)
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, dict[str, str]]]:
     """Yields the server's name and the etcd3 section of Patroni's configuration."""
-    if find("etcd") is None:
-        pytest.skip(why_missing())
     ca = Authority(tmp_path)
     own = ca.issue("server", uses=(SERVER, CLIENT), hosts=["127.0.0.1"])
     # With authentication on, the JSON API rejects certificates that have a common name.
     client = ca.issue("client", cn="")
-    make = Etcd if request.param == "etcd" else Node
-    server = make(tmp_path / "data", f"--cert-file={own.cert}", f"--key-file={own.key}",
-                  "--client-cert-auth", f"--trusted-ca-file={ca.root.cert}", *FLAGS)  # fmt: skip
-    address = f"127.0.0.1:{server.port}"
-    server.argv = [word.replace(f"http://{address}", f"https://{address}") for word in server.argv]
-    with server:
+    flags = f"--cert-file={own.cert}", f"--key-file={own.key}", f"--trusted-ca-file={ca.root.cert}"
+    with serve(
+        request.param, tmp_path, *flags, "--client-cert-auth", *FLAGS, scheme="https"
+    ) as server:
         tls = [f"--cacert={ca.root.cert}", f"--cert={client.cert}", f"--key={client.key}"]
         for line in USERS:
             assert (
-                ctl(
-                    [*line.split(), f"--endpoints=https://{address}", "--command-timeout=60s", *tls]
-                )
+                ctl([*line.split(), f"--endpoints={server.urls}", "--command-timeout=60s", *tls])
                 == 0
             )
         yield (
             request.param,
             {
-                "host": address,
+                "hosts": server.endpoints,
                 "protocol": "https",
                 "cacert": str(ca.root.cert),
                 "cert": str(client.cert),

@@ -1,8 +1,10 @@
-"""Tests Python's etcd3 and aetcd with our own cases and with their upstream test suites."""
+"""Tests Python's etcd3 and aetcd with our own cases and with their upstream test suites.
+
+Both take only one endpoint. In a cluster, that is a follower.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import subprocess
 import tempfile
@@ -15,10 +17,9 @@ from xml.etree import ElementTree
 import pytest
 
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need, run
-from tests.support.servers.etcd import Etcd, find, why_missing
-from tests.support.servers.node import Node
+from tests.ecosystem.targets import TARGETS, Target, serve
+from tests.support.servers.etcd import find, why_missing
 
 OWN_SECONDS_MAX = 280
 VERSIONS = {"etcd3": "0.12.0", "aetcd": "1.0.0"}
@@ -42,33 +43,19 @@ def test_cases(server: Target, client: str) -> None:
     run(
         f"python {client} {VERSIONS[client]}",
         server.name,
-        [interpreter, script, "127.0.0.1", server.port],
+        [interpreter, script, "127.0.0.1", server.port, len(server.members)],
         cases_min=14,
         env={"PYTHONPATH": str(script.parent)},
     )
 
 
-@contextlib.contextmanager
-def _fresh(server: str, folder: Path) -> Iterator[int]:
-    """Starts a server for one suite and yields its port. The suites delete every key they find."""
-    if server == "etcd":
-        with Etcd(folder / "data", "--unsafe-no-fsync") as etcd:
-            assert isinstance(etcd, Etcd)
-            yield etcd.port
-        return
-    node = Node(folder / "data")
-    with node:
-        yield node.port
-    node.fsck()
-
-
 def _own_tests(client: str, server: str, interpreter: Path, source: Path, path: str) -> Result:
-    """Runs a client's own tests on a fresh server."""
+    """Runs a client's own tests on a fresh server, because they delete every key they find."""
     begun = time.monotonic()
     with tempfile.TemporaryDirectory() as name:
         report = Path(name) / "report.xml"
-        with _fresh(server, Path(name)) as port:
-            endpoint = f"127.0.0.1:{port}"
+        with serve(server, Path(name)) as target:
+            endpoint = f"127.0.0.1:{target.port}"
             done = subprocess.run(
                 [
                     interpreter,
@@ -119,7 +106,7 @@ def _own_tests(client: str, server: str, interpreter: Path, source: Path, path: 
 
 @pytest.fixture(scope="module")
 def own(request: pytest.FixtureRequest) -> Iterator[dict[tuple[str, str], Future[Result]]]:
-    """Runs the upstream suites on both servers in parallel, since they mostly wait."""
+    """Runs the upstream suites four at a time, since they mostly wait."""
     etcdctl = find("etcdctl")
     if etcdctl is None or find("etcd") is None:
         pytest.skip(why_missing())
@@ -135,15 +122,15 @@ def own(request: pytest.FixtureRequest) -> Iterator[dict[tuple[str, str], Future
         source = programs.python_source(client, VERSIONS[client], interpreter)
         return _own_tests(client, server, interpreter, source, path)
 
-    with ThreadPoolExecutor(len(chosen)) as pool:
+    with ThreadPoolExecutor(4) as pool:
         yield {pair: pool.submit(start, *pair) for pair in chosen}
 
 
-@pytest.mark.parametrize("kind", ["etcd", "kvnode"])
+@pytest.mark.parametrize("kind", TARGETS)
 @pytest.mark.parametrize("client", sorted(VERSIONS))
 def test_own_tests(client: str, kind: str, own: dict[tuple[str, str], Future[Result]]) -> None:
     try:
-        result = own[client, kind].result(OWN_SECONDS_MAX + 60)
+        result = own[client, kind].result()
     except programs.Missing as reason:
         pytest.skip(str(reason))
     add_result(result)

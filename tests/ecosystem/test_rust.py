@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 
 from tests.ecosystem import programs
-from tests.ecosystem.conftest import Target
 from tests.ecosystem.suite import Result, add_result, need, run
+from tests.ecosystem.targets import Target
 
 NAME = "rust etcd-client 0.19.0"
 LEFT_OUT = {
@@ -25,7 +25,7 @@ _LINE = re.compile(r"^test (\w+) \.\.\. (ok|FAILED|ignored)$", re.MULTILINE)
 
 def test_cases(server: Target) -> None:
     folder = need(programs.rust)
-    run(NAME, server.name, [Path(str(folder)), server.endpoint], cases_min=14)
+    run(NAME, server.name, [Path(str(folder)), server.endpoints], cases_min=14)
 
 
 def test_own_tests(server: Target) -> None:
@@ -38,7 +38,7 @@ def test_own_tests(server: Target) -> None:
                 "--test-threads=1",
                 *(word for name in LEFT_OUT for word in ("--skip", name)),
             ],
-            env=os.environ | {"TEST_ENDPOINT": server.endpoint},
+            env=os.environ | {"TEST_ENDPOINT": server.endpoints},
             capture_output=True,
             text=True,
             timeout=200,

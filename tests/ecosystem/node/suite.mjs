@@ -1,5 +1,5 @@
-// Tests every API of Node's etcd3 that a single member can serve. Run it with the argument
-// HOST:PORT in a folder that contains node_modules.
+// Tests the APIs of Node's etcd3. Run it with the argument HOST:PORT,... in a folder that
+// contains node_modules.
 
 import { createRequire } from 'node:module';
 import { readFileSync } from 'node:fs';
@@ -15,7 +15,7 @@ const credentials = ETCDCTL_CACERT && {
   certChain: readFileSync(ETCDCTL_CERT),
   privateKey: readFileSync(ETCDCTL_KEY),
 };
-const options = { hosts: process.argv[2], dialTimeout: 5000, credentials };
+const options = { hosts: process.argv[2].split(','), dialTimeout: 5000, credentials };
 const client = new Etcd3(options);
 const cases = [];
 
@@ -91,7 +91,7 @@ add('old-revisions', async c => {
   const put = await c.put('a').value('1');
   await c.put('a').value('2');
   assert.equal(await c.get('a').revision(put.header.revision), '1');
-  assert.equal(await c.get('a').serializable(true), '2');
+  await until('the member has it', async () => (await c.get('a').serializable(true)) === '2');
 });
 
 add('transactions', async c => {
@@ -242,8 +242,8 @@ add('maintenance', async () => {
   assert.match(status.version, /^3\./);
   assert.ok(Number(status.dbSize) > 0 && Number(status.raftIndex) > 0);
   const members = await client.cluster.memberList({});
-  assert.equal(members.members.length, 1);
-  assert.equal(status.leader, members.members[0].ID);
+  assert.equal(members.members.length, options.hosts.length);
+  assert.ok(members.members.some(one => one.ID === status.leader));
   assert.deepEqual((await client.maintenance.alarm({ action: 'Get', memberID: 0, alarm: 'None' })).alarms, []);
   await client.maintenance.hash();
   await client.maintenance.defragment();

@@ -1,4 +1,4 @@
-"""Tests every aetcd API that a single member without auth can serve. Arguments: HOST PORT."""
+"""Tests the APIs of aetcd, without auth. Arguments: HOST PORT MEMBER_COUNT."""
 
 from __future__ import annotations
 
@@ -171,7 +171,7 @@ async def maintenance(c, p):
     assert status.version.startswith("3."), status.version
     assert status.db_size > 0 and status.raft_index > 0 and status.raft_term > 0
     members = [member async for member in c.members()]
-    equal("members", len(members), 1)
+    equal("members", len(members), int(sys.argv[3]))
     equal("alarms", [alarm async for alarm in c.list_alarms()], [])
     await c.hash()
     await c.defragment()

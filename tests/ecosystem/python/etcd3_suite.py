@@ -1,4 +1,4 @@
-"""Tests every python-etcd3 API that one member without auth can serve. Arguments: HOST PORT."""
+"""Tests the APIs of python-etcd3, without auth. Arguments: HOST PORT MEMBER_COUNT."""
 
 from __future__ import annotations
 
@@ -180,8 +180,8 @@ def maintenance(c, p):
     assert status.version.startswith("3."), status.version
     assert status.db_size > 0 and status.raft_index > 0 and status.raft_term > 0
     members = list(c.members)
-    equal("members", len(members), 1)
-    equal("leader", status.leader.id, members[0].id)
+    equal("members", len(members), int(sys.argv[3]))
+    assert status.leader.id in [member.id for member in members]
     equal("alarms", list(c.list_alarms()), [])
     assert isinstance(c.hash(), int)
     c.defragment()

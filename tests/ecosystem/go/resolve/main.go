@@ -1,6 +1,6 @@
 // Resolve finds a service with etcd's gRPC resolver.
 //
-//	resolve ENDPOINT SERVICE
+//	resolve ENDPOINT,... SERVICE
 //
 // It starts two gRPC servers and prints their addresses, for the caller to register. Then it calls
 // the service by name, and prints the address that responds whenever that changes.
@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -38,7 +39,7 @@ func serve() net.Addr {
 
 func main() {
 	fmt.Println("serving", serve(), serve())
-	store := must(clientv3.New(clientv3.Config{Endpoints: os.Args[1:2]}))
+	store := must(clientv3.New(clientv3.Config{Endpoints: strings.Split(os.Args[1], ",")}))
 	service := grpc_health_v1.NewHealthClient(must(grpc.NewClient("etcd:///"+os.Args[2],
 		grpc.WithResolvers(must(resolver.NewBuilder(store))),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))))

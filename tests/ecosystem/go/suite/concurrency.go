@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
@@ -243,7 +244,9 @@ func transfers(t *T, isolation concurrency.Isolation) {
 					stm.Put(to, fmt.Sprint(b+1))
 					return nil
 				}, concurrency.WithIsolation(isolation), concurrency.WithAbortContext(t))
-				if err != nil {
+				// Another member may not have the revision yet. See balancing.go.
+				lostRace := len(t.members) > 1 && err == rpctypes.ErrFutureRev
+				if err != nil && !lostRace {
 					errors <- err
 				}
 			}

@@ -40,7 +40,7 @@ func init() {
 		t.equal("revisions", second.Header.Revision, first.Header.Revision+1)
 		t.equal("cluster", second.Header.ClusterId, first.Header.ClusterId)
 		t.true("member and term", second.Header.MemberId != 0 && second.Header.RaftTerm > 0)
-		t.equal("member", must(t.MemberList(t)).Members[0].ID, second.Header.MemberId)
+		t.true("member", t.isMember(second.Header.MemberId))
 	})
 	add("kv/ranges", ranges)
 	add("kv/sorting", sorting)
@@ -75,6 +75,7 @@ func init() {
 	})
 	add("kv/serializable", func(t *T) {
 		must(t.Put(t, t.key("a"), "1"))
+		t.settle()
 		got := must(t.Get(t, t.key("a"), clientv3.WithSerializable()))
 		t.equal("value", string(got.Kvs[0].Value), "1")
 	})

@@ -45,12 +45,14 @@ func init() {
 		lease := must(t.Grant(t, 60)).ID
 		must(t.Put(t, t.key("b"), "", clientv3.WithLease(lease)))
 		must(t.Put(t, t.key("a"), "", clientv3.WithLease(lease)))
+		t.settle()
 		left := must(t.TimeToLive(t, lease))
 		t.true("ttl", left.TTL > 50 && left.TTL <= 60 && left.GrantedTTL == 60)
 		t.equal("keys by default", len(left.Keys), 0)
 		left = must(t.TimeToLive(t, lease, clientv3.WithAttachedKeys()))
 		t.equal("keys", len(left.Keys), 2)
 		must(t.Put(t, t.key("b"), ""))
+		t.settle()
 		left = must(t.TimeToLive(t, lease, clientv3.WithAttachedKeys()))
 		t.equal("keys", string(left.Keys[0]), t.key("a"))
 		must(t.Revoke(t, lease))
@@ -60,6 +62,7 @@ func init() {
 		for range 10 {
 			mine[must(t.Grant(t, 60)).ID] = true
 		}
+		t.settle()
 		found := 0
 		for _, lease := range must(t.Leases(t)).Leases {
 			if mine[lease.ID] {
@@ -114,6 +117,7 @@ func init() {
 		for _, name := range []string{"c", "a", "b"} {
 			must(t.Put(t, t.key(name), "", clientv3.WithLease(lease.ID)))
 		}
+		t.settle()
 		channel := t.Watch(t, t.prefix, clientv3.WithPrefix())
 		answer := take(t, "the deletes", channel)
 		names := ""

@@ -1,6 +1,6 @@
-// Suite exercises etcd's Go client and its companion packages against one member.
+// Suite exercises etcd's Go client and its companion packages.
 //
-//	suite ENDPOINT [-only PATTERN]
+//	suite [-only PATTERN] ENDPOINT,...
 //
 // It prints `ok NAME SECONDS` or `FAIL NAME: why` for each case, followed by the totals. Each case
 // has its own key prefix, so all cases can share one server and one client.
@@ -32,8 +32,8 @@ const caseSeconds = 30 * time.Second
 type T struct {
 	context.Context
 	*clientv3.Client
-	prefix   string
-	endpoint string
+	prefix  string
+	members []*clientv3.Client // each has one of the endpoints
 }
 
 // failure is the panic value that fails a case.
@@ -125,14 +125,32 @@ func take[A any](t *T, what string, channel <-chan A) A {
 
 // dial creates another client.
 func (t *T) dial() *clientv3.Client {
-	return must(clientv3.New(config(t.endpoint)))
+	return must(clientv3.New(config(t.Endpoints()...)))
 }
 
-func config(endpoint string) clientv3.Config {
+// settle waits until every member has applied all acknowledged writes. A serializable read, a
+// status or a new watch on another member could miss them otherwise.
+func (t *T) settle() {
+	for _, member := range t.members {
+		must(member.Get(t, t.prefix))
+	}
+}
+
+// isMember returns whether the cluster has a member with this id.
+func (t *T) isMember(id uint64) bool {
+	for _, member := range must(t.MemberList(t)).Members {
+		if member.ID == id {
+			return true
+		}
+	}
+	return false
+}
+
+func config(endpoints ...string) clientv3.Config {
 	quiet := zap.NewProductionConfig()
 	quiet.Level.SetLevel(zap.FatalLevel)
 	return clientv3.Config{
-		Endpoints: []string{endpoint}, DialTimeout: 5 * time.Second, LogConfig: &quiet,
+		Endpoints: endpoints, DialTimeout: 5 * time.Second, LogConfig: &quiet,
 		TLS: certificates(),
 	}
 }
@@ -149,7 +167,7 @@ func certificates() *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: trusted}
 }
 
-func (c testCase) try(client *clientv3.Client, endpoint string) (why string) {
+func (c testCase) try(client *clientv3.Client, members []*clientv3.Client) (why string) {
 	ctx, cancel := context.WithTimeout(context.Background(), caseSeconds)
 	defer cancel()
 	defer func() {
@@ -163,7 +181,7 @@ func (c testCase) try(client *clientv3.Client, endpoint string) (why string) {
 	}()
 	// Delete keys left by an earlier run on the same server.
 	must(client.Delete(ctx, "/"+c.name+"/", clientv3.WithPrefix()))
-	c.run(&T{ctx, client, "/" + c.name + "/", endpoint})
+	c.run(&T{ctx, client, "/" + c.name + "/", members})
 	return ""
 }
 
@@ -171,11 +189,15 @@ func main() {
 	only := flag.String("only", "", "run only the cases that match this pattern")
 	flag.Parse()
 	pattern := regexp.MustCompile(*only)
-	endpoint := flag.Arg(0)
-	client, err := clientv3.New(config(endpoint))
+	endpoints := strings.Split(flag.Arg(0), ",")
+	client, err := clientv3.New(config(endpoints...))
 	if err != nil {
 		fmt.Println("FAIL connect:", err)
 		os.Exit(2)
+	}
+	var members []*clientv3.Client
+	for _, endpoint := range endpoints {
+		members = append(members, must(clientv3.New(config(endpoint))))
 	}
 	count, failed := 0, 0
 	for _, c := range cases {
@@ -183,7 +205,7 @@ func main() {
 			continue
 		}
 		begun := time.Now()
-		why := c.try(client, endpoint)
+		why := c.try(client, members)
 		count++
 		if why != "" {
 			failed++

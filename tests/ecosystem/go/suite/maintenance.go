@@ -14,7 +14,7 @@ import (
 func init() {
 	add("cluster/members", func(t *T) {
 		members := must(t.MemberList(t)).Members
-		t.equal("members", len(members), 1)
+		t.equal("members", len(members), len(t.members))
 		t.true("a name and a client's address", members[0].Name != "" && len(members[0].ClientURLs) > 0)
 		t.true("no learner", !members[0].IsLearner)
 		must(t.MemberList(t, clientv3.WithSerializable()))
@@ -23,14 +23,17 @@ func init() {
 		client := t.dial()
 		defer client.Close()
 		t.ok(client.Sync(t))
-		t.true("endpoints", strings.HasSuffix(client.Endpoints()[0], t.endpoint))
+		for _, endpoint := range t.Endpoints() {
+			t.true(endpoint, strings.Contains(strings.Join(client.Endpoints(), ","), endpoint))
+		}
 		must(client.Put(t, t.key("a"), ""))
 	})
 	add("maintenance/status", func(t *T) {
 		put := must(t.Put(t, t.key("a"), ""))
-		status := must(t.Status(t, t.endpoint))
+		t.settle()
+		status := must(t.Status(t, t.Endpoints()[0]))
 		t.equal("revision", status.Header.Revision, put.Header.Revision)
-		t.equal("leader", status.Leader, status.Header.MemberId)
+		t.true("leader", t.isMember(status.Leader))
 		t.true("version "+status.Version, strings.HasPrefix(status.Version, "3."))
 		t.true("sizes", status.DbSize > 0 && status.DbSizeInUse > 0 && status.DbSizeInUse <= status.DbSize)
 		t.true("raft", status.RaftIndex > 0 && status.RaftTerm > 0 && status.RaftAppliedIndex > 0)
@@ -41,16 +44,18 @@ func init() {
 		t.equal("none to disarm", len(must(t.AlarmDisarm(t, &clientv3.AlarmMember{})).Alarms), 0)
 	})
 	add("maintenance/defragment", func(t *T) {
-		must(t.Defragment(t, t.endpoint))
+		must(t.Defragment(t, t.Endpoints()[0]))
 		must(t.Put(t, t.key("a"), ""))
 	})
 	add("maintenance/hash", func(t *T) {
 		must(t.Put(t, t.key("a"), "1"))
-		first := must(t.HashKV(t, t.endpoint, 0))
-		again := must(t.HashKV(t, t.endpoint, first.HashRevision))
+		t.settle()
+		first := must(t.HashKV(t, t.Endpoints()[0], 0))
+		again := must(t.HashKV(t, t.Endpoints()[0], first.HashRevision))
 		t.equal("hash at the same revision", again.Hash, first.Hash)
 		must(t.Put(t, t.key("a"), "2"))
-		t.true("the hash changes after a write", must(t.HashKV(t, t.endpoint, 0)).Hash != first.Hash)
+		t.settle()
+		t.true("the hash changes after a write", must(t.HashKV(t, t.Endpoints()[0], 0)).Hash != first.Hash)
 	})
 	add("client/required-leader", func(t *T) {
 		must(t.Put(clientv3.WithRequireLeader(t), t.key("a"), ""))
@@ -62,7 +67,7 @@ func init() {
 		t.refused(err, context.DeadlineExceeded)
 	})
 	add("client/keep-alive-pings", func(t *T) {
-		c := config(t.endpoint)
+		c := config(t.Endpoints()...)
 		c.DialKeepAliveTime, c.DialKeepAliveTimeout = 10*time.Second, time.Second
 		c.PermitWithoutStream = true
 		client := must(clientv3.New(c))

@@ -7,7 +7,7 @@ import (
 
 // as returns a client that is logged in as the given user.
 func (t *T) as(name, password string) *clientv3.Client {
-	with := config(t.endpoint)
+	with := config(t.Endpoints()...)
 	with.Username, with.Password = name, password
 	return must(clientv3.New(with))
 }
@@ -49,7 +49,7 @@ func init() {
 		inner := clientv3.OpTxn(nil, nil, []clientv3.Op{clientv3.OpGet("/other")})
 		_, err = ann.Txn(t).Then(inner).Commit()
 		t.refused(err, rpctypes.ErrPermissionDenied)
-		wrong := config(t.endpoint)
+		wrong := config(t.Endpoints()...)
 		wrong.Username, wrong.Password = "ann", "other"
 		_, err = clientv3.New(wrong)
 		t.refused(err, rpctypes.ErrAuthFailed)

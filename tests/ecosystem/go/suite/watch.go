@@ -30,6 +30,7 @@ func (t *T) events(channel clientv3.WatchChan, count int) string {
 
 // watching opens a watch and waits until the server confirms it.
 func (t *T) watching(key string, options ...clientv3.OpOption) clientv3.WatchChan {
+	t.settle()
 	channel := t.Watch(t, key, append(options, clientv3.WithCreatedNotify())...)
 	t.true("created", take(t, "created", channel).Created)
 	return channel
@@ -125,6 +126,7 @@ func init() {
 		first := must(t.Put(t, t.key("a"), "1")).Header.Revision
 		last := must(t.Put(t, t.key("a"), "2")).Header.Revision
 		must(t.Compact(t, last))
+		t.settle()
 		channel := t.Watch(t, t.key("a"), clientv3.WithRev(first))
 		answer := take(t, "answer", channel)
 		t.true("cancelled", answer.Canceled)

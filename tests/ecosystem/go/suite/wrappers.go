@@ -54,7 +54,7 @@ func init() {
 	})
 	add("ordering/kv", func(t *T) {
 		violated := errors.New("violated")
-		kv := ordering.NewKV(t.KV, func(clientv3.Op, clientv3.OpResponse, int64) error { return violated })
+		kv := ordering.NewKV(t.members[0].KV, func(clientv3.Op, clientv3.OpResponse, int64) error { return violated })
 		for i := range 50 {
 			must(kv.Put(t, t.key("a"), fmt.Sprint(i)))
 			got := must(kv.Get(t, t.key("a"), clientv3.WithSerializable()))
@@ -196,7 +196,7 @@ func twoOwners(t *T) {
 
 // storage tests the client that the Kubernetes API server uses.
 func storage(t *T) {
-	client := must(kubernetes.New(config(t.endpoint)))
+	client := must(kubernetes.New(config(t.Endpoints()...)))
 	defer client.Close()
 	k := client.Kubernetes
 	for i := range 5 {

@@ -35,7 +35,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import javax.net.ssl.SSLException;
 
-/** Tests every jetcd API that a single member can serve. Argument: URL. */
+/** Tests the APIs of jetcd. Argument: URLs, separated by commas. */
 final class Suite {
     private static final int SECONDS = 30;
 
@@ -43,20 +43,20 @@ final class Suite {
         void run(Suite suite) throws Exception;
     }
 
-    private final String url;
+    private final String[] urls;
     private final Client client;
     private final KV kv;
     private String prefix = "";
 
-    private Suite(String url) throws SSLException {
-        this.url = url;
-        client = builder(url).build();
+    private Suite(String endpoints) throws SSLException {
+        urls = endpoints.split(",");
+        client = builder(urls).build();
         kv = client.getKVClient();
     }
 
     /** Returns a builder that uses the certificates in the ETCDCTL_* variables, if set. */
-    private static ClientBuilder builder(String url) throws SSLException {
-        var builder = Client.builder().endpoints(url);
+    private static ClientBuilder builder(String[] urls) throws SSLException {
+        var builder = Client.builder().endpoints(urls);
         var env = System.getenv();
         return !env.containsKey("ETCDCTL_CACERT") ? builder : builder.sslContext(
             tls -> tls.trustManager(new File(env.get("ETCDCTL_CACERT")))
@@ -215,7 +215,7 @@ final class Suite {
     }
 
     private void namespace() throws Exception {
-        try (Client inside = builder(url).namespace(key("")).build()) {
+        try (Client inside = builder(urls).namespace(key("")).build()) {
             get(inside.getKVClient().put(bytes("a"), bytes("1")));
             equal("outside", value("a"), "1");
             equal("inside",
@@ -325,15 +325,15 @@ final class Suite {
 
     private void maintenance() throws Exception {
         var maintenance = client.getMaintenanceClient();
-        var status = get(maintenance.statusMember(url));
+        var status = get(maintenance.statusMember(urls[0]));
         equal("version", status.getVersion().startsWith("3."), true);
         equal("sizes", status.getDbSize() > 0 && status.getRaftIndex() > 0, true);
         var members = get(client.getClusterClient().listMember()).getMembers();
-        equal("members", members.size(), 1);
-        equal("leader", status.getLeader(), members.get(0).getId());
+        equal("members", members.size(), urls.length);
+        equal("leader", members.stream().anyMatch(one -> one.getId() == status.getLeader()), true);
         equal("alarms", get(maintenance.listAlarms()).getAlarms().size(), 0);
-        get(maintenance.hashKV(url, 0));
-        get(maintenance.defragmentMember(url));
+        get(maintenance.hashKV(urls[0], 0));
+        get(maintenance.defragmentMember(urls[0]));
     }
 
     private void refusals() throws Exception {
@@ -343,7 +343,7 @@ final class Suite {
     }
 
     private Client as(String user, String password) throws SSLException {
-        return builder(url).user(bytes(user)).password(bytes(password)).build();
+        return builder(urls).user(bytes(user)).password(bytes(password)).build();
     }
 
     /** Authentication is on only while this case runs. */

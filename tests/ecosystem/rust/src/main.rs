@@ -1,4 +1,4 @@
-//! Tests every etcd-client API that a single member without auth can serve. Argument: HOST:PORT.
+//! Tests the APIs of etcd-client, without auth. Argument: HOST:PORT,...
 
 use etcd_client::{
     Client, Compare, CompareOp, CompactionOptions, ConnectOptions, DeleteOptions, Error, EventType,
@@ -245,13 +245,17 @@ async fn lease_expires(mut t: T) -> Done {
     equal("ttl", t.client.lease_time_to_live(lease, None).await?.ttl(), -1)
 }
 
+fn endpoints() -> Vec<String> {
+    std::env::args().nth(1).expect("HOST:PORT,...").split(',').map(String::from).collect()
+}
+
 async fn maintenance(mut t: T) -> Done {
     let status = t.client.status().await?;
     holds(status.version(), status.version().starts_with("3."))?;
     holds("sizes", status.db_size() > 0 && status.raft_index() > 0 && status.raft_term() > 0)?;
     let members = t.client.member_list().await?;
-    equal("members", members.members().len(), 1)?;
-    equal("leader", status.leader(), members.members()[0].id())?;
+    equal("members", members.members().len(), endpoints().len())?;
+    holds("leader", members.members().iter().any(|one| one.id() == status.leader()))?;
     t.client.hash().await?;
     t.client.hash_kv(0).await?;
     t.client.defragment().await?;
@@ -263,8 +267,7 @@ async fn required_leader(t: T) -> Done {
         .with_require_leader(true)
         .with_keep_alive(Duration::from_secs(10), Duration::from_secs(2))
         .with_keep_alive_while_idle(true);
-    let endpoint = std::env::args().nth(1).unwrap();
-    let mut client = Client::connect([endpoint], Some(options)).await?;
+    let mut client = Client::connect(endpoints(), Some(options)).await?;
     client.put(t.key("a"), "1", None).await?;
     Ok(())
 }
@@ -327,8 +330,7 @@ impl Suite {
 
 #[tokio::main]
 async fn main() {
-    let endpoint = std::env::args().nth(1).expect("HOST:PORT");
-    let client = Client::connect([endpoint], None).await.expect("connect");
+    let client = Client::connect(endpoints(), None).await.expect("connect");
     let mut suite = Suite { client, count: 0, failed: 0 };
     suite.case("put-get-delete", put_get_delete).await;
     suite.case("ranges", ranges).await;
