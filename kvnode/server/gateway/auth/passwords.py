@@ -28,8 +28,8 @@ from functools import partial
 from hashlib import blake2s
 
 from kvnode._core.shared import metrics
+from kvnode.base.system.priority import lower_thread_priority
 from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
-from kvnode.server.gateway.turns import lower_thread_priority
 
 BYTES_MAX = 72
 """bcrypt ignores anything after this."""
