@@ -21,10 +21,12 @@ from bench.costs.measured_node import MeasuredNode
 from bench.costs.search import Cost, Search
 from bench.costs.shapes import SHAPES
 from kvnode.base.codes import NEEDS
-from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
+from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, FREE_PASSES, MIB
 
 BUDGET_SECONDS = 2
-FREE_OPERATION_SECONDS = 7  # for a million keys
+# The free passes over a million keys. Only one of them can delete the keys.
+DELETE_SECONDS, READ_SECONDS = 7, 2
+PASSES_SECONDS = DELETE_SECONDS + (FREE_PASSES - 1) * READ_SECONDS
 # With a memory limit, the gateway estimates deletes. This one lowers no other limit.
 FLAGS = ("--bcrypt-cost=4", "--memory-limit-bytes=16GiB", "--auth-token-ttl=3600")
 
@@ -32,7 +34,7 @@ FLAGS = ("--bcrypt-cost=4", "--memory-limit-bytes=16GiB", "--auth-token-ttl=3600
 def faults_of(cost: Cost, args: argparse.Namespace) -> list[str]:
     seconds_max = args.turn_ms / 1000
     if cost.case.writes and cost.process == "applier":
-        seconds_max = BUDGET_SECONDS + FREE_OPERATION_SECONDS * args.scale
+        seconds_max = BUDGET_SECONDS + PASSES_SECONDS * args.scale
     return ["TOO LONG"] * (cost.turn_seconds > seconds_max) + ["TOO LARGE"] * (
         cost.gateway_bytes > args.memory_mib * MIB
     )

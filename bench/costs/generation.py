@@ -118,6 +118,19 @@ def with_write(request: Request) -> Request:
     return request._replace(body=message.SerializeToString())
 
 
+def free_passes() -> Request:
+    """Returns a Txn that compares, reads and deletes all values. The budget must allow that."""
+    keys = {"key": START, "range_end": END}
+    operations = [
+        {"request_range": keys | {"sort_target": "MOD", "sort_order": "DESCEND"}},
+        {"request_delete_range": keys | {"prev_kv": True}},
+    ]
+    compare = keys | {"target": "VALUE", "result": "NOT_EQUAL"}
+    rpc = Kind.TXN.request.rpc
+    txn = message_of(rpc)(compare=[compare], success=operations, failure=operations)
+    return Request(rpc, "free passes", txn.SerializeToString())
+
+
 def largest_requests(rpc: str, scale: float) -> Iterator[Request]:
     """Yields requests of the largest size that are made of the smallest fields, or of puts."""
     size = int(BYTES_MAX.get(KINDS.get(rpc, Kind.PUT), REQUEST_BYTES_DEFAULT) * min(scale, 1)) - 99

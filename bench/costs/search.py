@@ -139,7 +139,8 @@ class Search:
         revisions = await fill(self.node, shapes.SHAPES[self.shape](int(1_000_000 * self.scale)))
         self.tokens = create_users(self.node)
         await self.settle()
-        writes: list[Case] = []
+        passes = generation.free_passes()
+        writes = [Case(passes, "writer", protocols_of(passes.rpc)[0])] if passes.rpc in rpcs else []
         for rpc in rpcs:
             if self.shape != "few_keys" and NEEDS[rpc] == Need.ROOT and least_user(rpc) != "root":
                 continue  # it is refused before it meets the shape
@@ -243,4 +244,6 @@ class Search:
 
 def destruction(case: Case) -> int:
     """Orders the writes, so that most of them meet the whole shape."""
-    return 2 if "LEASE_REVOKE" in str(case) else 3 * ("delete" in str(case).lower())
+    if case.request == generation.free_passes():
+        return 3
+    return 2 if "LEASE_REVOKE" in str(case) else 4 * ("delete" in str(case).lower())

@@ -21,6 +21,7 @@ from google.protobuf.message import Message
 from kvnode._core.state.machine import Machine
 from kvnode.base import limits
 from kvnode.base.codes import Code, Kind
+from kvnode.base.versions import FORMAT
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.store import open_for_write
@@ -130,6 +131,9 @@ def transactions(keys: int) -> Iterator[Case]:
     yield Case("a reader's batch of compares", batch_of(Txn((every,)).encode(), 128))
     yield Case("get keys", writing(*map(Range, some)))
     yield Case("get empty ranges", writing(*[Range(k + b"0", k + b"1") for k in some[:8000]]))
+    around = [Range(b"e/%04d" % n, b"f/%04d" % (8000 - n)) for n in reversed(range(8000))]
+    yield Case("get empty ranges around each other", writing(*around))
+    yield Case("get all keys after those", writing(*around, *[Range(b"a/", b"a0")] * 3))
     yield Case("get all keys", writing(Range(b"a/", b"a0")))
     yield Case(
         "sort by version",
@@ -250,7 +254,7 @@ def measure(machine: Machine, requests: Sequence[Request], user: int = 0) -> Cos
             index,
             user=user,
         )
-        entry = encode_entry(index, 1, [group])
+        entry = encode_entry(index, 1, [group], FORMAT)
         started = time.thread_time()
         ((_, results),) = machine.apply(entry)
         seconds += time.thread_time() - started

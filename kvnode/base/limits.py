@@ -26,6 +26,7 @@ PASSWORDS_WAITING_MAX = 256  # waiting to be hashed or checked; more are refused
 TXN_OPS_DEFAULT = 128  # --max-txn-ops
 TXN_DEPTH_MAX = 64
 REQUEST_WORK_MAX = 1 << 23  # part of the log format (_core/txn/work_budget)
+FREE_PASSES = 3  # the same: over each key, by one request (_core/txn/passes)
 VALIDATION_STEPS_MAX = 1 << 20  # the same (_core/codec/request_checks)
 WRITELESS_BYTES_MAX = 8 * MIB  # the same: a batch or publication that writes nothing
 OPEN_SCANS_MAX = 64  # key ranges in the unanswered writes of a gateway

@@ -30,6 +30,9 @@ FORMAT = 3
 FORMAT_FIRST = 2
 """The format of the first release. A member writes it until it knows the format in force."""
 
+FORMAT_FREE_PASSES = 3
+"""From this format on, a request's first passes over its keys are free (_core/txn/passes)."""
+
 FORMAT_STORE_ID = 3
 """From this format on, a store has a random ID (state/members)."""
 

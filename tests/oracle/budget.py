@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from tests.oracle.requests import Delete, KeyValue, Put, Range
+from tests.oracle.requests import Compare, Delete, KeyValue, Put, Range
 
 
 class Visit(NamedTuple):
@@ -19,29 +19,66 @@ class Visit(NamedTuple):
     kv: KeyValue | None  # at the revision being read
 
 
+class Scan(NamedTuple):
+    """A compare, read or delete of [start, end)."""
+
+    start: bytes
+    end: bytes
+    key_costs: dict[bytes, int]
+    unwritten: int = 0  # the cost of the transaction's own puts
+
+    @property
+    def cost(self) -> int:
+        return (1024 if self.end else 16) + sum(self.key_costs.values()) + self.unwritten
+
+    def covers(self, key: bytes) -> bool:
+        return self.start <= key and (self.end == b"\0" or key < self.end)
+
+
 @dataclass
 class Budget:
     work_max: int = 0  # 0: no bounds
     stored_max: int = 0
     stored: int = 0
     costs: list[int] = field(default_factory=list)  # of the current request's operations
+    passes: list[Scan] = field(default_factory=list)
+    deferred: Scan | None = None
     never_free: int = 0
+    shared: bool = False
     writeless: bool = False
     readers_batch: bool = False
 
     def reset(self) -> None:
         self.costs, self.never_free, self.writeless, self.readers_batch = [], 0, False, False
+        self.passes, self.deferred, self.shared = [], None, False
 
     def add(self, cost: int, may_be_free: bool) -> None:
         if may_be_free and not self.readers_batch:
             self.costs.append(cost)
         else:
             self.never_free += cost
+        if self.deferred and sum(self.costs) + self.never_free - self.deferred.cost > self.work_max:
+            self.passes.append(self.deferred)
+            self.deferred = None
+
+    def add_pass(self, scan: Scan, may_defer: bool) -> None:
+        """A deferred Range is charged at once here. Only its pass counts later."""
+        if may_defer and not self.deferred and not self.shared:
+            self.deferred = scan
+        elif not self.writeless:
+            self.passes.append(scan)
 
     @property
     def exhausted(self) -> bool:
         limit = self.work_max // 8 if self.writeless else self.work_max
-        return self.work_max > 0 and sum(sorted(self.costs)[:-1]) + self.never_free > limit
+        free_passes = sum(
+            cost
+            for n, scan in enumerate(self.passes)
+            for key, cost in scan.key_costs.items()
+            if sum(earlier.covers(key) for earlier in self.passes[:n]) < 3
+        )
+        free = max([free_passes, *self.costs])
+        return self.work_max > 0 and sum(self.costs) + self.never_free - free > limit
 
 
 def read_cost(size: int) -> int:
@@ -52,13 +89,12 @@ def write_cost(size: int) -> int:
     return 32 + size // 32
 
 
-def scan_cost(end: bytes, visits: list[Visit]) -> int:
-    steps = sum(read_cost(len(visit.key)) if len(visit.key) > 510 else 16 for visit in visits)
-    return (1024 if end else 16) + steps
+def step_cost(visit: Visit) -> int:
+    return read_cost(len(visit.key)) if len(visit.key) > 510 else 16
 
 
-def records_cost(visits: list[Visit]) -> int:
-    return sum(read_cost(len(visit.kv.encode())) for visit in visits if visit.kv)
+def record_cost(visit: Visit) -> int:
+    return read_cost(len(visit.kv.encode())) if visit.kv else 0
 
 
 def put_cost(req: Put, old: KeyValue | None) -> tuple[int, int]:
@@ -69,19 +105,26 @@ def put_cost(req: Put, old: KeyValue | None) -> tuple[int, int]:
     return write_cost(size) + reads * read_cost(old_size), 64 + size
 
 
-def delete_cost(req: Delete, visits: list[Visit]) -> int:
-    writes = sum(write_cost(len(visit.key)) for visit in visits if visit.kv)
-    return scan_cost(req.end, visits) + writes + req.prev_kv * records_cost(visits)
+def compare_costs(compare: Compare, visits: list[Visit]) -> dict[bytes, int]:
+    return {one.key: step_cost(one) + (compare.target == 3) * record_cost(one) for one in visits}
 
 
-def range_cost(req: Range, visits: list[Visit]) -> int:
+def delete_costs(req: Delete, visits: list[Visit]) -> dict[bytes, int]:
+    costs = {visit.key: step_cost(visit) for visit in visits}
+    for visit in visits:
+        if visit.kv:
+            costs[visit.key] += write_cost(len(visit.key)) + req.prev_kv * record_cost(visit)
+    return costs
+
+
+def range_costs(req: Range, visits: list[Visit]) -> dict[bytes, int]:
     read = [visit for visit in visits if visit.kv]
     in_key_order = req.target == 0 and req.order != 2 and not req.filters()
     if req.count_only or (in_key_order and req.keys_only and not req.stamps):
         read = []
     elif in_key_order and req.limit > 0:
         read = read[: req.limit]
-    history = 1024 * sum(0 < req.revision < visit.changed for visit in visits)
-    stamps = 64 * len(read) * req.stamps
-    passes = 32 if req.target == 4 else 1
-    return scan_cost(req.end, visits) + history + passes * records_cost(read) + stamps
+    costs = {one.key: step_cost(one) + 1024 * (0 < req.revision < one.changed) for one in visits}
+    for visit in read:
+        costs[visit.key] += (32 if req.target == 4 else 1) * record_cost(visit) + 64 * req.stamps
+    return costs

@@ -19,13 +19,13 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.codes import Code, Kind
 from tests.oracle.budget import (
     Budget,
+    Scan,
     Visit,
-    delete_cost,
+    compare_costs,
+    delete_costs,
     put_cost,
-    range_cost,
+    range_costs,
     read_cost,
-    records_cost,
-    scan_cost,
 )
 from tests.oracle.go_sort import go_sorted
 from tests.oracle.requests import (
@@ -175,6 +175,7 @@ class Mvcc:
     cluster: int = 1
     member: int = 1
     term: int = 1
+    format: int = 2  # of the current entry
     revision: int = 1
     compacted: int = -1
     hash: int = 0
@@ -325,6 +326,11 @@ class Mvcc:
         if self.budget.exhausted:
             raise Refused(Code.TOO_MUCH_WORK)
 
+    def charge_pass(self, scan: Scan, may_defer: bool = False) -> None:
+        if scan.end and self.format >= 3:
+            self.budget.add_pass(scan, may_defer)
+        self.charge_work(scan.cost)
+
     def charge_space(self, size: int) -> None:
         if size and self.budget.work_max:
             if 0 < self.budget.stored_max < self.budget.stored + size:
@@ -430,6 +436,7 @@ class Mvcc:
     def batch(self, req: PutBatch) -> tuple[bytes, bytes]:
         """Executes a PUT_BATCH or TXN_BATCH, whose items are refused individually."""
         self.check_alarms(writes=req.kind == Kind.PUT_BATCH)
+        self.budget.shared = True
         self.budget.writeless = self.budget.readers_batch = not any(map(has_write, req.items))
         before, applied, refused = self.revision, 0, []
         for index, item in enumerate(req.items):
@@ -523,7 +530,8 @@ class Mvcc:
             if isinstance(op, Delete):
                 deletes.append(op)
                 unwritten = len(put_sizes) if op.end else 0
-                self.charge_work(delete_cost(op, self.visits(op.key, op.end)) + unwritten)
+                costs = delete_costs(op, self.visits(op.key, op.end))
+                self.charge_pass(Scan(op.key, op.end, costs, unwritten))
             elif isinstance(op, Put):
                 put_sizes.append(self.admit_put(op, deletes))
             elif isinstance(op, Range):
@@ -533,15 +541,20 @@ class Mvcc:
                     raise Refused(Code.COMPACTED)
                 unwritten = (sum if op.end else max)([0, *map(read_cost, put_sizes)])
                 visits = self.visits(op.key, op.end, op.revision)
-                cost = range_cost(op, visits) + unwritten
-                self.charge_work(cost, op.target != 4 and not 0 < op.revision < self.revision)
+                scan = Scan(op.key, op.end, range_costs(op, visits), unwritten)
+                if op.target == 4 or 0 < op.revision < self.revision:
+                    self.charge_work(scan.cost, may_be_free=False)
+                else:
+                    self.charge_pass(scan, may_defer=op.count_only or op.limit > 0)
         return taken
 
     def compare(self, c: Compare) -> bool:
         visits = self.visits(c.key, c.end)
         failed = [i for i, visit in enumerate(visits) if visit.kv and not compare_kv(c, visit.kv)]
         seen = visits[: failed[0] + 1] if failed else visits
-        self.charge_work(scan_cost(c.end, seen) + (c.target == 3) * records_cost(seen))
+        ends_early = c.end and failed and len(seen[-1].key) <= 510
+        end = seen[-1].key + b"\0" if ends_early else c.end
+        self.charge_pass(Scan(c.key, end, compare_costs(c, seen)))
         if not any(visit.kv for visit in visits):
             return c.target != 3 and compare_kv(c, KeyValue(b""))
         return not failed

@@ -389,6 +389,7 @@ class Checks:
             model.mvcc.term = entry.term
             if entry.type != ENTRY_NORMAL or not entry.data:
                 continue
+            model.mvcc.format = entry.data[0]
             for raw in parse_batch(entry.data):
                 self.check_reads(model, reads.pop(model.mvcc.revision, []))
                 result = model.group(self.group_of(raw))

@@ -125,6 +125,7 @@ from kvnode._core.state.sessions cimport (
     splice,
 )
 from kvnode._core.storage.store cimport TREE_META
+from kvnode._core.txn.passes cimport passes_clear
 from kvnode._core.txn.publication_executor cimport publish
 from kvnode._core.txn.state_hash cimport (
     EVENT_ALARM_CLEAR,
@@ -177,6 +178,7 @@ cdef void exec_free(RequestExecutor *executor) noexcept nogil:
     writer_free(&executor.writer)
     grants_free(&executor.grants)
     sessions_free(&executor.sessions)
+    passes_clear(&executor.budget.passes)
     kv_arena_free(&executor.arena)
     kv_buf_free(&executor.tail)
     kv_buf_free(&executor.txn.path)
@@ -669,7 +671,7 @@ cdef int exec_request(
     cdef size_t at = out.n if out != NULL else 0
     cdef int code = CODE_OK
     cdef KeyWriter *writer = &executor.writer
-    reset_work(&executor.budget)
+    reset_work(&executor.budget, executor.format)
     writer.stamp_source = StampSource(
         clock_ms=executor.clock_ms,
         user=user if grants_on(&executor.grants) else 0,

@@ -6,6 +6,7 @@ from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.codec.kv_messages cimport Compare, RangeReq
 from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store
+from kvnode._core.txn.passes cimport Passes
 
 # The state that a compare sees.
 ctypedef struct CompareView:
@@ -23,6 +24,7 @@ ctypedef struct CompareRun:
     bint any_key
     bint holds  # the result
     uint64_t work  # of the last slice (work_budget.pxd)
+    Passes *passes  # where it counts as a pass, or NULL; only for a compare without slices
 
 # Compares until about `work_max` is spent; 0 = unbounded. Returns REC_OK when run.holds is known,
 # RANGE_MORE if it must be called again, or a failure (records.pxd).

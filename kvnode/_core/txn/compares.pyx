@@ -47,6 +47,7 @@ from kvnode._core.mvcc.records cimport (
     required,
 )
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
+from kvnode._core.txn.passes cimport pass_end, pass_end_early, pass_visit
 from kvnode._core.txn.work_budget cimport COST_READ, read_cost, step_cost
 
 
@@ -124,6 +125,7 @@ cdef int compare_step(
     cdef kv_slice start = kv_slice(run.at.p, run.at.n)
     cdef IndexIter it
     cdef KeyValue kv
+    cdef uint64_t key_work
     cdef int rc = REC_OK
     if start.n == 0:
         start = compare.key
@@ -139,13 +141,19 @@ cdef int compare_step(
         if work_max and run.work >= work_max:
             rc = RANGE_MORE
             break
-        run.work += step_cost(&it, view.uncounted)
-        rc = load_key(view, &it, compare.target == TARGET_VALUE, &kv, &run.work)
+        key_work = step_cost(&it, view.uncounted)
+        rc = load_key(view, &it, compare.target == TARGET_VALUE, &kv, &key_work)
+        run.work += key_work
+        pass_visit(run.passes, it.key, key_work)
         if rc == REC_OK:
             run.any_key = True
             run.holds = holds_for(compare, &kv)
         elif rc != REC_NONE:
             break
+    if run.holds:
+        pass_end(run.passes, compare.key, compare.range_end)
+    else:
+        pass_end_early(run.passes, compare.key, compare.range_end, it.key)
     kv_buf_clear(&run.at)
     if rc == RANGE_MORE:
         kv_put_bytes(&run.at, it.key.p, it.key.n)

@@ -13,7 +13,7 @@ it can only be refused before its first write:
 Invariants:
 1. `prepare` never writes, and `run_branch` never refuses.
 2. Both visit the selected branches in the same depth-first order, which `path` relies on.
-3. Deferring a Range's cost changes no verdict.
+3. A deferred Range is measured before it could change the verdict. Its pass counts from then on.
 """
 
 from libc.stdint cimport int64_t
@@ -54,6 +54,7 @@ from kvnode._core.shared.codes cimport (
     KIND_TXN,
 )
 from kvnode._core.txn.compares cimport CompareRun, CompareView, check_range_op, compare_step
+from kvnode._core.txn.passes cimport Passes, passes_failed
 from kvnode._core.txn.work_budget cimport (
     COST_LOOKUP,
     PutCost,
@@ -62,6 +63,7 @@ from kvnode._core.txn.work_budget cimport (
     charge_work,
     delete_cost,
     measure_put,
+    passes_for,
     range_cost,
     read_cost,
     scan_limit,
@@ -87,14 +89,16 @@ cdef bint txn_has_put(const TxnReq *request) noexcept nogil:
 # --- checks ---------------------------------------------------------------------------------------
 
 cdef int charge(TxnRun *run, uint64_t work) except -1 nogil:
-    """Charges an operation. Returns CODE_*, as if the deferred Range had been charged before it.
+    """Charges an operation, and then the deferred Range if necessary. Returns CODE_*.
 
     Measuring a Range visits all its keys. One operation is free, so the deferred Range can't change
     the verdict while all other operations together are within the bound.
     """
+    cdef Passes *passes
     cdef int code = charge_work(run.budget, work)
     if run.deferred != NULL and 0 < run.budget.work_max < run.budget.work:
-        work = range_cost(run.writer, run.deferred, work_max=0) + run.deferred_work
+        passes = passes_for(run.budget, run.deferred.range_end)
+        work = range_cost(run.writer, run.deferred, passes, work_max=0) + run.deferred_work
         code = charge_work(run.budget, work)
         run.deferred = NULL
     return code
@@ -136,14 +140,15 @@ cdef int prepare_put(TxnRun *run, const PutReq *request) except -1 nogil:
 
 
 cdef int prepare_range(TxnRun *run, const RangeReq *request) except -1 nogil:
-    cdef uint64_t work_max
+    cdef uint64_t work, work_max
     cdef uint64_t unwritten = run.puts.read_all if request.range_end.n else run.puts.read_one
     cdef int code = check_range_op(request, run.writer.revision, run.writer.compacted)
     if code != CODE_OK:
         return code
     if request.sort_target == SORT_BY_VALUE or 0 < request.revision < run.writer.revision:
         work_max = scan_limit(run.budget) or run.budget.work_max
-        charge_fully(run.budget, range_cost(run.writer, request, work_max) + unwritten)
+        work = range_cost(run.writer, request, passes=NULL, work_max=work_max)
+        charge_fully(run.budget, work + unwritten)
         return charge(run, work=0)
     cdef bint may_skip_keys = request.range_end.n != 0 and (request.count_only or request.limit > 0)
     # A batch can't defer, because its next item would measure the Range after this one's writes.
@@ -151,13 +156,15 @@ cdef int prepare_range(TxnRun *run, const RangeReq *request) except -1 nogil:
         run.deferred = request
         run.deferred_work = unwritten
         return charge(run, work=0)
-    return charge(run, range_cost(run.writer, request, scan_limit(run.budget)) + unwritten)
+    cdef Passes *passes = passes_for(run.budget, request.range_end)
+    return charge(run, range_cost(run.writer, request, passes, scan_limit(run.budget)) + unwritten)
 
 
 cdef int prepare_delete(TxnRun *run, const DeleteReq *request) except -1 nogil:
     kv_put_bytes(&run.deletes, &request, sizeof(void *))
     cdef uint64_t unwritten = run.puts.count if request.range_end.n else 0
-    return charge(run, delete_cost(run.writer, request) + unwritten)
+    cdef Passes *passes = passes_for(run.budget, request.range_end)
+    return charge(run, delete_cost(run.writer, request, passes) + unwritten)
 
 
 cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil:
@@ -179,6 +186,7 @@ cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil
     memset(&compare, 0, sizeof(CompareRun))
     taken[0] = True
     while code == CODE_OK and taken[0] and i < request.compare_n:
+        compare.passes = passes_for(run.budget, request.compare[i].range_end)
         rc = compare_step(&compare, &view, &request.compare[i], scan_limit(run.budget))
         if rc == RANGE_MORE:  # it needs too much work, so `charge` refuses it below
             kv_buf_free(&compare.at)
@@ -267,7 +275,7 @@ cdef int txn_run(TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail) 
     run.deferred = NULL
     run.puts = PlannedPuts(count=0, stored=0, read_all=0, read_one=0)
     cdef int code = prepare(run, request) or charge_space(run.budget, run.puts.stored)
-    check_memory(run.path.err or run.deletes.err)
+    check_memory(run.path.err or run.deletes.err or passes_failed(&run.budget.passes))
     if code == CODE_OK:
         run_branch(run, request, header=NULL)
     return code

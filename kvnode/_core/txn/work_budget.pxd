@@ -3,11 +3,12 @@
 The costs are part of the log format. Changing one needs a new FORMAT (base/versions).
 """
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq
 from kvnode._core.mvcc.key_index cimport SHORT_KEY_MAX, IndexIter, entry_is_live
+from kvnode._core.txn.passes cimport Passes
 from kvnode._core.txn.writer cimport KeyWriter
 
 # One unit of work is one step through the index.
@@ -29,6 +30,8 @@ ctypedef struct Budget:
     uint64_t work_max  # per request; 0: no bounds, for the replay of etcd's log
     uint64_t work  # of the current request
     uint64_t largest  # the work of its most expensive operation
+    Passes passes
+    bint has_free_passes  # in the format of its entry
     bint shared  # by the items of a batch
     bint writeless  # the request can't write, so any reader may send it
     uint64_t stored_max  # from the current group; 0: no quota
@@ -66,10 +69,17 @@ cdef inline uint64_t scan_limit(const Budget *budget) noexcept nogil:
     return work_limit(budget) + 1
 
 cdef inline bint exhausted(const Budget *budget) noexcept nogil:
-    return budget.work_max != 0 and budget.work - budget.largest > work_limit(budget)
+    cdef uint64_t free_work = max(budget.largest, budget.passes.free_work)
+    return budget.work_max != 0 and budget.work - free_work > work_limit(budget)
 
-# Starts a request.
-cdef void reset_work(Budget *budget) noexcept nogil
+cdef inline Passes *passes_for(Budget *budget, kv_slice range_end) noexcept nogil:
+    """Returns where a plain compare, read or delete counts as a pass, or NULL if it doesn't."""
+    if range_end.n == 0 or not budget.has_free_passes or budget.writeless or budget.work_max == 0:
+        return NULL
+    return &budget.passes
+
+# Starts a request from an entry of this format.
+cdef void reset_work(Budget *budget, uint8_t format) noexcept nogil
 # Counts the work of one operation. Returns CODE_OK or CODE_TOO_MUCH_WORK.
 cdef int charge_work(Budget *budget, uint64_t work) noexcept nogil
 # The same for work that is never free, because it takes far more than one pass over the keys.
@@ -81,10 +91,13 @@ cdef int admit_put(
     KeyWriter *writer, Budget *budget, const PutReq *request, uint64_t *stored
 ) except -1 nogil
 
-# These measure a checked operation against the current state, without executing it.
+# These measure a checked operation against the current state, without executing it. The result
+# includes the free work that they add to `passes`, and must be charged next.
 cdef int measure_put(KeyWriter *writer, const PutReq *request, PutCost *cost) except -1 nogil
-cdef int64_t delete_cost(KeyWriter *writer, const DeleteReq *request) except -1 nogil
+cdef int64_t delete_cost(
+    KeyWriter *writer, const DeleteReq *request, Passes *passes
+) except -1 nogil
 # It stops early above work_max, unless that is 0.
 cdef int64_t range_cost(
-    KeyWriter *writer, const RangeReq *request, uint64_t work_max
+    KeyWriter *writer, const RangeReq *request, Passes *passes, uint64_t work_max
 ) except -1 nogil

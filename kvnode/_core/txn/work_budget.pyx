@@ -6,7 +6,8 @@ refused request has no effect. docs/design/bounds.md explains the design.
 Invariants:
 1. Costs count keys and logical bytes. They never depend on pages, on freeing, or on which member
    responds. So every member and every replay reaches the same verdict.
-2. The most expensive operation of a request is free. One operation may cover a store of any size.
+2. A request's first three passes over each key are free (passes.pyx), so they may cover a store of
+   any size. Its most expensive operation is free instead if that is more, and always in format 2.
    Patterns, sorting by value, reading old revisions and a batch without writes are never free.
 3. An exhausted budget stays exhausted until the request ends.
 """
@@ -25,12 +26,19 @@ from kvnode._core.mvcc.key_index cimport (
 from kvnode._core.mvcc.ranges cimport has_filters, needs_sorting
 from kvnode._core.mvcc.records cimport Record, exists, must, read_head
 from kvnode._core.shared.codes cimport CODE_NO_SPACE, CODE_OK, CODE_TOO_MUCH_WORK
+from kvnode._core.txn.passes cimport pass_end, pass_visit, passes_clear
 from kvnode._core.txn.writer cimport put_prepare, writer_scan
 
+from kvnode.base.versions import FORMAT_FREE_PASSES
 
-cdef void reset_work(Budget *budget) noexcept nogil:
+cdef uint8_t format_free_passes = FORMAT_FREE_PASSES
+
+
+cdef void reset_work(Budget *budget, uint8_t format) noexcept nogil:
     budget.work = budget.largest = 0
     budget.shared = budget.writeless = False
+    budget.has_free_passes = format >= format_free_passes
+    passes_clear(&budget.passes)
 
 
 cdef int charge_work(Budget *budget, uint64_t work) noexcept nogil:
@@ -96,17 +104,23 @@ cdef int admit_put(
     return charge_work(budget, cost.work)
 
 
-cdef int64_t delete_cost(KeyWriter *writer, const DeleteReq *request) except -1 nogil:
+cdef int64_t delete_cost(
+    KeyWriter *writer, const DeleteReq *request, Passes *passes
+) except -1 nogil:
+    cdef uint64_t key_work
     cdef uint64_t work = start_cost(request.range_end)
     cdef IndexIter it
     writer_scan(writer, &it, request.key, request.range_end)
     while exists(iter_next(&it)):
-        work += step_cost(&it, writer.compacted)
+        key_work = step_cost(&it, writer.compacted)
         if entry_is_live(&it.entry):
-            work += write_cost(it.key.n)
+            key_work += write_cost(it.key.n)
             if request.prev_kv:
-                work += read_cost(size_at(writer, it.key, &it.entry, writer.revision))
+                key_work += read_cost(size_at(writer, it.key, &it.entry, writer.revision))
+        work += key_work
+        pass_visit(passes, it.key, key_work)
     iter_close(&it)
+    pass_end(passes, request.key, request.range_end)
     return work
 
 
@@ -122,9 +136,9 @@ cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
 
 
 cdef int64_t range_cost(
-    KeyWriter *writer, const RangeReq *request, uint64_t work_max
+    KeyWriter *writer, const RangeReq *request, Passes *passes, uint64_t work_max
 ) except -1 nogil:
-    cdef uint64_t size
+    cdef uint64_t size, key_work
     cdef uint64_t work = start_cost(request.range_end)
     cdef uint64_t revision = request.revision if request.revision > 0 else writer.revision
     cdef uint64_t reads = READS_PER_SORTED_VALUE if request.sort_target == SORT_BY_VALUE else 1
@@ -132,14 +146,17 @@ cdef int64_t range_cost(
     cdef IndexIter it
     writer_scan(writer, &it, request.key, request.range_end)
     while (work_max == 0 or work <= work_max) and exists(iter_next(&it)):
-        work += step_cost(&it, writer.compacted)
+        key_work = step_cost(&it, writer.compacted)
         if it.entry.mod_main > revision:
-            work += COST_HISTORY
+            key_work += COST_HISTORY
         size = size_at(writer, it.key, &it.entry, revision) if records_left else 0
         if size:
             records_left -= 1
-            work += reads * read_cost(size)
+            key_work += reads * read_cost(size)
             if request.stamps:
-                work += COST_STAMP
+                key_work += COST_STAMP
+        work += key_work
+        pass_visit(passes, it.key, key_work)
     iter_close(&it)
+    pass_end(passes, request.key, request.range_end)
     return work

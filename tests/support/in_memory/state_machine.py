@@ -54,15 +54,17 @@ from tests.oracle.state_machine import SessionLimits, StateMachine
 Entry = tuple[int, int, list[Group] | None]
 
 
-def encode_entry(index: int, term: int, groups: list[Group] | None) -> bytes:
-    data = b"\xff\xff" if groups is None else encode_batch(groups)
+def encode_entry(index: int, term: int, groups: list[Group] | None, format: int = 2) -> bytes:
+    data = b"\xff\xff" if groups is None else encode_batch(groups, format)
     return struct.pack("<QQII", index, term, 0, len(data)) + data
 
 
-def run(machine: Machine, request: Request, stored_max: int = 0) -> tuple[int, bytes]:
+def run(
+    machine: Machine, request: Request, stored_max: int = 0, format: int = 2
+) -> tuple[int, bytes]:
     """Applies one request, and returns its code and response."""
     group = Group([request], stored_max=stored_max)
-    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group]))
+    ((_, data),) = machine.apply(encode_entry(machine.applied_index + 1, 1, [group], format))
     code, _, body = decode_results(data)[0].results[0]
     return code, body
 
@@ -70,11 +72,14 @@ def run(machine: Machine, request: Request, stored_max: int = 0) -> tuple[int, b
 class Pair:
     """A Machine and its model, compared after each call. `limits` are SessionLimits."""
 
-    def __init__(self, store: Store, *, work_max: int = REQUEST_WORK_MAX, **limits: int) -> None:
+    def __init__(
+        self, store: Store, *, work_max: int = REQUEST_WORK_MAX, format: int = 2, **limits: int
+    ) -> None:
         self.store = store
         self.limits = SessionLimits(**limits)
         self.model = StateMachine(limits=self.limits)
         self.model.mvcc.budget.work_max = work_max
+        self.format = self.model.mvcc.format = format
         self.entries: list[Entry] = []
         self.machine = self.open()
 
@@ -99,7 +104,7 @@ class Pair:
         for entry in entries:
             for result in self.model.apply(*entry):
                 expected.setdefault(result.incarnation, []).append(result)
-        got = self.machine.apply(b"".join(encode_entry(*entry) for entry in entries))
+        got = self.machine.apply(b"".join(encode_entry(*entry, self.format) for entry in entries))
         answers = {incarnation: decode_results(data) for incarnation, data in got}
         if answers != expected:
             explain(entries, expected, answers)
@@ -110,7 +115,7 @@ class Pair:
         """Resumes from the older state in `store` and replays the rest in random batches."""
         self.store = store
         self.open()
-        for part in regroup(self.entries[self.machine.applied_index :], rng):
+        for part in regroup(self.entries[self.machine.applied_index :], rng, self.format):
             self.machine.apply(part, respond=rng.random() < 0.5)
         self.compare_heads()
 
@@ -134,12 +139,12 @@ class Pair:
             pass
 
 
-def regroup(entries: Sequence[Entry], rng: random.Random) -> Iterator[bytes]:
+def regroup(entries: Sequence[Entry], rng: random.Random, format: int = 2) -> Iterator[bytes]:
     """Yields the encoded entries in batches of random length."""
     at = 0
     while at < len(entries):
         count = rng.choice([1, 1, 2, 5, 40])
-        yield b"".join(encode_entry(*entry) for entry in entries[at : at + count])
+        yield b"".join(encode_entry(*entry, format) for entry in entries[at : at + count])
         at += count
 
 

@@ -1,4 +1,7 @@
-"""The work of a request and the bytes that it stores are bounded, equally on every member."""
+"""The work of a request and the bytes that it stores are bounded, equally on every member.
+
+Most entries here have format 2. test_passes.py has what format 3 adds.
+"""
 
 from __future__ import annotations
 
@@ -174,8 +177,9 @@ def test_the_quota_holds_across_entries_and_spares_deletes(machine: Machine) -> 
 
 @pytest.mark.slow(seconds=10)
 @pytest.mark.parametrize("work_max", [60, 150, 400, 1150, 1400, 2500])
-def test_verdicts_do_not_depend_on_freeing_or_replay(work_max: int) -> None:
-    pair, maker = Pair(MemStore(), work_max=work_max), LogMaker(work_max)
+@pytest.mark.parametrize("format", [2, 3])
+def test_verdicts_do_not_depend_on_freeing_or_replay(work_max: int, format: int) -> None:
+    pair, maker = Pair(MemStore(), work_max=work_max, format=format), LogMaker(work_max)
     budget = pair.model.mvcc.budget
     exhausted: Counter[bool] = Counter()
     for _ in range(500):
