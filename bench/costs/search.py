@@ -28,6 +28,7 @@ from tests.support.clients import users
 
 # A case is cut off after this much CPU time of the node. Its later turns would be like the first.
 SHORT_SECONDS, LONG_SECONDS = 0.04, 0.5
+WRITE_SECONDS = 2  # a delete reaches the applier only after the gateway's estimate
 COSTLY_SECONDS = 0.02  # a request that takes less does not depend on the shape
 CALM_SECONDS = 0.004  # a node that has answered is done once it is idle for this long
 SILENT_SECONDS = 0.3  # an idle node is not going to answer after this long
@@ -156,7 +157,7 @@ class Search:
             if NEEDS[rpc] == Need.KEYS:
                 writes += as_writes(costs)
         for case in sorted(writes, key=destruction):
-            yield await self.measure(case, SHORT_SECONDS)
+            yield await self.measure(case, WRITE_SECONDS)
 
     def follow_up(self, costs: list[Cost]) -> list[tuple[Case, float]]:
         """Returns further cases for an RPC, each with the CPU time after which it is cut off."""

@@ -29,6 +29,13 @@ cdef struct SessionPlace:
     uint64_t sequence
     uint64_t lowest
 
+# How far gateway/delete_memory has got with a write. It starts as all zeros.
+cdef struct DeleteEstimate:
+    uint64_t bytes  # the result
+    size_t batch_at  # where the current Txn of a batch starts
+    vector[uint64_t] deletes  # the bytes so far for each delete of that Txn, depth first
+    vector[uint8_t] next_key  # of the last of those; empty if it is complete
+
 # A request that is waiting for its client to read earlier responses.
 cdef struct WaitingRequest:
     RequestHandle ref
@@ -37,6 +44,7 @@ cdef struct WaitingRequest:
     uint8_t read_flags  # READ_* of read_queue.pxd
     cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
     int scans  # of a write
+    DeleteEstimate estimate
     vector[uint8_t] body
 
 # One client: a connection, or a call made inside the process.

@@ -1,12 +1,28 @@
+# distutils: language = c++
 """Estimates the memory that a request's deletes would take. See delete_memory.pyx."""
 
 from libc.stdint cimport uint64_t
 
+from kvnode._core.admission.memory_accounts cimport DeleteEstimate
 from kvnode._core.bytes.buf cimport kv_arena, kv_slice
 from kvnode._core.mvcc.range_reader cimport RangeReader
+from kvnode._core.watch.watch_index cimport InterestIndex
 
-# Returns the bytes for a valid write, by the reader's snapshot. It may stop counting above
-# `bytes_max`. It resets the arena.
-cdef uint64_t delete_memory(
-    RangeReader reader, int kind, kv_slice body, uint64_t bytes_max, kv_arena *arena
-) noexcept
+cdef enum:
+    ESTIMATE_PAUSED = 256  # above all CODE_*
+
+cdef inline bint estimate_has_started(DeleteEstimate *estimate) noexcept nogil:
+    return estimate.batch_at != 0 or not estimate.deletes.empty()
+
+# Continues the estimate of a valid write for one slice, and resets the arena. Returns CODE_OK when
+# estimate.bytes is complete, ESTIMATE_PAUSED, or the code that refuses the write. Each call may use
+# a newer snapshot.
+cdef int estimate_step(
+    DeleteEstimate *estimate,
+    RangeReader reader,
+    InterestIndex watched,
+    int kind,
+    kv_slice body,
+    uint64_t bytes_max,
+    kv_arena *arena,
+) except -1

@@ -1,43 +1,64 @@
-"""Estimates the memory that the applier would need for a request's deletes.
+# distutils: language = c++
+"""Estimates the memory that a node would need for a request's deletes.
 
 A short request can delete millions of keys in one transaction. Once it is in the log, every member
 executes it, and again after each restart. So under a memory limit, `proposer` asks here first.
 
-The number of keys comes from the stored counts. The size of the keys, and of their values with
-`prev_kv`, is the average of the first 10,000. A Txn counts with its larger branch, because the
-compares may change.
+The estimate visits every live key of a range, because any smaller sample could miss the few keys or
+values that have most of its bytes. The index has their sizes, so this takes a small part of the
+delete's own time. A Txn counts with its larger branch, because the compares may change. The events
+for this gateway's watches count too, because it holds those of a whole revision at once.
 
-Invariant: counting stops after WORK_MAX per request, and so does sampling. A range that was not
-read adds nothing, so it never causes a refusal.
+Invariants:
+1. What has not been counted never counts as zero. The write waits for it, or is refused.
+2. Each slice makes progress. It decodes the current Txn again, but visits no key again.
+3. Counting stops once the write is known not to fit.
 """
 
 from libc.stdint cimport UINT32_MAX, UINT64_MAX, int64_t, uint8_t
-from libc.string cimport memset
 
-from kvnode._core.bytes.buf cimport kv_arena_reset, kv_buf
-from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_repeated
-from kvnode._core.codec.field_numbers cimport FIELD_TXN_BATCH_TXNS
+from kvnode._core.bytes.buf cimport kv_arena_reset
 from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE,
     OP_TXN,
+    BatchIter,
     DeleteReq,
     Op,
-    RangeReq,
     TxnReq,
+    batch_iter,
     decode_delete_range,
     decode_txn,
+    next_in_batch,
 )
 from kvnode._core.codec.lease_messages cimport LeaseReq, decode_lease
+from kvnode._core.mvcc.key_index cimport (
+    IndexIter,
+    entry_is_live,
+    entry_kv_bytes,
+    iter_close,
+    iter_init,
+    iter_next,
+)
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
-from kvnode._core.mvcc.ranges cimport RangeState, range_free, range_init, range_step
+from kvnode._core.mvcc.records cimport (
+    REC_CORRUPT,
+    REC_NONE,
+    REC_OK,
+    Record,
+    check_memory,
+    read_head,
+    required,
+)
 from kvnode._core.shared.codes cimport (
+    CODE_CORRUPT,
+    CODE_DELETE_TOO_LARGE,
     CODE_OK,
-    KIND_DELETE_RANGE,
+    CODE_UNAVAILABLE,
     KIND_LEASE_REVOKE,
     KIND_TXN,
     KIND_TXN_BATCH,
 )
-from kvnode._core.shared.work cimport work_done
+from kvnode._core.shared.work cimport DECODED_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_done
 from kvnode._core.storage.store cimport (
     TREE_LEASE_KEYS,
     TreeScan,
@@ -49,104 +70,154 @@ from kvnode._core.storage.store cimport (
 
 # Deleting a key of 13, 40 or 250 bytes took 220, 390 or 1,700 bytes.
 cdef enum:
-    BYTES_PER_KEY = 160  # besides the copies
+    BYTES_PER_KEY = 260  # besides the copies
     KEY_COPIES = 7
-    RESPONSE_COPIES = 3
+    RESPONSE_COPIES = 6  # in the applier, the gateway, and the sockets of both
+    BYTES_PER_EVENT = 48  # besides its key
+    EVENT_COPIES = 4
     BYTES_PER_LEASE_KEY = 500
-    WORK_MAX = 500_000  # in the units of shared/work
-    SAMPLE_WORK = 10_000
-    WORK_PER_RANGE = 50
+    LEASE_KEYS_MAX = 500_000  # are counted; a larger lease is assumed to take all the memory
 
-cdef struct DeleteEstimator:
+# One slice of an estimate. Each add_* adds to *size, and returns as estimate_step does.
+cdef struct Estimator:
+    DeleteEstimate *estimate
     const kv_store *ops
     void *txn
-    int64_t revision
-    kv_buf *out  # stays empty
+    void *watched  # an InterestIndex
+    kv_arena *arena
     uint64_t bytes_max
-    int64_t count_work_left
-    int64_t scan_work_left
+    bint has_response  # the items of a batch have none, so their prev_kv takes no memory
+    uint64_t until  # the work_done() at which a scan pauses
+    size_t deletes_seen  # of the current Txn
 
 
-cdef uint64_t measure(
-    DeleteEstimator *estimator, const RangeReq *request, int64_t *work_left
-) noexcept nogil:
-    """Returns the count of a Range with `count_only`, and otherwise the average size of a key."""
-    cdef RangeState state
-    cdef uint64_t before = work_done()
-    if work_left[0] <= 0:
-        return 0
-    range_init(&state, request, estimator.revision, compacted=0, header=NULL, out=estimator.out)
-    state.sizing = True
-    cdef uint64_t work_max = work_left[0] if request.count_only else SAMPLE_WORK
-    range_step(
-        &state,
-        estimator.ops,
-        estimator.txn,
-        floor=0,
-        work_max=work_max,
-        bytes_max=0,
-        out=estimator.out,
-    )
-    work_left[0] -= WORK_PER_RANGE + work_done() - before
-    cdef uint64_t found = state.count
-    if found and not request.count_only:
-        found = state.size // found
-    range_free(&state)
-    return found
+cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
+    """Counts its decoding. A large one gets a longer slice, so that this is half of it at most."""
+    cdef uint64_t decoding = WORK_STEP + body.n // DECODED_PER_WORK
+    count_work(decoding)
+    estimator.until = work_done() + max(decoding, <uint64_t>SLICE_WORK)
+    estimator.deletes_seen = 0
 
 
-cdef uint64_t bytes_for_delete(DeleteEstimator *estimator, const DeleteReq *delete) noexcept nogil:
-    cdef RangeReq request
-    if delete.key.n == 0 or delete.range_end.n == 0:
-        return 0
-    memset(&request, 0, sizeof(request))
-    request.key = delete.key
-    request.range_end = delete.range_end
-    request.count_only = True
-    cdef uint64_t keys = measure(estimator, &request, &estimator.count_work_left)
-    if keys == 0 or keys * BYTES_PER_KEY > estimator.bytes_max:
-        return keys * BYTES_PER_KEY
-    request.count_only = False
-    request.keys_only = True
-    cdef uint64_t key_bytes = measure(estimator, &request, &estimator.scan_work_left)
-    cdef uint64_t each = BYTES_PER_KEY + KEY_COPIES * key_bytes
-    if delete.prev_kv:
-        request.keys_only = False
-        each += RESPONSE_COPIES * measure(estimator, &request, &estimator.scan_work_left)
-    return keys * each
+cdef int measure_key(
+    const Estimator *estimator, const IndexIter *it, bint prev_kv, uint64_t *size
+) except? -1:
+    """Adds the iterator's key, which is live, to *size. Returns REC_*."""
+    cdef InterestIndex watched = <InterestIndex>estimator.watched
+    cdef uint64_t kv_copies = RESPONSE_COPIES if prev_kv and estimator.has_response else 0
+    cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + it.key.n)
+    cdef Record record
+    cdef int rc
+    size[0] += BYTES_PER_KEY + KEY_COPIES * it.key.n
+    watched.find(it.key)
+    count_work(watched.found.size())
+    if not watched.found.empty():
+        size[0] += event_bytes
+    for interest in watched.found:
+        if interest.prevs:  # the event is encoded once more, with prev_kv
+            size[0] += event_bytes
+            kv_copies += EVENT_COPIES
+            break
+    cdef uint64_t kv_bytes = entry_kv_bytes(it.key.n, &it.entry)
+    if kv_copies and kv_bytes == 0:
+        rc = read_head(it.ops, it.txn, it.entry.mod_main, it.entry.mod_sub, &record)
+        if rc != REC_OK:
+            return required(rc)
+        kv_bytes = record.kv_bytes
+    size[0] += kv_copies * kv_bytes
+    return REC_OK
 
 
-cdef uint64_t bytes_for_branch(
-    DeleteEstimator *estimator, const Op *ops, size_t count
-) noexcept nogil:
-    cdef uint64_t size = 0
+cdef int add_keys(Estimator *estimator, const DeleteReq *delete, uint64_t *size) except -1:
+    """Adds the delete's keys from `next_key` on. It leaves `next_key` empty at their end."""
+    cdef DeleteEstimate *estimate = estimator.estimate
+    cdef kv_slice start = kv_slice(estimate.next_key.data(), estimate.next_key.size())
+    cdef IndexIter it
+    iter_init(&it, estimator.ops, estimator.txn, start, delete.range_end)
+    cdef int rc = iter_next(&it)
+    while rc == REC_OK:
+        if entry_is_live(&it.entry):
+            rc = measure_key(estimator, &it, delete.prev_kv, size)
+        rc = rc or iter_next(&it)
+        if work_done() >= estimator.until:
+            break
+    estimate.next_key.clear()
+    if rc == REC_OK:
+        estimate.next_key.assign(it.key.p, it.key.p + it.key.n)
+    iter_close(&it)
+    if rc not in (REC_OK, REC_NONE):
+        return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
+    return ESTIMATE_PAUSED if work_done() >= estimator.until else CODE_OK
+
+
+cdef int add_delete(Estimator *estimator, const DeleteReq *delete, uint64_t *size) except -1:
+    cdef DeleteEstimate *estimate = estimator.estimate
+    cdef size_t index = estimator.deletes_seen
+    cdef int code = CODE_OK
+    estimator.deletes_seen += 1
+    if index == estimate.deletes.size():  # no slice has got this far
+        estimate.deletes.push_back(0)
+        estimate.next_key.assign(delete.key.p, delete.key.p + delete.key.n)
+    if index == estimate.deletes.size() - 1 and not estimate.next_key.empty():
+        code = add_keys(estimator, delete, &estimate.deletes[index])
+    size[0] += estimate.deletes[index]
+    return CODE_DELETE_TOO_LARGE if size[0] > estimator.bytes_max else code
+
+
+cdef int add_branch(Estimator *estimator, const Op *ops, size_t count, uint64_t *size) except -1:
+    cdef int code = CODE_OK
     cdef size_t i
     for i in range(count):
         if ops[i].kind == OP_DELETE_RANGE:
-            size += bytes_for_delete(estimator, ops[i].body.delete_req)
+            code = add_delete(estimator, ops[i].body.delete_req, size)
         elif ops[i].kind == OP_TXN:
-            size += bytes_for_txn(estimator, ops[i].body.txn_req)
-    return size
+            code = add_txn(estimator, ops[i].body.txn_req, size)
+        if code != CODE_OK:
+            break
+    return code
 
 
-cdef uint64_t bytes_for_txn(DeleteEstimator *estimator, const TxnReq *txn) noexcept nogil:
-    return max(
-        bytes_for_branch(estimator, txn.success, txn.success_n),
-        bytes_for_branch(estimator, txn.failure, txn.failure_n),
-    )
+cdef int add_txn(Estimator *estimator, const TxnReq *txn, uint64_t *size) except -1:
+    """Changes *size only if it has counted both branches."""
+    cdef uint64_t success = size[0]
+    cdef uint64_t failure = size[0]
+    cdef int code = add_branch(estimator, txn.success, txn.success_n, &success)
+    code = code or add_branch(estimator, txn.failure, txn.failure_n, &failure)
+    if code == CODE_OK:
+        size[0] = max(success, failure)
+    return code
 
 
-cdef uint64_t bytes_for_encoded_txn(
-    DeleteEstimator *estimator, kv_slice body, kv_arena *arena
-) noexcept nogil:
+cdef int add_encoded_txn(Estimator *estimator, kv_slice body, uint64_t *size) except -1:
     cdef TxnReq txn
-    kv_arena_reset(arena)
-    if decode_txn(body.p, body.n, &txn, arena) != CODE_OK:
-        return 0
-    return bytes_for_txn(estimator, &txn)
+    kv_arena_reset(estimator.arena)
+    cdef int code = decode_txn(body.p, body.n, &txn, estimator.arena)
+    check_memory(estimator.arena.err)
+    start_message(estimator, body)
+    if code != CODE_OK:
+        return CODE_OK  # the applier refuses this item of a batch
+    return add_txn(estimator, &txn, size)
 
 
-cdef uint64_t bytes_for_lease(DeleteEstimator *estimator, int64_t lease) noexcept nogil:
+cdef int add_batch(Estimator *estimator, kv_slice body, uint64_t *size) except -1:
+    cdef DeleteEstimate *estimate = estimator.estimate
+    cdef uint64_t until = work_done() + SLICE_WORK
+    cdef int code
+    cdef kv_slice item
+    cdef BatchIter items
+    batch_iter(&items, body.p + estimate.batch_at, body.n - estimate.batch_at)
+    while next_in_batch(&items, &item) == 1:
+        code = add_encoded_txn(estimator, item, size)
+        if code != CODE_OK:
+            return code
+        estimate.deletes.clear()
+        estimate.batch_at = items.p - body.p
+        if work_done() >= until:
+            return ESTIMATE_PAUSED
+    return CODE_OK
+
+
+cdef uint64_t bytes_for_lease(Estimator *estimator, int64_t lease) noexcept:
     cdef uint8_t start[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef uint64_t keys = 0
@@ -157,37 +228,44 @@ cdef uint64_t bytes_for_lease(DeleteEstimator *estimator, int64_t lease) noexcep
         lease_entry(start, lease, main=0, sub=0),
         lease_entry(end, lease, main=UINT64_MAX, sub=UINT32_MAX),
     )
-    while keys < WORK_MAX and scan_next(&scan):
+    while keys < LEASE_KEYS_MAX and scan_next(&scan):
         keys += 1
-    scan_close(&scan)
+    if scan_close(&scan) != REC_OK or keys == LEASE_KEYS_MAX:
+        return estimator.bytes_max
     return BYTES_PER_LEASE_KEY * keys
 
 
-cdef uint64_t delete_memory(
-    RangeReader reader, int kind, kv_slice body, uint64_t bytes_max, kv_arena *arena
-) noexcept:
-    cdef DeleteEstimator estimator = DeleteEstimator(
+cdef int estimate_step(
+    DeleteEstimate *estimate,
+    RangeReader reader,
+    InterestIndex watched,
+    int kind,
+    kv_slice body,
+    uint64_t bytes_max,
+    kv_arena *arena,
+) except -1:
+    cdef Estimator estimator = Estimator(
+        estimate=estimate,
         ops=&reader.store.ops,
         txn=reader.txn,
-        revision=reader.heads.revision,
-        out=&reader.out,
+        watched=<void *>watched,
+        arena=arena,
         bytes_max=bytes_max,
-        count_work_left=WORK_MAX,
-        scan_work_left=WORK_MAX,
+        has_response=kind != KIND_TXN_BATCH,
+        until=0,
+        deletes_seen=0,
     )
-    cdef Fields items = fields_of(body.p, body.n)
     cdef DeleteReq delete
     cdef LeaseReq lease
-    cdef uint64_t size = 0
-    if kind == KIND_DELETE_RANGE:
-        decode_delete_range(body.p, body.n, &delete)
-        size = bytes_for_delete(&estimator, &delete)
-    elif kind == KIND_LEASE_REVOKE:
+    if kind == KIND_TXN:
+        return add_encoded_txn(&estimator, body, &estimate.bytes)
+    if kind == KIND_TXN_BATCH:
+        return add_batch(&estimator, body, &estimate.bytes)
+    if kind == KIND_LEASE_REVOKE:
         decode_lease(body.p, body.n, &lease)
-        size = bytes_for_lease(&estimator, lease.id)
-    elif kind == KIND_TXN:
-        size = bytes_for_encoded_txn(&estimator, body, arena)
-    elif kind == KIND_TXN_BATCH:
-        while next_repeated(&items, FIELD_TXN_BATCH_TXNS):
-            size += bytes_for_encoded_txn(&estimator, items.data, arena)
-    return size
+        estimate.bytes = bytes_for_lease(&estimator, lease.id)
+        return CODE_OK  # a revoke is never too large, because its lease would expire anyway
+    decode_delete_range(body.p, body.n, &delete)
+    start_message(&estimator, body)
+    estimate.bytes = 0  # add_delete adds the earlier slices too
+    return add_delete(&estimator, &delete, &estimate.bytes)

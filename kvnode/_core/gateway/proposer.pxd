@@ -20,6 +20,7 @@ from kvnode._core.gateway.group_slots cimport GroupSlot, GroupSlots
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
 from kvnode._core.shared.counters cimport SharedCounters
+from kvnode._core.watch.watch_index cimport InterestIndex
 
 # What is left of a sealed proposal.
 cdef struct ProposalTotals:
@@ -28,12 +29,18 @@ cdef struct ProposalTotals:
     int scans
 
 
+cdef struct Refusal:
+    RequestHandle ref
+    int code
+
+
 cdef class Proposer:
     cdef:
         ResponseWriters writers
         MemoryAccounts accounts
         ReadQueue queue
         Admission admission
+        InterestIndex watched
         ResponseWriter own
         CompactionWaiters compactions
         SharedCounters counters
@@ -88,13 +95,11 @@ cdef class Proposer:
     cdef int take_range(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1
     cdef size_t bytes_max_of(self, int kind) noexcept
     cdef bint release_client(
-        self, Account *account, uint64_t until, vector[RequestHandle] &too_large
+        self, Account *account, uint64_t until, vector[Refusal] &refusals
     ) except -1
-    cdef bint release_request(
-        self, WaitingRequest *waiting, vector[RequestHandle] &too_large
-    ) except -1
-    cdef uint64_t memory_for(self, uint32_t user, int kind, kv_slice body) except? 0
-    cdef bint charge_deletes(self, WaitingRequest *waiting) except -1
+    cdef bint release_request(self, WaitingRequest *waiting) except -1
+    cdef int charge_deletes(self, WaitingRequest *waiting) except -1
+    cdef int continue_estimate(self, WaitingRequest *waiting) except -1
     cdef bint add_write(
         self,
         RequestHandle ref,

@@ -86,7 +86,7 @@ from kvnode._core.codec.kv_messages cimport (
     decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
-from kvnode._core.gateway.delete_memory cimport delete_memory
+from kvnode._core.gateway.delete_memory cimport ESTIMATE_PAUSED, estimate_has_started, estimate_step
 from kvnode._core.gateway.group_slots cimport requests_of
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
 from kvnode._core.gateway.slow_requests cimport NO_START
@@ -111,6 +111,7 @@ from kvnode._core.shared.work cimport (
     count_work,
     work_done,
 )
+from kvnode._core.watch.watch_hub cimport WatchHub
 
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
@@ -207,6 +208,7 @@ cdef class Proposer:
         delete_bytes_max=0,
     ):
         self.delete_bytes_max = delete_bytes_max
+        self.watched = InterestIndex(seed=0)  # empty until `attach_watches`
         self.counters = counters
         self.scans_max = OPEN_SCANS_MAX
         self.writers = writers
@@ -275,7 +277,9 @@ cdef class Proposer:
         size_t n,
     ) except -1:
         cdef int code
-        cdef RequestShape shape = RequestShape(writes=0, scans=0, serializable=0, linearizable=0)
+        cdef RequestShape shape = RequestShape(
+            writes=0, scans=0, large_deletes=0, serializable=0, linearizable=0
+        )
         if kind == KIND_RANGE:
             return self.take_range(ref, p, n)
         if not is_write(kind):
@@ -307,9 +311,7 @@ cdef class Proposer:
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if may_only_read(kind) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
-        cdef bint may_delete = kind == KIND_LEASE_REVOKE or (
-            shape.scans != 0 and kind != KIND_PUBLISH
-        )
+        cdef bint may_delete = kind == KIND_LEASE_REVOKE or shape.large_deletes != 0
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_delete
         cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
         if may_start and self.add_write(ref[0], kind, place, p, n, scans):
@@ -389,26 +391,26 @@ cdef class Proposer:
         The clients that have waited longest go first. Returns whether another turn is needed.
         """
         cdef vector[Account *] todo
-        cdef vector[RequestHandle] too_large
+        cdef vector[Refusal] refusals
         cdef bint progressed = False
         cdef uint64_t until = work_done() + QUEUE_WORK
         self.scans_wait = False
         self.accounts.start_turn(todo)
         stable_sort(todo.begin(), todo.end(), &has_waited_longer)
         for account in todo:
-            if self.release_client(account, until, too_large):
+            if self.release_client(account, until, refusals):
                 progressed = True
             self.accounts.put_back(account)
-        for ref in too_large:  # last, because a response may close its client's account
-            self.writers.of(&ref).refuse(&ref, CODE_DELETE_TOO_LARGE)
+        for refusal in refusals:  # last, because a response may close its client's account
+            self.writers.of(&refusal.ref).refuse(&refusal.ref, refusal.code)
         return progressed
 
     cdef bint release_client(
-        self, Account *account, uint64_t until, vector[RequestHandle] &too_large
+        self, Account *account, uint64_t until, vector[Refusal] &refusals
     ) except -1:
         """Starts some of one client's requests. Returns whether another turn is needed."""
         cdef WaitingRequest *waiting
-        cdef int _
+        cdef int _, code
         cdef bint progressed = False
         for _ in range(<int> RELEASE_MAX):
             if account.waiting.empty() or self.accounts.full(account):
@@ -417,57 +419,72 @@ cdef class Proposer:
                 return True
             waiting = &account.waiting.front()
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
-                if not self.release_request(waiting, too_large):
+                code = self.charge_deletes(waiting) if waiting.needs_estimate else CODE_OK
+                if code == CODE_OK and not self.release_request(waiting):
                     break
                 progressed = True
+                if code == ESTIMATE_PAUSED:
+                    continue
+                if code != CODE_OK:
+                    refusals.push_back(Refusal(waiting.ref, code))
             count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
             self.accounts.pop_waiting(account)
         return progressed
 
-    cdef bint release_request(
-        self, WaitingRequest *waiting, vector[RequestHandle] &too_large
-    ) except -1:
-        """Starts a request, or adds it to `too_large`. Returns False if it must go on waiting."""
+    cdef bint release_request(self, WaitingRequest *waiting) except -1:
+        """Starts a request. Returns False if it must go on waiting."""
         cdef const uint8_t *p = waiting.body.data()
         cdef size_t n = waiting.body.size()
-        cdef uint64_t before = work_done()
         if waiting.kind == KIND_RANGE:
             self.queue.enqueue(&waiting.ref, waiting.read_flags, p, n)
             return True
-        if waiting.needs_estimate and not self.charge_deletes(waiting):
-            too_large.push_back(waiting.ref)
-        elif not self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans):
-            return False
-        self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
-        return True
+        return self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans)
 
-    cdef bint charge_deletes(self, WaitingRequest *waiting) except -1:
-        """Adds a write's share of the memory to its scans. Returns False if it must be refused."""
-        cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
-        cdef uint64_t memory = self.memory_for(waiting.ref.user, waiting.kind, body)
+    cdef int charge_deletes(self, WaitingRequest *waiting) except -1:
+        """Adds a write's share of the memory to its scans. Returns as `estimate_step` does."""
+        cdef uint64_t before = work_done()
+        cdef int code = self.continue_estimate(waiting)
+        self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
+        if code != CODE_OK:
+            return code
+        cdef uint64_t memory = waiting.estimate.bytes
         cdef uint64_t scans_max = self.scans_max
         # A delete that needs a quarter of the memory counts as all scans, so it runs alone.
         cdef uint64_t scans_for_memory = memory * DELETES_PART * scans_max // self.delete_bytes_max
         waiting.scans = min(waiting.scans + scans_for_memory, scans_max)
         waiting.needs_estimate = False
-        # A revoke is never refused, because its lease would expire anyway.
-        return memory <= self.delete_bytes_max or waiting.kind == KIND_LEASE_REVOKE
+        return CODE_OK
 
-    cdef uint64_t memory_for(self, uint32_t user, int kind, kv_slice body) except? 0:
-        """Estimates a valid write's deletes. A user without permission learns nothing from it."""
+    cdef int continue_estimate(self, WaitingRequest *waiting) except -1:
+        """Runs one slice of `estimate_step`. A user without permission learns nothing from it."""
+        cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
+        cdef int code
         found = self.admission.newest()
         if not isinstance(found, RangeReader):
-            return 0
+            return found  # the code that says why there is no snapshot
         cdef RangeReader reader = found
-        count_work(body.n // DECODED_PER_WORK)
-        self.admission.use_snapshot(reader)
-        cdef int code = self.admission.admit_request(reader, user, kind, body)
-        if code != CODE_OK and code != GRANTS_UNDECIDED:
-            return 0
-        size = delete_memory(reader, kind, body, self.delete_bytes_max, &self.arena)
+        if not estimate_has_started(&waiting.estimate):
+            count_work(body.n // DECODED_PER_WORK)
+            self.admission.use_snapshot(reader)
+            code = self.admission.admit_request(reader, waiting.ref.user, waiting.kind, body)
+            if code != CODE_OK and code != GRANTS_UNDECIDED:
+                return CODE_OK  # the applier refuses it
+        code = estimate_step(
+            &waiting.estimate,
+            reader,
+            self.watched,
+            waiting.kind,
+            body,
+            self.delete_bytes_max,
+            &self.arena,
+        )
         if body.n > ARENA_KEEP_REQUEST_BYTES:
             kv_arena_free(&self.arena)
-        return size
+        return code
+
+    def attach_watches(self, WatchHub hub not None) -> None:
+        """Makes the estimate of a delete include its events for this hub's watchers."""
+        self.watched = hub.index
 
     def close(self, int code, bint serializable=True) -> None:
         """Refuses new requests with `code`, until `accept_requests`.

@@ -347,7 +347,9 @@ cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 
     cdef uint64_t refused = 0
     cdef kv_slice item
     cdef BatchIter it
-    cdef RequestShape shape = RequestShape(writes=0, scans=0, serializable=0, linearizable=0)
+    cdef RequestShape shape = RequestShape(
+        writes=0, scans=0, large_deletes=0, serializable=0, linearizable=0
+    )
     cdef int code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
     )

@@ -354,6 +354,7 @@ class GatewayProcess:
             applier=self.applier,
         )
         watches = WatchService(context.config, paths.http2, turns, view, cluster, paths.admission)
+        paths.proposer.attach_watches(watches.hub)
         member = LocalMember(context, turns, cluster, view, paths)
         self.ports = ClientPorts(context, turns, paths, member, watches, self._pump)
         self.shutdown = Shutdown(turns, self._pump, self._on_drained)

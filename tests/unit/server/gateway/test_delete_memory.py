@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
+from kvnode._core.shared.work import work_done
 from kvnode.base.codes import Code, Kind
 from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2 as pb
@@ -13,12 +16,15 @@ from tests.oracle.requests import (
     Delete,
     LeaseGrant,
     LeaseRevoke,
+    Publish,
     Put,
     PutBatch,
     Range,
     Request,
     Txn,
 )
+from tests.oracle.watch import WatchSpec
+from tests.support.in_memory import watching
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 
 __all__ = ["applier", "gateway", "store"]
@@ -59,6 +65,21 @@ class Site:
         self.applier.turn()
         return codes
 
+    def finish(self, request: Request) -> int:
+        """Returns the request's code, after as many turns as it needs."""
+        codes = self.run(request)
+        for _ in range(1000):
+            if codes:
+                break
+            self.applier.turn()
+        return codes[0]
+
+    def bury(self, prefix: bytes, count: int) -> None:
+        """Leaves this many deleted keys."""
+        keys = [b"%s%05d" % (prefix, n) for n in range(count)]
+        assert self.finish(PutBatch(tuple(map(Put, keys)))) == Code.OK
+        assert self.finish(Publish(deletes=tuple(keys))) == Code.OK
+
 
 @pytest.fixture
 def site(applier: Applier) -> Site:
@@ -94,6 +115,75 @@ def test_large_deletes_get_an_entry_each(site: Site, second: Request) -> None:
     assert codes == [Code.OK]
     site.applier.turn()
     assert codes == [Code.OK] * 2
+
+
+def test_deleted_keys_hide_no_live_ones(site: Site) -> None:
+    site.bury(b"b~", 12_000)
+    assert site.finish(Delete(b"b~", b"d")) == Code.DELETE_TOO_LARGE
+    empty = (Delete(b"b~", b"c"),) * 60
+    for end, code in (b"d", Code.DELETE_TOO_LARGE), (b"c%0400d" % 50, Code.OK):
+        deletes = (*empty, Delete(b"b~", end))
+        batch = PutBatch(tuple(Txn(failure=(one,)) for one in deletes), Kind.TXN_BATCH)
+        assert site.finish(Txn(failure=deletes)) == site.finish(batch) == code
+    assert site.finish(Delete(b"b~", b"c%0400d" % 50)) == Code.OK
+
+    assert site.run(Txn(failure=empty)) == [], "a long estimate takes several turns"
+    before = work_done()
+    site.applier.gateway.paths.proposer.release_waiting()
+    assert 0 < work_done() - before < 150_000  # the share of a queue, and a slice
+
+
+@pytest.mark.quick_cases(2)
+@pytest.mark.parametrize("seed", range(12))
+def test_the_limit_is_exact_for_any_shape(site: Site, seed: int) -> None:
+    rng = random.Random(seed)
+    keys: list[bytes] = []
+    for part in rng.sample(range(100), 3):
+        site.bury(b"k%02d" % part, rng.choice([1, 3000, 11_000]))
+    size = 0
+    while size <= 300_000:
+        key = b"k%07d/" % rng.randrange(10**7) + bytes(rng.choice([0] * 50 + [100, 600, 5000]))
+        keys.append(key)
+        size += 260 + 7 * len(key)
+    assert site.finish(PutBatch(tuple(map(Put, keys)))) == Code.OK
+    middle = rng.choice(keys)
+    low, high = Txn(failure=(Delete(b"k", middle),)), Txn((), (), (Delete(middle, b"l"),))
+    forms = Txn((), (low, high), (A,)), PutBatch((low, high), Kind.TXN_BATCH), Delete(b"k", b"l")
+    assert [site.finish(form) for form in forms] == [Code.DELETE_TOO_LARGE] * 3
+    assert site.finish(Delete(keys[-1])) == Code.OK
+    assert [site.finish(form) for form in forms] == [Code.OK] * 3
+
+
+def test_values_count_if_they_are_returned(site: Site) -> None:
+    assert site.run(Put(b"v1", bytes(20_000)), Put(b"v2", bytes(40_000))) == [Code.OK] * 2
+    both = Txn(failure=(Delete(b"v1", prev_kv=True), Delete(b"v2", prev_kv=True)))
+    assert site.finish(both) == Code.DELETE_TOO_LARGE
+    assert site.finish(PutBatch((both,), Kind.TXN_BATCH)) == Code.OK
+    assert site.finish(Delete(b"v", b"w", prev_kv=True)) == Code.DELETE_TOO_LARGE
+    assert site.finish(Delete(b"v2", b"w", prev_kv=True)) == Code.OK
+    assert site.finish(Put(b"v2", bytes(70_000))) == Code.OK  # the index does not have this size
+    assert site.finish(Delete(b"v2", b"w", prev_kv=True)) == Code.DELETE_TOO_LARGE
+
+
+@pytest.mark.parametrize(
+    ("end", "prev_kv", "code"),
+    [
+        (b"a2", False, Code.OK),
+        (b"a2", True, Code.DELETE_TOO_LARGE),
+        (b"b", False, Code.DELETE_TOO_LARGE),
+    ],
+)
+def test_watched_keys_count_more(site: Site, end: bytes, prev_kv: bool, code: Code) -> None:
+    watches = watching.Site()
+    watching.Client(watches).watch(WatchSpec(b"a", end, prev_kv=prev_kv))
+    watches.settle()
+    site.applier.gateway.paths.proposer.attach_watches(watches.hub)
+    assert [site.finish(A), site.finish(B)] == [code, Code.OK]
+
+
+def test_a_delete_that_cannot_be_estimated_is_refused(site: Site) -> None:
+    site.applier.gateway.view.reader = None
+    assert site.run(A) == [Code.UNAVAILABLE]
 
 
 def test_a_flood_of_estimates_holds_up_no_turn(site: Site) -> None:

@@ -1,0 +1,87 @@
+"""In a real memory cgroup, no delete that is accepted gets a process killed."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from kvnode.base.codes import Code
+from kvnode.base.errors import AppliedError, RequestError
+from kvnode.base.limits import MIB
+from kvnode.client.client import Client
+from tests.support.faults.cgroups import memory_cgroup
+from tests.support.servers.node import Node
+
+# The number of keys, and the bytes of each key and value.
+PARTS = [(60_000, 12, 0), (40_000, 120, 10), (5000, 1500, 10), (8000, 40, 2000), (30, 20, 600_000)]
+
+
+@pytest.fixture
+def client(tmp_path: Path) -> Iterator[Client]:
+    with ExitStack() as stack:
+        try:
+            group = stack.enter_context(memory_cgroup(160 * MIB))
+        except OSError as error:
+            pytest.skip(f"needs a memory cgroup: {error}")
+        node = stack.enter_context(Node(tmp_path / "data", prefix=group.prefix))
+        yield stack.enter_context(Client(node.endpoint, timeout=60))
+        assert group.oom_kills() == 0
+
+
+def fill(client: Client, part: int, count: int, key_bytes: int, value_bytes: int) -> list[bytes]:
+    keys = [(b"k/%02d/%06d" % (part, n)).ljust(key_bytes) for n in range(count)]
+    together = MIB // (key_bytes + value_bytes + 100)
+    for at in range(0, count, together):
+        client.put_batch((key, bytes(value_bytes)) for key in keys[at : at + together])
+    return keys
+
+
+def delete_most(client: Client, keys: list[bytes], prev_kv: bool = False) -> int:
+    """Deletes nearly as many of the first keys as the node accepts. Returns their number."""
+    count = len(keys)
+    while True:
+        try:
+            with suppress(AppliedError):  # only the response was too large
+                client.delete("k/", keys[count - 1] + b"\0", prev_kv=prev_kv)
+            return count
+        except RequestError as error:
+            if error.code != Code.DELETE_TOO_LARGE:
+                raise
+        count = count * 95 // 100
+
+
+@pytest.mark.slow(seconds=15)
+def test_following_the_advice_of_the_error(client: Client) -> None:
+    keys = fill(client, 0, 250_000, key_bytes=120, value_bytes=1)
+    assert delete_most(client, keys[:12_000]) == 12_000
+    del keys[:12_000]
+    with pytest.raises(RequestError, match="delete smaller ranges"):
+        client.delete("k/", prefix=True)
+    while keys:
+        del keys[: delete_most(client, keys)]
+    client.put("k/last", "v")
+    assert client.delete("k/", prefix=True).deleted == 1
+
+
+@pytest.mark.slow(seconds=30)
+@pytest.mark.parametrize("watch_prev_kv", [False, True])
+@pytest.mark.parametrize("prev_kv", [False, True])
+@pytest.mark.parametrize("seed", range(2))
+def test_generated_shapes(client: Client, seed: int, prev_kv: bool, watch_prev_kv: bool) -> None:
+    rng = random.Random(f"{seed} {prev_kv} {watch_prev_kv}")
+    keys: list[bytes] = []
+    for part in range(8):
+        filled = fill(client, part, *rng.choice(PARTS))
+        deleted = rng.choice([0, 0, len(filled) // 3])
+        client.delete(filled[0], filled[deleted])
+        keys += filled[deleted:]
+    with client.watch("k/", prefix=True, prev_kv=watch_prev_kv) as watch:
+        while keys:
+            count = delete_most(client, keys, prev_kv)
+            assert [event.kv.key for event in islice(watch, count)] == keys[:count]
+            del keys[:count]
