@@ -438,7 +438,12 @@ cdef class Proposer:
         if waiting.kind == KIND_RANGE:
             self.queue.enqueue(&waiting.ref, waiting.read_flags, p, n)
             return True
-        return self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans)
+        cdef uint64_t before = work_done()
+        if not self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans):
+            return False
+        # This also moves the client to the end of the round (invariant 6).
+        self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
+        return True
 
     cdef int charge_deletes(self, WaitingRequest *waiting) except -1:
         """Adds a write's share of the memory to its scans. Returns as `estimate_step` does."""
