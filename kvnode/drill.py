@@ -21,8 +21,9 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup import capture
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
-from kvnode.backup.files.changes import cluster_of, last_file, list_timelines
-from kvnode.backup.restore.restore_point import choose
+from kvnode.backup.files.changes import last_file
+from kvnode.backup.restore.lineages import Lineage, Lineages, store_id_of
+from kvnode.backup.restore.restore_point import choose, only_lineage
 from kvnode.backup.snapshot_backup import NO_KEY
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
@@ -36,7 +37,7 @@ from kvnode.etcd_files.buckets import fill_store
 from kvnode.storage.layout import FIRST_GENERATION
 from kvnode.storage.store import create_generation
 
-WAIT_SECONDS = 3 * capture.EMPTY_FILE_SECONDS
+WAIT_SECONDS = capture.EMPTY_FILE_SECONDS + 20
 _ALL = b"\0"
 _DIGEST_BYTES = 16
 
@@ -44,25 +45,24 @@ _DIGEST_BYTES = 16
 class DrillResult(NamedTuple):
     """The archive and the cluster have the same `keys` keys at `revision`."""
 
-    timeline: str
+    lineage: str
     revision: int
     keys: int
     cluster_revision: int
 
 
-def _wait_for_archiver(archive: Archive, client: Client, timelines: list[str]) -> str:
-    """Returns the timeline that gets a new file with the cluster's present revision.
+def _wait_for_archiver(archive: Archive, client: Client, lineage: Lineage) -> None:
+    """Waits until a lineage gets a new file with the cluster's present revision.
 
-    Errors: NotArchivedError if none does.
+    Errors: NotArchivedError if it does not.
     """
-    now = client.range(NO_KEY).header
-    own = [one for one in reversed(timelines) if cluster_of(one) == f"{now.cluster_id:x}"]
-    if not own:
-        others = ", ".join(sorted(set(map(cluster_of, list_timelines(archive.storage))))) or "none"
+    now = client.store_identity()
+    if not lineage.has_id_of(now) or not lineage.newest_timeline:
         raise NotArchivedError(
-            f"the archive has no period of cluster {now.cluster_id:x} (it has: "
-            f"{others}); run `kvnode backup --follow` for this cluster"
+            f"a restore would take lineage {lineage.name}, which has no period of store "
+            f"{store_id_of(now)}; run `kvnode backup --follow` for this cluster"
         )
+    own = {lineage.newest_timeline.name, lineage.timelines[-1].name}
     before = {timeline: last_file(archive.storage, timeline) for timeline in own}
     deadline = time.monotonic() + WAIT_SECONDS
     while time.monotonic() < deadline:
@@ -72,20 +72,22 @@ def _wait_for_archiver(archive: Archive, client: Client, timelines: list[str]) -
             if tail is None or tail == before[timeline]:
                 continue
             if now.revision <= tail.last <= client.range(NO_KEY).revision:
-                return timeline
+                return
     raise NotArchivedError(
         f"in {WAIT_SECONDS:g} s, the archive got no new file with the cluster's "
         f"revision {now.revision}; check that the archiver runs"
     )
 
 
-def compare(archive: Archive, timelines: list[str], client: Client) -> DrillResult:
-    """Waits until one of `timelines` has the cluster's state, restores it, and compares every key.
+def compare(lineages: Lineages, name: str, client: Client) -> DrillResult:
+    """Waits for the archiver, restores what `backup restore [name]` would, and compares every key.
 
     Errors: CorruptionError if they differ, NotArchivedError, those of the archive and the client.
     """
-    timeline = _wait_for_archiver(archive, client, timelines)
-    point = choose(archive, timeline)
+    archive = lineages.archive
+    lineage = lineages.named(name) if name else only_lineage(lineages.stored)
+    _wait_for_archiver(archive, client, lineage)
+    point = choose(archive, name)
     now = client.range(NO_KEY).header
     with (
         scratch() as live,
@@ -111,7 +113,7 @@ def compare(archive: Archive, timelines: list[str], client: Client) -> DrillResu
             _compare_keys(store, live, point.revision)
 
         create_generation(Path(folder), FIRST_GENERATION, QUOTA_BYTES_DEFAULT, fill_and_compare)
-    return DrillResult(timeline, point.revision, keys, now.revision)
+    return DrillResult(lineage.name, point.revision, keys, now.revision)
 
 
 def _compare_keys(store: LmdbStore, live: BinaryIO, revision: int) -> None:

@@ -25,7 +25,7 @@ from bench.harness.servers import Metered, Side, running
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import ROOT, last_file, list_timelines
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.lineages import list_periods
 from kvnode.loadgen.workload import build_workload
 from tests.support.files.archives import ArchiverProcess, wait_archived
 from tests.support.servers.node import CLI

@@ -215,6 +215,14 @@ groups:
           summary: "Files have disappeared from the archive of {{ $labels.job }}."
           runbook_url: docs/guides/operations.md#the-archive-lags
 
+      - alert: KvnodeRestoreWouldAsk
+        expr: max without (instance, pod) (kvnode_archive_lineages) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has the data of {{ $value }} clusters."
+          runbook_url: docs/guides/operations.md#a-restore-would-ask
+
       - alert: KvnodeArchiverDown
         expr: |-
           (count without (instance, pod) (kvnode_archive_lag_seconds) or 0 *

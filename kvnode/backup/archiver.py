@@ -3,7 +3,7 @@
 It runs three loops. None waits for another's slow work, and each tries again after a failure:
 
     _keep_following    runs one capture after another, each from where the archive ends
-    _keep_snapshots    checks that the newest state can be restored, and takes snapshots
+    _keep_snapshots    checks the lineages and the files of the newest state, and takes snapshots
     _keep_tidy         merges and prunes
 
 Invariants:
@@ -11,6 +11,7 @@ Invariants:
      same cluster, and the changes reach it.
   2. The lag is the age of the newest stored probe to which a snapshot and changes lead.
   3. Only the event loop changes the archiver's fields. Threads do the calls that block.
+  4. With an idle cluster, it makes at most six requests a minute to the storage, on average.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ import asyncio
 import gc
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 import prometheus_client
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -33,8 +34,11 @@ from kvnode.backup import capture, snapshot_backup
 from kvnode.backup.capture import ChangeCapture, RevisionProbe, WatchClient
 from kvnode.backup.clocks import ClockReadings, now_ms, storage_ms
 from kvnode.backup.files.archive import Archive, Backup, PlainTextError
-from kvnode.backup.files.changes import cluster_of, list_runs, list_timelines
+from kvnode.backup.files.changes import list_files, list_runs, list_timelines
 from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
+from kvnode.backup.files.records import Retirement, Tie, write_record
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
+from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.periods import snapshots_of
 from kvnode.backup.retention import expire
 from kvnode.backup.timeline_choice import TimelineChooser
@@ -47,11 +51,39 @@ from kvnode.client.concurrency.threads import in_thread
 
 SNAPSHOT_SECONDS = 86_400.0
 CHECK_SECONDS = 5.0
-"""How often the archiver checks the users, and that its newest files are still there."""
+"""How often the archiver checks the users."""
+LISTING_EVERY = 10
+"""One in so many checks lists the manifests and the records."""
 FULL_CHECK_EVERY = 60
 """One in so many checks lists all files since the newest snapshot."""
-TIDY_SECONDS = 3600.0
+TIDY_SECONDS = 6 * 3600.0
+"""The longest pause between two prunings. An hour with changes ends the pause."""
 RETRY_SECONDS_MAX = 600.0
+
+
+class _Survey(NamedTuple):
+    """What the archiver keeps of `Lineages`, which holds the name of every file."""
+
+    timeline: str = ""
+    left: Sequence[str] = ()
+    """The names of the lineages that are not retired."""
+    # The rest describes the lineage of `timeline`.
+    last: int = 0
+    ends: Sequence[Tie] = ()
+    later_timelines: Sequence[str] = ()
+    retirements: Sequence[Retirement] = ()
+
+
+def _survey(archive: Archive, timeline: str) -> _Survey:
+    lineages = Lineages(archive)
+    left = [one.name for one in lineages.left]
+    for lineage in lineages.stored:
+        names = [one.name for one in lineage.timelines]
+        if timeline in names:
+            later = names[names.index(timeline) + 1 :]
+            ends = lineages.ends_of(lineage)
+            return _Survey(timeline, left, lineage.last, ends, later, lineage.retirements)
+    return _Survey(timeline, left)
 
 
 class Archiver:
@@ -85,11 +117,15 @@ class Archiver:
         self._timeline = ""
         # The newest probe that `_timeline` has reached.
         self._stored_probe = RevisionProbe(
-            cluster=0, revision=0, monotonic=0.0, own_ms=0, node_ms=0
+            cluster=0, store="", revision=0, monotonic=0.0, own_ms=0, node_ms=0
         )
         self._advanced = asyncio.Event()  # set whenever `_stored_probe` changes
         self._snapshot: Backup | None = None  # the newest one, if the changes continue it
-        self._checked_revision = 0  # the last check found the changes up to here
+        self._has_taken_snapshot = False
+        self._survey = _Survey()
+        self._surveyed_names: set[str] = set()  # the manifests and records that `_survey` saw
+        self._compared_revision = 0  # the files before it have been handed to the capture
+        self._tails_missed = 0  # of the capture, at the last check
         self._safe_at = time.monotonic()  # all writes before this moment can be restored
 
     def lag(self) -> float:
@@ -147,7 +183,8 @@ class Archiver:
     async def _follow(self, client: WatchClient, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
         now = await client.probe()
-        tail = await in_thread(partial(self._chooser.find_tail, f"{now.cluster:x}", now.revision))
+        choice = await self._chooser.choose(client.store_identity)
+        tail = choice.tail
         self._archive.refuse_plain_text_after(tail.name)
         if tail.is_stored and not self._timeline:  # A restart must not hide the lag.
             tail_age_seconds = (now.time_ms - tail.end_ms) / 1000
@@ -157,7 +194,7 @@ class Archiver:
         current = ChangeCapture(
             client,
             self._archive,
-            tail,
+            choice,
             start=now,
             chooser=self._chooser,
             unknown_leases=self._unknown_leases,
@@ -168,12 +205,12 @@ class Archiver:
         self._capture = current
         try:
             await current.run()
-        except (CompactedError, StoreReplacedError) as error:
+        except (CompactedError, NoEvidenceError, StoreReplacedError) as error:
             # If a compaction has overtaken this watch, another archiver may have kept up.
             was_overtaken = isinstance(error, CompactedError) and current.continues
             if was_overtaken or not current.tail.is_stored:
                 raise
-            self._chooser.end(tail.timeline)
+            self._chooser.end(choice.origin, is_contradicted=isinstance(error, StoreReplacedError))
             self._log(
                 f"the cluster does not continue timeline {tail.timeline} after revision "
                 f"{current.tail.last}: {error}"
@@ -199,7 +236,7 @@ class Archiver:
                 with self._connect(attempt) as client:
                     for checks in count():
                         started = time.monotonic()
-                        await self._check(full=checks % FULL_CHECK_EVERY == 0)
+                        await self._check(checks)
                         await self._maybe_take_snapshot(client)
                         failures = 0
                         # If users keep changing, snapshots take at most half of the time.
@@ -212,17 +249,61 @@ class Archiver:
                 self._log(f"the next try at a snapshot is in {pause:.1f}s: {error}")
                 await self._sleep_within_timeline(pause)
 
-    async def _check(self, full: bool) -> None:
-        """Notices if files that the newest state needs have disappeared."""
+    async def _check(self, checks: int) -> None:
+        """Does what is due after so many checks. It looks closer if anything has changed."""
+        current = self._capture
+        assert current
+        is_full = (
+            checks % FULL_CHECK_EVERY == 0
+            or self._survey.timeline != self._timeline
+            or current.tails_missed != self._tails_missed
+        )
+        if not is_full and checks % LISTING_EVERY:
+            return
+        self._tails_missed = current.tails_missed
+        names = set((await in_thread(self._archive.storage.listing)).files)
+        if names != self._surveyed_names or self._survey.timeline != self._timeline:
+            await self._take_survey()
+            self._surveyed_names = names
+            is_full = True
+        await self._compare_lineage(current)
+        if is_full:
+            await self._check_for_losses(names)
+
+    async def _take_survey(self) -> None:
+        survey = await in_thread(partial(_survey, self._archive, self._timeline))
+        if len(survey.left) > 1 and survey.left != self._survey.left:
+            self._log(
+                f"a restore would ask which lineage you mean: {', '.join(survey.left)}; "
+                "`kvnode backup retire` gives one up"
+            )
+        self._survey = survey
+
+    async def _compare_lineage(self, current: ChangeCapture) -> None:
+        """Shows the capture what its own listings miss: backups, timelines and late files."""
+        survey = self._survey
+        if current.tail.timeline != survey.timeline:
+            return
+        reached = current.tail.last
+        since = max(min(self._compared_revision, reached), current.events.first)
+        ends = list(survey.ends)
+        own = [survey.timeline] if reached > since else []
+        for timeline in *own, *survey.later_timelines:
+            files = await in_thread(partial(list_files, self._archive.storage, timeline, since))
+            ends += [file.end for file in files]
+        current.on_archive_listed(max([survey.last, *(end.revision for end in ends)]), ends)
+        self._compared_revision = reached
+
+    async def _check_for_losses(self, names: set[str]) -> None:
+        """Notices if files that the newest state needs are gone. `names` has the manifests."""
         known = self._snapshot
         if known and known.timeline == self._timeline:
-            since = known.revision if full else self._checked_revision
-            if await self._check_files_since(known, since):
+            if known.manifest_path in names and await self._is_continued(known):
                 return
             await self._find_snapshot()  # Another archiver may have replaced and pruned it.
             is_lost = self._snapshot is None or self._snapshot.number < known.number
         else:
-            is_lost = known is not None and not await in_thread(partial(self._archive.has, known))
+            is_lost = known is not None and known.manifest_path not in names
             await self._find_snapshot()
         if is_lost:
             self.losses += 1
@@ -233,22 +314,17 @@ class Archiver:
 
     async def _find_snapshot(self) -> None:
         found = snapshots_of(self._timeline, await in_thread(self._archive.backups))
-        is_usable = found and await self._check_files_since(found[-1], found[-1].revision)
+        is_usable = found and await self._is_continued(found[-1])
         self._snapshot = found[-1] if is_usable else None
 
-    async def _check_files_since(self, snapshot: Backup, since: int) -> bool:
-        """Lists the archive, and records how far its changes reach.
-
-        Returns whether the snapshot and all changes after the revision `since` are still there.
-        """
+    async def _is_continued(self, snapshot: Backup) -> bool:
+        """Whether a snapshot's parts and all changes after it are still there."""
+        since = snapshot.revision
         stored = self._stored_probe.revision
         runs = await in_thread(partial(list_runs, self._archive.storage, snapshot.timeline, since))
-        if runs and self._capture and self._capture.tail.timeline == snapshot.timeline:
-            self._capture.on_archive_listed(runs[-1].last)
         if not any(run.continues(since) and run.last >= stored for run in runs):
             return False
-        self._checked_revision = max(since, stored - 1)  # The next check must find that file again.
-        return await in_thread(partial(self._archive.has, snapshot))
+        return await in_thread(partial(self._archive.has_parts, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
         status = await in_thread(client.auth_status)
@@ -259,30 +335,40 @@ class Archiver:
         if self._is_due(epoch):
             snapshot = await self._take_snapshot(client, self._timeline, epoch)
             self._snapshot = snapshot
-            self._checked_revision = snapshot.revision
+            self._has_taken_snapshot = True
             self._log(f"backup {snapshot.name} is verified: revision {snapshot.revision}")
             with suppress(KvnodeError):
                 await in_thread(partial(snapshot_backup.report, client, snapshot))
+            await self._check(checks=0)
 
     def _is_due(self, epoch: int) -> bool:
         if self._snapshot is None or self._snapshot.auth_epoch != epoch:
             return True
-        return abs(self._stored_probe.time_ms - self._snapshot.time_ms) >= self._every * 1000
+        probe = self._stored_probe
+        # etcd has no stamps, so an equal last revision is weak evidence for the earlier ones.
+        if not probe.node_ms and not self._has_taken_snapshot:
+            return True
+        # A new manifest tells the other archivers that a retired lineage has come back.
+        for end in self._survey.retirements:
+            if probe.revision > end.revision and self._snapshot.number <= end.number:
+                return True
+        return abs(probe.time_ms - self._snapshot.time_ms) >= self._every * 1000
 
     async def _take_snapshot(self, client: Client, timeline: str, epoch: int) -> Backup:
+        before = self._stored_probe
         with snapshot_backup.scratch_for(self._archive) as file:
             snapshot = await in_thread(
                 partial(snapshot_backup.download, client, file, count_keys=False)
+            )
+            found = await in_thread(
+                partial(snapshot_backup.identify, client, snapshot, before.store, before.revision)
             )
             downloaded_at = time.monotonic()
             assert self._capture
             self._capture.store_probe_after(downloaded_at)
             await self._wait_until(lambda: self._stored_probe.monotonic > downloaded_at)
             probe = self._stored_probe
-            is_same_timeline = self._timeline == timeline
-            is_same_cluster = snapshot.cluster == cluster_of(timeline)
-            if not is_same_timeline or not is_same_cluster or snapshot.revision > probe.revision:
-                raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
+            tie = self._tie(snapshot, timeline, found)
             clocks = await in_thread(partial(self._clocks, probe))
             snapshot = replace(
                 snapshot,
@@ -291,7 +377,22 @@ class Archiver:
                 time_ms=probe.time_ms,
                 latest_ms=clocks.later_ms,
             )
+            await in_thread(partial(write_record, self._archive.storage, tie))
             return await in_thread(partial(self._archive.add, file, snapshot))
+
+    def _tie(self, snapshot: Backup, timeline: str, found: Fingerprints) -> Tie:
+        """Ties a snapshot to the last stored file. Errors: UnavailableError if they don't fit."""
+        assert self._capture
+        tail = self._capture.tail
+        is_same_timeline = self._timeline == tail.timeline == timeline and self._capture.continues
+        if not is_same_timeline or snapshot.revision > tail.last:
+            raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
+        watched = self._capture.events.fingerprints(snapshot.revision)
+        if any(found) and watched not in (None, found):
+            raise UnavailableError(
+                "the snapshot and the changes come from different clusters; check --endpoints"
+            )
+        return Tie(snapshot.name, tail.last, tail.fingerprint)
 
     def _clocks(self, probe: RevisionProbe) -> ClockReadings:
         return ClockReadings(now_ms(), probe.node_ms or storage_ms(self._archive.storage))
@@ -300,22 +401,26 @@ class Archiver:
 
     async def _keep_tidy(self) -> None:
         await self._wait_until(lambda: self._timeline)
+        merged_revision = 0  # the changes up to here were of a finished hour at the last merge
         while True:
             probe = self._stored_probe
-            await in_thread(partial(self._tidy, self._timeline, probe))
+            await in_thread(partial(self._tidy, probe))
             await self._wait_until(
-                partial(self._has_left_hour, probe.time_ms // HOUR_MS),
+                partial(self._has_hour_to_merge, probe.time_ms // HOUR_MS, merged_revision),
                 min(TIDY_SECONDS, self._keep / 2 or TIDY_SECONDS),
             )
+            merged_revision = probe.revision
+            self._surveyed_names = set()  # A retired lineage may have grown without a manifest.
 
-    def _has_left_hour(self, hour: int) -> bool:
-        return self._stored_probe.time_ms // HOUR_MS != hour
+    def _has_hour_to_merge(self, hour: int, merged_revision: int) -> bool:
+        probe = self._stored_probe
+        return probe.time_ms // HOUR_MS != hour and probe.revision != merged_revision
 
-    def _tidy(self, current: str, probe: RevisionProbe) -> None:
+    def _tidy(self, probe: RevisionProbe) -> None:
         archive = self._archive
         storage = self._archive.storage
         with self._logging_failure("pruning"):
-            for text in expire(archive, current, round(self._keep * 1000), self._clocks(probe)):
+            for text in expire(archive, round(self._keep * 1000), self._clocks(probe)):
                 self._log(text)
             if self._snapshot:
                 archive.remove_abandoned(self._snapshot)
@@ -332,7 +437,7 @@ class Archiver:
         try:
             yield
         except (KvnodeError, OSError) as error:
-            self._log(f"{work} has failed, and is tried again within an hour: {error}")
+            self._log(f"{work} has failed, and is tried again later: {error}")
 
     def collect(self) -> Iterator[Metric]:
         """Yields the metrics, for Prometheus' registry."""
@@ -340,6 +445,11 @@ class Archiver:
             "kvnode_archive_lag_seconds",
             "Seconds of writes that the archive can't restore yet.",
             self.lag(),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_archive_lineages",
+            "Lineages that are not retired. With more than one, a restore asks for a name.",
+            len(self._survey.left),
         )
         yield CounterMetricFamily(
             "kvnode_archive_losses_total",

@@ -11,8 +11,12 @@ A watch can't tell an idle cluster from a member that is cut off. So every tick 
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
 has delivered that revision.
 
+Another archiver may write to the timeline too, and its cluster may be a copy of this one. So each
+write begins with a listing, and with a comparison of the files that have appeared.
+
 Invariants:
-  1. Nothing is stored before the fingerprint has been compared.
+  1. A file is stored only if the cluster has the timeline's end. Two clusters can each add one file
+     at the same moment, but whoever sees both adds no more.
   2. Only events advance the position. A progress notification never does.
   3. Reading stops while FILE_BYTES wait for the storage. Only a larger revision exceeds that.
   4. What has been received is stored, also after the watch has failed.
@@ -21,9 +25,10 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
 from itertools import count
@@ -32,15 +37,17 @@ from typing import NamedTuple
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.clocks import now_ms
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.changes import ChangeFile, list_files, write_changes
-from kvnode.backup.snapshot_backup import NO_KEY
-from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
+from kvnode.backup.files.changes import ChangeFile, decode_changes, small_files_from, write_changes
+from kvnode.backup.files.compressed_files import is_encrypted
+from kvnode.backup.files.records import Tie
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
+from kvnode.backup.restore.lineages import store_id_of
+from kvnode.backup.timeline_choice import Choice, TimelineChooser
 from kvnode.base.backoff import Backoff
-from kvnode.base.codes import Code, Kind
+from kvnode.base.codes import Kind
 from kvnode.base.errors import (
     DiskError,
     KvnodeError,
-    RequestError,
     StoreReplacedError,
     UnavailableError,
 )
@@ -51,12 +58,14 @@ from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.links.link import ConnectionLost, Stream
 from kvnode.client.reads.watch import PROGRESS_REQUEST, refusal
-from kvnode.client.results import RevisionAtResult, WatchHead
+from kvnode.client.results import WatchHead
 
 TICK_SECONDS = 1.0
 FILE_BYTES = 8 * MIB
-EMPTY_FILE_SECONDS = 10.0
-"""An idle cluster gets an empty file this often, and more often just after a change."""
+EMPTY_FILE_SECONDS = 55.0
+"""An idle cluster gets an empty file this often. Each takes three requests."""
+RECENT_SECONDS = 8.0
+"""For so long after a change, empty files come sooner: the pause doubles from one tick."""
 STALL_SECONDS = 10.0
 """A watch that lags and delivers nothing for this long has failed."""
 CALL_SECONDS = 10.0
@@ -65,13 +74,13 @@ LOOKUPS_AT_ONCE = 256
 RETRY_SECONDS_MAX = 30.0
 FLUSH_SECONDS = 5.0
 _PROBES_MAX = 3600  # those of an hour
-_NOW = protos.RevisionAtRequest.encode(now=True)
 
 
 class RevisionProbe(NamedTuple):
-    """At one moment, the cluster with this ID had no revision after this one."""
+    """At one moment, the store with these IDs had no revision after this one."""
 
     cluster: int
+    store: str
     revision: int
     monotonic: float
     own_ms: int
@@ -87,23 +96,11 @@ class RevisionProbe(NamedTuple):
 class WatchClient(AsyncClient):
     """A client that can also probe, and open a watch stream whose messages are not decoded."""
 
-    _is_etcd = False
-
     async def probe(self) -> RevisionProbe:
         started = time.monotonic(), now_ms()
-        if not self._is_etcd:
-            try:
-                body = await self._link.call(Kind.REVISION_AT, _NOW, self.timeout)
-                found = RevisionAtResult.decode(body)
-                return RevisionProbe(
-                    found.header.cluster_id, found.revision_at, *started, found.now_ms
-                )
-            except RequestError as error:
-                if error.code != Code.UNKNOWN_KIND:
-                    raise
-                self._is_etcd = True
-        header = (await self.range(NO_KEY)).header
-        return RevisionProbe(header.cluster_id, header.revision, *started, node_ms=0)
+        found = await self.store_identity()
+        store = store_id_of(found)
+        return RevisionProbe(found.cluster_id, store, found.revision, *started, found.now_ms)
 
     async def watch_stream(self) -> Stream:
         async with asyncio.timeout(self.timeout):
@@ -116,8 +113,8 @@ class WatchClient(AsyncClient):
 class ChangeCapture:
     """Continues a timeline after its last file.
 
-    tail: from `chooser.find_tail`.
-    start: a probe of the cluster to follow.
+    choice: from `chooser.choose`.
+    start: a probe of the cluster to follow, from just before that choice.
     unknown_leases: collects the leases whose TTL the cluster has not told yet.
     on_stored: is called with the timeline and each probe whose revision is in the archive.
     """
@@ -126,7 +123,7 @@ class ChangeCapture:
         self,
         client: WatchClient,
         archive: Archive,
-        tail: ChangeFile,
+        choice: Choice,
         start: RevisionProbe,
         chooser: TimelineChooser,
         unknown_leases: set[int],
@@ -134,10 +131,15 @@ class ChangeCapture:
         log: Callable[[str], None],
         stall_seconds: float,
     ) -> None:
+        self.origin, tail = choice
         self.tail = tail
+        self.tails_missed = 0  # how often a listing lacked the last file
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
         self.continues = False  # the fingerprint has been compared
         self._archived_revision = tail.last  # this archiver or another has stored it
+        self._listed: list[Tie] = []  # revisions of the lineage that are still to be compared
+        self._compared: set[str] = set()  # the labels of the files at the timeline's end
+        self._confirms_after = math.inf  # see `store_probe_after`
         self._client = client
         self._archive = archive
         self._start = start
@@ -156,18 +158,23 @@ class ChangeCapture:
         self._due = asyncio.Event()  # wakes `_store` early
         self._room = asyncio.Event()  # wakes `_read` after the buffer was full
 
-    def on_archive_listed(self, last_revision: int) -> None:
-        """Notes how far the timeline reaches. A cluster that is behind that has been replaced."""
-        self._archived_revision = last_revision
+    def on_archive_listed(self, last_revision: int, ends: list[Tie]) -> None:
+        """Notes how far the lineage reaches, and how some files end. The cluster must have both."""
+        self._archived_revision = max(self._archived_revision, last_revision)
+        self._listed = ends
 
     def store_probe_after(self, moment: float) -> None:
-        """Makes the next probes write a file, even if the cluster is idle."""
-        self._changed_at = self._empty_file_at = moment
+        """Makes the next probe write a file, even if the cluster is idle, and list again after it.
+
+        So a snapshot joins no timeline to which another cluster has written at the same moment.
+        """
+        self._changed_at = self._empty_file_at = self._confirms_after = moment
 
     async def run(self) -> None:
         """Follows the cluster. It ends only with an error, or when it is cancelled.
 
-        Errors: CompactedError or StoreReplacedError if the timeline ends here; the client's errors.
+        Errors: CompactedError or NoEvidenceError at a gap, StoreReplacedError at a contradiction;
+        the client's errors.
         """
         fragment = await self._client.wants_fragments()
         with closing(await self._client.watch_stream()) as stream:
@@ -195,7 +202,8 @@ class ChangeCapture:
                 self._ended = True
                 self._due.set()
                 await asyncio.gather(*tasks, return_exceptions=True)
-                with suppress(TimeoutError):
+                # A failure of the last write must not hide a contradiction.
+                with suppress(TimeoutError, UnavailableError, NoEvidenceError):
                     await asyncio.wait_for(storing, flush_seconds)
 
     # --- receiving --------------------------------------------------------------------------------
@@ -206,7 +214,8 @@ class ChangeCapture:
             head = WatchHead.decode(body)
             if head.canceled:
                 raise refusal(head)
-            self._check_cluster(head.header.cluster_id)
+            if head.header.cluster_id not in (0, self._start.cluster):
+                raise UnavailableError(f"the cluster ID is now {head.header.cluster_id:x}")
             try:
                 has_events = events.add(body, head.fragment, self._time_of_arrival())
                 if has_events:
@@ -236,24 +245,22 @@ class ChangeCapture:
     def _resume(self, found: Fingerprints) -> None:
         if self.tail.is_stored:
             self._chooser.compare(self.tail, found, self.events.stamped)
-            self._chooser.remember(self.tail, found)
+            self._chooser.remember(self.origin, self.tail.last, found)
         self.continues = True
-
-    def _check_cluster(self, cluster: int) -> None:
-        if cluster not in (0, self._start.cluster):
-            raise StoreReplacedError(
-                f"its cluster ID has changed from {self._start.cluster:x} to {cluster:x}"
-            )
 
     async def _probe(self, stream: Stream) -> None:
         while True:
             known = max(self.events.last, self._archived_revision)
             found = await self._client.probe()
-            self._check_cluster(found.cluster)
+            if found.store != self.origin.store:
+                raise UnavailableError(f"the store ID is now {found.store}")
             if found.revision < known:
                 raise StoreReplacedError(
-                    f"it is at revision {found.revision}, but the timeline has reached {known}"
+                    f"it is at revision {found.revision}, but the archive has reached {known}"
                 )
+            for end in self._listed:
+                self._compare(end)
+            self._listed = [end for end in self._listed if end.revision > self.events.last]
             self._probes.append(found)
             if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
@@ -264,6 +271,47 @@ class ChangeCapture:
                         f"but the cluster is at {found.revision}"
                     )
             await asyncio.sleep(TICK_SECONDS)
+
+    # --- comparing --------------------------------------------------------------------------------
+
+    async def _compare_end(self) -> None:
+        """Checks that the cluster has what others have added to the timeline.
+
+        Errors: StoreReplacedError, NoEvidenceError, the storage's; UnavailableError if only a new
+        watch can tell.
+        """
+        files = await in_thread(partial(small_files_from, self._archive.storage, self.tail))
+        if not files:
+            if self.tail.is_stored:
+                self.tails_missed += 1
+            return
+        new = [file for file in files if file.label() not in self._compared]
+        if new and not self.tail.is_stored:
+            raise UnavailableError("another archiver has begun the timeline")
+        deadline = time.monotonic() + TICK_SECONDS
+        while files[-1].last > self.events.last and time.monotonic() < deadline:
+            await asyncio.sleep(TICK_SECONDS / 20)  # The other archiver's watch is a little ahead.
+        if files[-1].last > self.events.last:
+            raise UnavailableError("another archiver has continued the timeline meanwhile")
+        for file in new:
+            self._compare(file.end)
+            if not self.events.stamped and not file.is_empty and file.last > self.events.first:
+                await self._compare_contents(file)
+        self._compared = {file.label() for file in files}
+
+    def _compare(self, archived: Tie) -> None:
+        if found := self.events.fingerprints(archived.revision):
+            Fingerprints(*found).check(archived)
+
+    async def _compare_contents(self, file: ChangeFile) -> None:
+        """Without stamps, two clusters may agree on a file's last revision, but not on the rest."""
+        if is_encrypted(file.name):
+            raise NoEvidenceError("an encrypted archive can't compare another archiver's files")
+        stored = await in_thread(partial(self._archive.storage.read, file.name))
+        theirs = decode_changes(self._archive, file, stored).replay(ignore_stamps=True)
+        for revision in range(file.first, file.last):
+            if self.events.fingerprints(revision) not in (None, theirs.fingerprints(revision)):
+                raise StoreReplacedError(f"its revision {revision} is not the archived one")
 
     # --- storing ----------------------------------------------------------------------------------
 
@@ -286,12 +334,16 @@ class ChangeCapture:
                 await self._store_events()
             elif reached and (is_last or reached.monotonic > self._empty_file_at):
                 await self._store_empty_file(reached)
+            if reached and reached.monotonic > self._confirms_after:
+                self._confirms_after = math.inf
+                await self._retry(self._compare_end)
             if reached:
                 self._on_stored(self.tail.timeline, reached)
 
     async def _store_empty_file(self, probe: RevisionProbe) -> None:
         idle_seconds = max(0, probe.monotonic - self._changed_at)
-        self._empty_file_at = probe.monotonic + min(idle_seconds, EMPTY_FILE_SECONDS)
+        pause = idle_seconds if idle_seconds < RECENT_SECONDS else math.inf
+        self._empty_file_at = probe.monotonic + min(pause, EMPTY_FILE_SECONDS)
         if probe.revision == self.tail.last and probe.time_ms != self.tail.end_ms:
             file = self.tail._replace(
                 first=self.tail.last + 1, start_ms=probe.time_ms, end_ms=probe.time_ms
@@ -304,10 +356,7 @@ class ChangeCapture:
             start_ms = end_ms = self._start.time_ms
         assert self.events.closing
         fingerprints = Fingerprints(*self.events.closing)
-        if self._archive.keys.encrypts:
-            fingerprint = fingerprints.without_contents
-        else:
-            fingerprint = fingerprints.with_contents
+        fingerprint = fingerprints.for_names_in(self._archive)
         # A new timeline also stores the revision at which its watch began.
         first = self.tail.last + 1 if self.tail.is_stored else self.tail.last
         file = ChangeFile(
@@ -320,7 +369,7 @@ class ChangeCapture:
         found = await self._look_up(list(self._unknown_leases))
         await self._append(file, data, dict.fromkeys(leases, 0) | found)
         self._unknown_leases.difference_update(found)
-        self._chooser.remember(self.tail, fingerprints)
+        self._chooser.remember(self.origin, self.tail.last, fingerprints)
 
     async def _look_up(self, leases: list[int]) -> dict[int, int]:
         """Returns the leases' TTLs, as far as the cluster answers."""
@@ -343,23 +392,24 @@ class ChangeCapture:
     async def _append(self, file: ChangeFile, data: bytes, leases: dict[int, int]) -> None:
         """Stores the next file, retrying until that works. It replaces an empty file before it."""
         before = self.tail
-        for failures in count():
-            try:
-                if failures and await in_thread(partial(self._was_overtaken, file)):
-                    raise UnavailableError("another archiver has continued the timeline meanwhile")
-                self.tail = await in_thread(
-                    partial(write_changes, self._archive, file, data, leases)
-                )
-                break
-            except (DiskError, OSError) as error:
-                pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_fraction())
-                self._log(f"the changes can't be stored, the next try is in {pause:.1f}s: {error}")
-                await asyncio.sleep(pause)
+
+        async def write() -> None:
+            await self._compare_end()
+            await self._chooser.record(self.origin)
+            self._compared.add(file.label())  # A write that fails may still arrive.
+            self.tail = await in_thread(partial(write_changes, self._archive, file, data, leases))
+
+        await self._retry(write)
         if before.is_empty:
             with suppress(KvnodeError, OSError):  # an empty file that stays does no harm
                 await in_thread(partial(self._archive.storage.remove, [before.name]))
 
-    def _was_overtaken(self, file: ChangeFile) -> bool:
-        """While this site was cut off, a copy of its cluster may have taken over the timeline."""
-        stored = list_files(self._archive.storage, file.timeline, file.first)
-        return any(other.label() != file.label() for other in stored)
+    async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
+        for failures in count():
+            try:
+                await work()
+                return
+            except (DiskError, OSError) as error:
+                pause = Backoff(TICK_SECONDS, RETRY_SECONDS_MAX).pause(failures, random_fraction())
+                self._log(f"the changes can't be stored, the next try is in {pause:.1f}s: {error}")
+                await asyncio.sleep(pause)

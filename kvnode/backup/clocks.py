@@ -35,7 +35,7 @@ def now_ms() -> int:
 def storage_ms(storage: Storage) -> int:
     """Returns when the storage last received a change file, by its own clock, or else 0.
 
-    An archiver writes one every few seconds. Asking writes nothing, so it works on a full volume.
+    An archiver writes one every minute. Asking writes nothing, so it works on a full volume.
     Errors: the storage's.
     """
     newest = 0.0

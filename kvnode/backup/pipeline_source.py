@@ -22,8 +22,9 @@ from functools import cached_property
 from itertools import pairwise
 
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.change_reader import NotArchivedError
-from kvnode.backup.restore.periods import Period, list_periods, period_with, time_text
+from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
+from kvnode.backup.restore.lineages import list_periods
+from kvnode.backup.restore.periods import Period, time_text
 from kvnode.backup.restore.restore_point import RestorePoint, choose
 from kvnode.base.errors import DiskError
 from kvnode.base.text.times import from_ms, just_before, to_ms
@@ -40,9 +41,10 @@ _Row = tuple[bytes, int, int, int, bytes, int, int]
 
 
 class ArchiveSource(RecordedPast):
-    """An archive, or only its `timeline` of this name. `progress` counts the replayed revisions.
+    """An archive, or only the timeline or the lineage that `timeline` names.
 
-    `warn` is told if a damaged snapshot or another timeline is passed over.
+    `progress` counts the replayed revisions.
+    `warn` is told if a damaged snapshot is passed over, or a retired lineage is used.
     Backups that were taken without --follow have keys, but no changes to replay.
     """
 
@@ -60,8 +62,7 @@ class ArchiveSource(RecordedPast):
 
     @cached_property
     def _periods(self) -> list[Period]:
-        periods = list_periods(self._archive)
-        found = [one for one in periods if self._timeline in ("", one.timeline)]
+        found = list_periods(self._archive, self._timeline)
         if found:
             return found
         what = f"timeline {self._timeline}" if self._timeline else "changes from `--follow`"
@@ -75,7 +76,8 @@ class ArchiveSource(RecordedPast):
         else:
             point = choose(self._archive, self._timeline, time_ms=to_ms(first))
         if last and not (point.period and last <= point.period.last):
-            period_with(self._periods, last)  # raises a better error if `last` is not there
+            if not any(one.first <= last <= one.last for one in self._periods):
+                raise NotArchivedError(f"the archive does not have revision {last}; {SEE_LIST}")
             raise NotArchivedError(
                 f"the archive has a gap between the revisions {point.revision} "
                 f"and {last}, so it can't tell what they changed"

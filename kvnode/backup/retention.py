@@ -6,14 +6,15 @@ snapshots before the base expire, and with them the changes that lead to it:
     snapshots    A ------- B ------- C ---|--- D ------- now
                  expired   expired   base |<-- --keep -->|
 
-A timeline that has ended before that time expires as a whole, if another one replaces it.
+A timeline that has ended before that time expires as a whole, if its lineage has a newer one or is
+retired.
 
 The archiver calls `expire`, which takes these off the list, and removes them a day later. Each
 call decides anew, so a corrected flag or clock brings them back. `prune` removes them at once.
 
 Invariants:
   1. Every time within `keep` that could be restored still can, even if one clock is wrong.
-  2. No state expires that could be the newest, and nor does a backup that belongs to no timeline.
+  2. A lineage's last state stays until it is retired. Only `keep_last` removes plain backups.
   3. A snapshot is removed only if a newer one has just been read.
   4. An interruption, or a second pruner, leaves every listed period whole.
 """
@@ -22,6 +23,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice, takewhile
 from typing import NamedTuple
 
@@ -30,7 +32,8 @@ from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.changes import MERGED, SMALL, folder_of
 from kvnode.backup.files.expiry_markers import ExpiryMarker, list_expiries
 from kvnode.backup.files.storage import Storage
-from kvnode.backup.restore.periods import Timeline, load_timelines
+from kvnode.backup.restore.lineages import Lineages
+from kvnode.backup.restore.periods import Timeline
 from kvnode.base.errors import CorruptionError, DiskError
 
 GRACE_MS = 86_400_000
@@ -44,32 +47,32 @@ class ExpiredPart(NamedTuple):
     timeline: Timeline
     snapshot: Backup | None = None
     replaced_by: Backup | None = None
-    """For a whole timeline: the newest snapshot of a timeline that replaces it."""
+    """For a whole timeline: the backup that must be intact before it goes."""
 
     @property
     def name(self) -> str:
-        return self.snapshot.name if self.snapshot else self.timeline.name
+        return self.snapshot.name if self.snapshot else self.timeline.name_and_end
 
     def __str__(self) -> str:
         if self.snapshot:
             return f"backup {self.name} (revision {self.snapshot.revision})"
-        return f"timeline {self.name} (up to revision {self.timeline.last})"
+        return f"timeline {self.timeline.name} (up to revision {self.timeline.last})"
 
 
 # --- deciding -------------------------------------------------------------------------------------
 
 
-def find_expired(
-    timelines: list[Timeline], current: str, keep_ms: int, now: ClockReadings
-) -> list[ExpiredPart]:
-    """Returns what the last `keep_ms` don't need. `current` is the caller's own timeline, or ""."""
+def find_expired(lineages: Lineages, keep_ms: int, now: ClockReadings) -> list[ExpiredPart]:
+    """Returns what the last `keep_ms` don't need."""
     cutoff_ms = now.earlier_ms - keep_ms
     expired = []
-    for timeline in timelines:
-        expired += [ExpiredPart(timeline, one) for one in _before_base(timeline, cutoff_ms, now)]
-        newer = [one for one in timelines if one.periods and one.replaces(timeline)]
-        if newer and timeline.name != current and _last_written_ms(timeline) <= cutoff_ms:
-            expired.append(ExpiredPart(timeline, replaced_by=newer[-1].snapshots[-1]))
+    for lineage in lineages.stored:
+        for timeline in lineage.timelines:
+            old = _before_base(timeline, cutoff_ms, now)
+            expired += [ExpiredPart(timeline, one) for one in old]
+            successor = lineages.successor(lineage, timeline)
+            if successor and _last_written_ms(timeline) <= cutoff_ms:
+                expired.append(ExpiredPart(timeline, replaced_by=successor))
     return expired
 
 
@@ -99,18 +102,17 @@ def _last_written_ms(timeline: Timeline) -> int:
 # --- acting ---------------------------------------------------------------------------------------
 
 
-def expire(archive: Archive, current: str, keep_ms: int, now: ClockReadings) -> Iterator[str]:
+def expire(archive: Archive, keep_ms: int, now: ClockReadings) -> Iterator[str]:
     """Notes what has expired, and removes what expired a day ago. Yields a sentence for each step.
 
     keep_ms: 0 keeps everything.
     Errors: CorruptionError if a damaged snapshot prevents a removal; the storage's.
     """
     storage = archive.storage
-    expired = []
-    if keep_ms:
-        expired = find_expired(load_timelines(archive, archive.backups()), current, keep_ms, now)
+    lineages = Lineages(archive)
+    expired = find_expired(lineages, keep_ms, now) if keep_ms else []
     yield from _bring_back(storage, expired)
-    since_ms = _noted_ms(storage, expired, now)
+    since_ms = _noted_ms(storage, now)
     # A full volume can't note new expiries. The removal must still run, because it frees space.
     failure = None
     try:
@@ -125,7 +127,7 @@ def expire(archive: Archive, current: str, keep_ms: int, now: ClockReadings) -> 
         for one in expired
         if one.name in since_ms and since_ms[one.name] + GRACE_MS <= now.earlier_ms
     ]
-    yield from _remove(archive, past_grace)
+    yield from _remove(lineages, past_grace)
     if failure:
         raise failure
 
@@ -138,33 +140,46 @@ def prune(
     keep_ms: 0 removes only what an archiver has noted as expired.
     Errors: as for `expire`.
     """
-    timelines = load_timelines(archive, archive.backups())
-    expired = find_expired(timelines, current="", keep_ms=keep_ms, now=now)
+    lineages = Lineages(archive)
+    expired = find_expired(lineages, keep_ms, now)
     if not keep_ms:
-        noted = _noted_ms(archive.storage, expired, now)
+        noted = _noted_ms(archive.storage, now)
         expired = [one for one in expired if one.name in noted]
     if dry_run:
         yield from (f"{one} would be removed" for one in expired)
         return
     if keep_ms:
         yield from _bring_back(archive.storage, expired)
-    yield from _remove(archive, expired)
+    yield from _remove(lineages, expired)
 
 
-def _noted_ms(storage: Storage, expired: list[ExpiredPart], now: ClockReadings) -> dict[str, int]:
-    """Returns when each snapshot or timeline was noted as expired, by its name.
+def keep_last(archive: Archive, count: int, newest: Backup) -> list[Backup]:
+    """Removes the plain backups before the last `count` of a lineage, and returns them.
 
-    It ignores an expiry from the future, which a wrong clock has dated. It also ignores one that
-    is older than its timeline's last write, because the old cluster has come back since.
+    newest: the lineage's backup that was just verified. It always stays.
+    A lineage that was retired a day ago, by the storage's clock, loses such older backups too.
     """
-    written_ms = {one.name: _last_written_ms(one.timeline) for one in expired if one.replaced_by}
-    noted_ms = {}
-    for expiry in list_expiries(storage):
-        is_from_future = expiry.time_ms > now.later_ms + GRACE_MS
-        was_written_since = expiry.time_ms < written_ms.get(expiry.name, 0)
-        if not is_from_future and not was_written_since:
-            noted_ms[expiry.name] = expiry.time_ms
-    return noted_ms
+    lineages = Lineages(archive)
+    lineages.record_inferred()
+    own = lineages.named(lineages.named(newest.name).name)
+    plain = [one for one in own.backups if not one.timeline]
+    old = [one for one in plain[:-count] if one != newest]
+    written = archive.storage.listing().files
+    cutoff = written.get(newest.manifest_path, 0) - GRACE_MS / 1000
+    for other in lineages.stored:
+        is_past_grace = all(written[one.path] <= cutoff for one in other.retirements)
+        if other.is_retired and is_past_grace and len(plain) >= count:
+            old += [one for one in other.plain if one.number < plain[-count].number]
+    for backup in old:
+        archive.remove(backup)
+    archive.remove_abandoned(newest)
+    return old
+
+
+def _noted_ms(storage: Storage, now: ClockReadings) -> dict[str, int]:
+    """Returns when each name was noted as expired, unless a wrong clock put that in the future."""
+    markers = list_expiries(storage)
+    return {one.name: one.time_ms for one in markers if one.time_ms <= now.later_ms + GRACE_MS}
 
 
 def _bring_back(storage: Storage, expired: list[ExpiredPart]) -> Iterator[str]:
@@ -173,17 +188,18 @@ def _bring_back(storage: Storage, expired: list[ExpiredPart]) -> Iterator[str]:
     for expiry in reversed(list_expiries(storage)):
         if expiry.name not in names:
             storage.remove([expiry.path])
-            yield f"{expiry.name} no longer counts as expired"
+            yield f"{expiry.name.partition('.')[0]} no longer counts as expired"
 
 
-def _remove(archive: Archive, expired: list[ExpiredPart]) -> Iterator[str]:
+def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
     """Removes snapshots before their changes, so that no listed period lacks a file."""
+    archive = lineages.archive
     storage = archive.storage
     names = {one.name for one in expired}
     replaced_by = {one.name: one.replaced_by for one in expired}
     timelines = {one.timeline.name: one.timeline for one in expired}
     for timeline in timelines.values():
-        successor = replaced_by.get(timeline.name)
+        successor = replaced_by.get(timeline.name_and_end)
         if successor:  # The whole timeline goes.
             old = timeline.snapshots
             kept_revision = timeline.last + 1
@@ -191,7 +207,11 @@ def _remove(archive: Archive, expired: list[ExpiredPart]) -> Iterator[str]:
             old = list(takewhile(lambda one: one.name in names, timeline.snapshots))
             successor = timeline.snapshots[len(old)]
             kept_revision = successor.revision
-        _check_successor(archive, successor)
+        _check_successor(timeline, successor)
+        if kept_revision > timeline.last and not _is_still_replaced(timeline):
+            continue
+        with suppress(DiskError, OSError):  # A full volume has room for that only afterwards.
+            lineages.record_inferred()
         for snapshot in old:
             archive.remove(snapshot)
             yield f"{ExpiredPart(timeline, snapshot)} is removed"
@@ -201,13 +221,28 @@ def _remove(archive: Archive, expired: list[ExpiredPart]) -> Iterator[str]:
                 f"{count} files of timeline {timeline.name} before revision {kept_revision} "
                 "are removed"
             )
-        gone = names & {timeline.name, *(one.name for one in old)}
+        gone = names & {timeline.name_and_end, *(one.name for one in old)}
         storage.remove([one.path for one in list_expiries(storage) if one.name in gone])
+        with suppress(DiskError, OSError):
+            lineages.record_inferred()
 
 
-def _check_successor(archive: Archive, snapshot: Backup) -> None:
+def _is_still_replaced(timeline: Timeline) -> bool:
+    """Looks again, because the old cluster may have written while the successor was read."""
+    lineages = Lineages(timeline.archive)
+    return any(
+        one.name_and_end == timeline.name_and_end and lineages.successor(lineage, one)
+        for lineage in lineages.stored
+        for one in lineage.timelines
+    )
+
+
+def _check_successor(timeline: Timeline, snapshot: Backup) -> None:
     try:
-        archive.verify(snapshot)
+        timeline.archive.verify(snapshot)
+        for period in timeline.periods:
+            if snapshot in period.snapshots:
+                period.reader.check_snapshot(snapshot)
     except CorruptionError as error:
         raise CorruptionError(
             f"the backups before {snapshot.name} stay, because it is damaged ({error}); to give "

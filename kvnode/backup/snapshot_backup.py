@@ -11,13 +11,17 @@ from contextlib import closing
 from typing import BinaryIO
 
 from kvnode._core.etcd_files.summary import newest_revision
-from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.archive import Archive, Backup, new_backup_name
+from kvnode.backup.files.records import Origin, Tie, write_record
+from kvnode.backup.fingerprints import Fingerprints, read_fingerprints
+from kvnode.backup.restore.lineages import Lineages, store_id_of
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.files.folders import scratch
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
+from kvnode.client.results import StoreIdentity
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.etcd_snapshot.meta_bucket import read_meta
 
@@ -38,8 +42,55 @@ def scratch_for(archive: Archive) -> BinaryIO:
 def take(client: Client, archive: Archive) -> Backup:
     """Stores a verified backup. Errors: those of `download` and of the archive."""
     archive.refuse_plain_text()
+    lineages = Lineages(archive)  # first, so that an archiver's progress is no fallen revision
+    identity = client.store_identity()
+    store = store_id_of(identity)
     with scratch_for(archive) as file:
-        return archive.add(file, download(client, file, count_keys=True))
+        backup = download(client, file, count_keys=True)
+        lineage = _choose_lineage(client, identity, lineages, backup.compacted)
+        fingerprint = identify(client, backup, store, identity.revision).for_names_in(archive)
+        lineages.record_inferred()
+        write_record(archive.storage, Origin(lineage, backup.name, store))
+        write_record(archive.storage, Tie(backup.name, backup.revision, fingerprint))
+        return archive.add(file, backup)
+
+
+def _choose_lineage(
+    client: Client, identity: StoreIdentity, lineages: Lineages, compacted: int
+) -> str:
+    """Returns the lineage of a plain backup, by the rules in backup/timeline_choice."""
+    has_stamps = identity.now_ms != 0
+    same_id = lineages.with_id_of(identity)
+    chosen = lineages.new_name(store_id_of(identity))
+    for lineage in sorted(same_id, key=lambda one: -one.last):
+        if identity.revision < lineage.last:
+            continue
+        ends = [
+            one for one in lineages.ends_of(lineage) if one.fingerprint and one.revision > compacted
+        ]
+        found = {end: read_fingerprints(client, end.revision) for end in ends}
+        if any(found[end].contradicts(end) for end in ends):
+            continue
+        if any(found[end].confirms(end, has_stamps) for end in ends):
+            return lineage.name
+        if lineage is same_id[0]:  # across a gap
+            chosen = lineage.name
+    return chosen
+
+
+def identify(client: Client, backup: Backup, store: str, revision: int) -> Fingerprints:
+    """Returns the fingerprints of a download's last revision, unless that is compacted.
+
+    store, revision: what the cluster had before the download.
+    Errors: UnavailableError if it is another store now; the client's.
+    """
+    found = Fingerprints()
+    if backup.revision > backup.compacted:
+        found = read_fingerprints(client, backup.revision)
+    now = client.store_identity()
+    if store_id_of(now) != store or not revision <= backup.revision <= now.revision:
+        raise UnavailableError("the store was replaced or upgraded during its snapshot; try again")
+    return found
 
 
 def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
@@ -71,6 +122,7 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
         keys=keys,
         bytes=size,
         version=meta.version,
+        name=new_backup_name(taken),
     )
 
 

@@ -1,34 +1,43 @@
-"""Decides which timeline a cluster continues. Callers: backup/archiver, capture.
+"""Decides which timeline and lineage a cluster continues. Callers: backup/archiver, capture.
 
-A cluster continues a timeline if it still has the timeline's last revision, with the same events.
-The cluster ID is no proof: a standby that took over keeps it, and so may a restored etcd.
+The store ID is no proof, because a copied machine has it too. Each lineage with that ID is tried:
 
-Invariants:
-  1. The position always comes from the archive. Another archiver may have gone further.
-  2. A cluster that can't be shown to continue a timeline begins a new one.
+    the cluster has its last revision, with the same events     the timeline goes on
+    that can't be compared, as after a compaction               a gap: a new timeline
+    the events differ, or the revision has fallen               a contradiction: a new lineage
+
+The lineage that reaches furthest is tried first, because a copy also has its original's past.
+
+Invariant: the archive is listed before the cluster is asked. Otherwise another archiver's progress
+would look like a fallen revision.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple
 
-from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.changes import ChangeFile, cluster_of, last_file, list_timelines, number_of
-from kvnode.base.errors import StoreReplacedError
+from kvnode.backup.files.archive import TIMELINE, Archive
+from kvnode.backup.files.changes import ChangeFile, last_file, number_of
+from kvnode.backup.files.records import Origin, write_record
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
+from kvnode.backup.restore.lineages import Lineages, store_id_of
+from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.results import StoreIdentity
 
 
-class Fingerprints(NamedTuple):
-    """Two checksums of one revision's events."""
+class Choice(NamedTuple):
+    """A timeline, and the file to continue. For a new timeline, `tail` has no name."""
 
-    with_contents: int
-    without_contents: int
-    """It leaves out keys and values, so that the name of an encrypted file reveals neither."""
+    origin: Origin
+    tail: ChangeFile
 
 
 class _Position(NamedTuple):
     """The last revision that this archiver has seen both in the cluster and in a timeline."""
 
-    timeline: str
+    origin: Origin
     revision: int
     fingerprints: Fingerprints
 
@@ -38,60 +47,80 @@ class TimelineChooser:
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
-        self._ended: set[str] = set()
+        self._ended: set[str] = set()  # timelines and lineages that the cluster does not continue
         self._own: _Position | None = None
+        self._recorded: Origin | None = None
 
-    def find_tail(self, cluster: str, revision: int) -> ChangeFile:
-        """Returns the file to continue. For a new timeline from `revision`, it has no name.
+    async def choose(self, identify: Callable[[], Awaitable[StoreIdentity]]) -> Choice:
+        """Returns what to try next. Errors: those of `identify` and of the storage."""
+        store = store_id_of(await identify())
+        own = self._own
+        if own and own.origin.store == store and own.origin.name not in self._ended:
+            storage = self._archive.storage
+            tail = await in_thread(partial(last_file, storage, own.origin.name, own.revision))
+            if tail and tail.last <= (await identify()).revision:
+                return Choice(own.origin, tail)
+        lineages = await in_thread(partial(Lineages, self._archive))
+        await in_thread(lineages.record_inferred)
+        return self._choose_among(lineages, await identify())
 
-        It tries the cluster's newest timeline, and then its own. So two sites with one cluster ID
-        each keep their timeline. Errors: the storage's.
-        """
-        known = list_timelines(self._archive.storage)
-        while known and self._tail(known[-1]) is None:  # It is just being created.
-            known.pop()
-        own = [self._own.timeline] if self._own else []
-        newest = [one for one in known if cluster_of(one) == cluster][-1:]
-        for timeline in newest + own:
-            if cluster_of(timeline) != cluster or timeline in self._ended:
-                continue
-            if tail := self._tail(timeline):
-                return tail
-        # A name is never used again, even if only its snapshots are left.
-        with_snapshot = [one.timeline for one in self._archive.backups() if one.timeline]
-        number = max(map(number_of, [*known, *own, *self._ended, *with_snapshot]), default=0) + 1
-        return ChangeFile(
-            f"{number:04}-{cluster}",
-            first=revision,
-            last=revision,
-            start_ms=0,
-            end_ms=0,
-            fingerprint=0,
-        )
+    def _choose_among(self, lineages: Lineages, identity: StoreIdentity) -> Choice:
+        store = store_id_of(identity)
+        same_id = lineages.with_id_of(identity)
+        if own := self._own:
+            same_id.sort(key=lambda one: one.name != own.origin.lineage)
+        self._ended |= {one.name for one in same_id if identity.revision < one.last}
+        possible = [one for one in same_id if one.name not in self._ended]
+        for one in sorted(possible, key=lambda one: -one.last):
+            timeline = one.newest_timeline
+            if timeline and timeline.tail and timeline.name not in self._ended:
+                return Choice(Origin(one.name, timeline.name, store), timeline.tail)
+        # An empty lineage has just been begun, by another archiver or by an earlier try.
+        across_gap = [one.name for one in possible if one is same_id[0] or one.is_empty]
+        lineage = across_gap[0] if across_gap else lineages.new_name(store)
+        origin = self._new_timeline(lineages, lineage, store)
+        revision = identity.revision
+        tail = ChangeFile(origin.name, revision, revision, start_ms=0, end_ms=0, fingerprint=0)
+        return Choice(origin, tail)
 
-    def _tail(self, timeline: str) -> ChangeFile | None:
-        return last_file(self._archive.storage, timeline, self._own.revision if self._own else 0)
+    def _new_timeline(self, lineages: Lineages, lineage: str, store: str) -> Origin:
+        """Two archivers that start together get the same name. No other name is used again."""
+        used = {one.name for one in lineages.timelines} | self._ended
+        if self._own:
+            used.add(self._own.origin.name)
+        names = used | {one.name for one in lineages.records.origins}
+        number = max(map(number_of, filter(TIMELINE.fullmatch, names)), default=0)
+        begun = Origin(lineage, f"{number:04}-{store}", store)
+        if begun in lineages.records.origins and begun.name not in used:
+            return begun
+        return Origin(lineage, f"{number + 1:04}-{store}", store)
 
     def compare(self, tail: ChangeFile, found: Fingerprints, has_stamps: bool) -> None:
-        """Checks the cluster's events of the revision `tail.last`. Errors: StoreReplacedError."""
-        if tail.fingerprint == found.with_contents:
-            return
-        if tail.fingerprint != found.without_contents:
-            raise StoreReplacedError(f"its revision {tail.last} is not the archived one")
-        # The archive is encrypted. A stamp's time tells two clusters apart, but etcd has none.
-        if not has_stamps and not self._has_written(tail, found):
-            raise StoreReplacedError(
-                "that can't be ruled out, because an encrypted archive can't compare etcd's "
-                f"revision {tail.last}"
+        """Checks the revision `tail.last`. Errors: StoreReplacedError, NoEvidenceError."""
+        archived = tail.end
+        own = self._own
+        found.check(archived)
+        if own and (own.origin.name, own.revision) == (tail.timeline, tail.last):
+            archived = archived._replace(fingerprint=own.fingerprints.with_contents)
+            found.check(archived)
+        if not found.confirms(archived, has_stamps):
+            raise NoEvidenceError(
+                f"revision {tail.last} can't be compared: it is compacted, or it is etcd's and the "
+                "archive is encrypted"
             )
 
-    def _has_written(self, tail: ChangeFile, found: Fingerprints) -> bool:
-        return self._own == _Position(tail.timeline, tail.last, found)
+    async def record(self, origin: Origin) -> None:
+        """Call this before each write to a timeline. Errors: the storage's."""
+        if origin != self._recorded:
+            await in_thread(partial(write_record, self._archive.storage, origin))
+            self._recorded = origin
 
-    def remember(self, tail: ChangeFile, fingerprints: Fingerprints) -> None:
-        """Notes that the cluster has the last revision of this file."""
-        self._own = _Position(tail.timeline, tail.last, fingerprints)
+    def remember(self, origin: Origin, revision: int, fingerprints: Fingerprints) -> None:
+        """Notes that the cluster and a timeline both have this revision."""
+        self._own = _Position(origin, revision, fingerprints)
 
-    def end(self, timeline: str) -> None:
-        """Notes that the cluster does not continue a timeline."""
-        self._ended.add(timeline)
+    def end(self, origin: Origin, is_contradicted: bool) -> None:
+        """Notes that the cluster does not continue a timeline, and perhaps not its lineage."""
+        self._ended.add(origin.name)
+        if is_contradicted:
+            self._ended.add(origin.lineage)

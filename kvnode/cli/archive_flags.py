@@ -45,7 +45,7 @@ ARCHIVE_FLAGS = (
     ),
     Flag(
         "timeline",
-        "With --archive, read only this timeline from `kvnode backup list`",
+        "With --archive, read only this timeline or lineage from `kvnode backup list`",
         metavar="NAME",
     ),
     IDENTITY,

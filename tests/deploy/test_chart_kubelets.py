@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.lineages import list_periods
 from kvnode.base.versions import FORMAT
 from tests.deploy import containers
 from tests.deploy.containers import IMAGE

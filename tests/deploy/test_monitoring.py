@@ -144,6 +144,12 @@ def test_each_alert_links_to_its_section() -> None:
             "70m",
         ),
         (
+            "KvnodeRestoreWouldAsk",
+            {"kvnode_archive_lineages": "1x60 2x20 1x60"},
+            ["50m", "100m"],
+            "70m",
+        ),
+        (
             "KvnodeArchiveLostFiles",
             {"kvnode_archive_losses_total": "0x60 1x100"},
             ["50m", "150m"],

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import open_storage
-from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.lineages import list_periods
 from kvnode.client.client import Client
 from tests.cluster.nemesis import suspended
 from tests.soak.evidence import Evidence, Log

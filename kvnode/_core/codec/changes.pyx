@@ -76,6 +76,10 @@ cdef enum:
     LEASES = 3
 
     SPARE_BYTES = 16 << 20  # of a buffer that one large revision has grown
+    FINGERPRINTS_KEPT = 1 << 17  # of the revisions that were taken: 1 MiB
+
+cdef struct FingerprintPair:
+    uint32_t full_crc, public_crc
 
 cdef struct KeyValueParts:
     kv_slice key, value
@@ -180,13 +184,13 @@ def whole_fields_size(bytearray data not None):
     return size
 
 
-def checksum_at(bytes data not None, int64_t revision, uint32_t crc):
-    """Adds one revision's events to a checksum, without their stamps. Errors: DecodeError."""
+def checksum_between(bytes data not None, int64_t first, int64_t last, uint32_t crc):
+    """Adds these revisions' events to a checksum, without their stamps. Errors: DecodeError."""
     cdef Fields message = fields_of(slice_of(data).p, len(data))
     cdef EncodedEvent change
     cdef KeyValueParts parts
-    while next_change(&message, &change) and change.revision <= revision:
-        if change.revision == revision:
+    while next_change(&message, &change) and change.revision <= last:
+        if change.revision >= first:
             parts = parts_of(&change)
             parts.time_ms = 0
             crc = add_contents(crc, &parts)
@@ -202,15 +206,16 @@ cdef class ChangeBuffer:
     `last` is the newest whole revision. `opening` has the fingerprints of `first` once that is
     whole, and `closing` those of `last`. Unless `keep_first` is set, the events of `first` are
     dropped. `size` is the bytes that `take` would return. `stamped` says whether the latest
-    revision came with a stamp.
+    revision came with a stamp. With `ignore_stamps`, no fingerprint covers a time.
     """
 
     cdef readonly int64_t first, last
     cdef readonly object opening, closing
     cdef readonly size_t size
     cdef readonly bint stamped
-    cdef bint keep_first
+    cdef bint keep_first, ignore_stamps
     cdef kv_buf events, kv
+    cdef kv_buf recent  # a FingerprintPair for each of the last revisions up to `last`
     cdef set leases
     cdef int64_t first_ms, last_ms  # of the whole revisions in `events`
     # The revision that is being received, or 0:
@@ -218,16 +223,18 @@ cdef class ChangeBuffer:
     cdef uint32_t full_crc, public_crc
     cdef set new_leases
 
-    def __cinit__(self, int64_t first, bint keep_first):
+    def __cinit__(self, int64_t first, bint keep_first, bint ignore_stamps=False):
         self.first = first
         self.last = first - 1
         self.keep_first = keep_first
+        self.ignore_stamps = ignore_stamps
         self.leases = set()
         self.new_leases = set()
 
     def __dealloc__(self):
         kv_buf_free(&self.events)
         kv_buf_free(&self.kv)
+        kv_buf_free(&self.recent)
 
     def add(self, bytes response not None, bint fragment, int64_t now_ms):
         """Adds the events of a WatchResponse, and returns their number.
@@ -246,7 +253,7 @@ cdef class ChangeBuffer:
             if begins:
                 self.begin_revision(change.revision, parts.time_ms or now_ms)
                 self.stamped = parts.time_ms != 0
-            parts.time_ms = self.time_ms if self.stamped else 0
+            parts.time_ms = self.time_ms if self.stamped and not self.ignore_stamps else 0
             self.full_crc = add_contents(self.full_crc, &parts)
             self.public_crc = add_numbers(self.public_crc, &parts)
             if self.keep_first or change.revision != self.first:
@@ -264,6 +271,17 @@ cdef class ChangeBuffer:
             self.opening = self.closing = 0, 0
             self.last = self.first
 
+    def fingerprints(self, int64_t revision):
+        """Returns those of a whole revision, or None if it has not arrived or is long past."""
+        cdef int64_t count = self.recent.n // sizeof(FingerprintPair)
+        cdef FingerprintPair pair
+        if revision == self.first:
+            return self.opening
+        if not self.last - count < revision <= self.last:
+            return None
+        pair = (<FingerprintPair *>self.recent.p)[count - 1 - (self.last - revision)]
+        return pair.full_crc, pair.public_crc
+
     def take(self):
         """Removes the whole revisions. Returns (events, first time, last time, lease IDs)."""
         taken = (
@@ -279,7 +297,14 @@ cdef class ChangeBuffer:
             kv_buf_trim(&self.events, SPARE_BYTES)
         self.size = self.first_ms = self.last_ms = 0
         self.leases = set()
+        self.forget_old_fingerprints()
         return taken
+
+    cdef void forget_old_fingerprints(self) noexcept:
+        cdef size_t kept = FINGERPRINTS_KEPT * sizeof(FingerprintPair)
+        if self.recent.n > kept:
+            memmove(self.recent.p, self.recent.p + self.recent.n - kept, kept)
+            self.recent.n = kept
 
     cdef int begin_revision(self, int64_t revision, int64_t time_ms) except -1:
         if self.revision:
@@ -296,6 +321,10 @@ cdef class ChangeBuffer:
         return 0
 
     cdef int end_revision(self) except -1:
+        cdef FingerprintPair pair = FingerprintPair(self.full_crc, self.public_crc)
+        kv_put_bytes(&self.recent, <const uint8_t *>&pair, sizeof(pair))
+        if self.recent.err:
+            raise MemoryError
         self.closing = self.full_crc, self.public_crc
         if self.opening is None:
             self.opening = self.closing

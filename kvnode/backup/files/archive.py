@@ -27,13 +27,14 @@ import json
 import re
 import secrets
 import time
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields, replace
 from typing import BinaryIO
 
 from kvnode.backup.files.compressed_files import SUFFIX, CompressedFiles, check_sum, is_encrypted
 from kvnode.backup.files.encryption import AgeKeys
+from kvnode.backup.files.records import remove_records
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CallerError, CorruptionError, require_format
 from kvnode.base.limits import MIB
@@ -44,6 +45,7 @@ ABANDONED_SECONDS = 86_400.0
 _MANIFEST = ".json"
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z-[0-9a-f]{4}")
 TIMELINE = re.compile(r"[0-9]{4,18}-[0-9a-f]{1,16}")
+_CLUSTER = re.compile("[0-9a-f]{1,16}")
 _PART = re.compile("[0-9]+" + SUFFIX)
 
 
@@ -88,12 +90,17 @@ class Backup:
         return not self.cluster
 
     @property
+    def manifest_path(self) -> str:
+        return self.name + _MANIFEST
+
+    @property
     def encrypted(self) -> bool:
         return any(map(is_encrypted, self.parts))
 
-    def is_among(self, names: Container[str]) -> bool:
-        """Whether `names` has this backup or its timeline."""
-        return self.name in names or self.timeline in names
+
+def new_backup_name(taken: int) -> str:
+    """Returns a name for a backup that was taken at this Unix time."""
+    return f"{time.strftime('%Y-%m-%dT%H%M%SZ', time.gmtime(taken))}-{secrets.token_hex(2)}"
 
 
 def _decode_manifest(name: str, data: bytes) -> Backup:
@@ -118,7 +125,7 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     )
     is_complete = len(row) == len(fields(Backup)) and backup.name == name
     numbers_fit = all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
-    texts_fit = all(str.isprintable(text) for text in (backup.cluster, backup.version))
+    texts_fit = _CLUSTER.fullmatch(backup.cluster) and str.isprintable(backup.version)
     timeline_fits = backup.timeline == "" or TIMELINE.fullmatch(backup.timeline)
     parts_fit = all(
         _PART.fullmatch(part) and part.startswith(f"{at:05}-")
@@ -169,12 +176,8 @@ class Archive:
                     found.append(_with_damaged_manifest(name))
         return sorted(found, key=lambda backup: backup.number)
 
-    def has(self, backup: Backup) -> bool:
-        """Whether all files of a backup are still there. It does not check their contents."""
-        try:
-            self.storage.modified(backup.name + _MANIFEST)
-        except FileNotFoundError:
-            return False
+    def has_parts(self, backup: Backup) -> bool:
+        """Whether all parts of a backup are still there. It does not check their contents."""
         return set(backup.parts) <= self.storage.listing(backup.name).files.keys()
 
     def refuse_plain_text(self) -> None:
@@ -194,8 +197,7 @@ class Archive:
     def add(self, file: BinaryIO, manifest: Backup) -> Backup:
         """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
         number = max((backup.number for backup in self.backups()), default=0) + 1
-        moment = time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(manifest.taken))
-        name = f"{moment}-{secrets.token_hex(2)}"
+        name = manifest.name or new_backup_name(manifest.taken)
         try:
             parts = self._add_parts(file, name)
         except OSError as error:
@@ -237,7 +239,7 @@ class Archive:
         Returns False if it could check only the checksums, because there is no private key.
         """
         if backup.has_damaged_manifest:
-            raise CorruptionError("the manifest is invalid; remove it", backup.name + _MANIFEST)
+            raise CorruptionError("the manifest is invalid; remove it", backup.manifest_path)
         readable = self.keys.decrypts or not backup.encrypted
         if readable:
             complete = sum(map(len, self.read(backup))) == backup.bytes
@@ -251,33 +253,13 @@ class Archive:
             raise CorruptionError("the backup's size does not match its manifest", backup.name)
         return readable
 
-    def keep(self, count: int, newest: Backup) -> list[Backup]:
-        """Removes all but the last `count` backups of a cluster, and returns the removed ones.
-
-        `newest` was just taken and is always kept. Abandoned unfinished backups are removed too.
-        The archiver's snapshots don't count, and stay.
-        """
-        older = [
-            backup
-            for backup in self.backups()
-            if backup.cluster == newest.cluster
-            and backup.name != newest.name
-            and not backup.timeline
-        ]
-        total = len(older) + 1  # with `newest`
-        removed = older[: max(0, total - count)]
-        for backup in removed:
-            self.remove(backup)
-        self.remove_abandoned(newest)
-        return removed
-
     def remove(self, backup: Backup) -> None:
-        self.storage.remove([backup.name + _MANIFEST])
+        self.storage.remove([backup.manifest_path])
         self._remove_parts(backup.name)
 
     def remove_abandoned(self, newest: Backup) -> None:
         """Removes the unfinished backups that are a day older than `newest`."""
-        now = self.storage.listing().files.get(newest.name + _MANIFEST, 0)
+        now = self.storage.listing().files.get(newest.manifest_path, 0)
         for folder in self._unfinished():
             written = max(self.storage.listing(folder).files.values(), default=now)
             if now - written > ABANDONED_SECONDS:
@@ -294,3 +276,4 @@ class Archive:
 
     def _remove_parts(self, name: str) -> None:
         self.storage.remove([f"{name}/{part}" for part in self.storage.listing(name).files])
+        remove_records(self.storage, name)

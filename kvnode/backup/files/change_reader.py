@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import partial
 
-from kvnode._core.codec.changes import checksum_at
-from kvnode.backup.files.archive import Archive
+from kvnode._core.codec.changes import checksum_between
+from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.changes import (
     ChangeFile,
     Changes,
@@ -23,6 +23,7 @@ from kvnode.backup.files.changes import (
 from kvnode.backup.files.compressed_files import check_sum, is_encrypted
 from kvnode.backup.files.merged_files import StoredFile, decode_merged
 from kvnode.backup.files.parallel_fetch import fetch_ahead
+from kvnode.backup.files.records import list_records
 from kvnode.base.errors import CallerError, CorruptionError
 
 SEE_LIST = "`kvnode backup list` shows what can be restored"
@@ -78,7 +79,7 @@ class ChangeReader:
         for file, stored in self._fetch(first, last, backward=False):
             check_sum(file.name, stored)
             for small, data in _small_files(file, stored):
-                if is_encrypted(small.name) and not self._archive.keys.decrypts:
+                if not self._is_readable(small):
                     is_readable = False
                     continue
                 for _ in pieces(small, data):  # Decoding checks the file.
@@ -93,6 +94,48 @@ class ChangeReader:
         if first <= last:
             raise _removed(first)
         return is_readable
+
+    def check_snapshot(self, snapshot: Backup) -> None:
+        """Checks that the changes are those of a snapshot's cluster. It needs no private key.
+
+        A snapshot of release 0.1 has no tie. But if it is of another cluster, that cluster's files
+        overlap the others at its revision.
+        """
+        revision = snapshot.revision
+        ties = list_records(self._archive.storage).ties
+        tie = next((one for one in ties if one.name == snapshot.name), None)
+        holders = self._holders(revision)
+        if len(holders) > 1 and all(map(self._is_readable, holders)):
+            list(self.read(revision, revision))  # Reading compares them.
+        if tie and not self._has_fingerprint(tie.revision, tie.fingerprint):
+            raise CorruptionError(
+                f"the changes don't continue this backup: its cluster's revision {tie.revision} is "
+                f"not in timeline {self._timeline}",
+                tie.name,
+            )
+
+    def _has_fingerprint(self, revision: int, fingerprint: int) -> bool:
+        holders = self._holders(revision)
+        ends = [*holders, *self._files]  # An empty file has a fingerprint too.
+        if any((file.last, file.fingerprint) == (revision, fingerprint) for file in ends):
+            return True
+        # A merge may have kept only the file of an archiver that cuts elsewhere.
+        if not all(map(self._is_readable, holders)):
+            return all(file.last != revision for file in holders)
+        return any(
+            fingerprint in (changes.replay(ignore_stamps).fingerprints(revision) or ())
+            for changes in self._decode(revision, revision, backward=False)
+            for ignore_stamps in (False, True)
+        )
+
+    def _holders(self, revision: int) -> list[ChangeFile]:
+        """Returns the small files that hold a revision, also those within merged files."""
+        fetched = self._fetch(revision, revision, backward=False)
+        small = [one for file, stored in fetched for one, _ in _small_files(file, stored)]
+        return _select(small, revision, revision, backward=False)
+
+    def _is_readable(self, file: ChangeFile) -> bool:
+        return self._archive.keys.decrypts or not is_encrypted(file.name)
 
     def _decode(self, first: int, last: int, backward: bool) -> Iterator[Changes]:
         for file, stored in self._fetch(first, last, backward):
@@ -139,22 +182,21 @@ def _select(files: list[ChangeFile], first: int, last: int, backward: bool) -> l
 def _compare(
     one: ChangeFile, pieces: Iterable[Changes], other: ChangeFile, other_pieces: Iterable[Changes]
 ) -> None:
-    """Checks the last revision that both files have, if they overlap. Errors: CorruptionError."""
-    if one.last < other.first or other.last < one.first:
-        return
-    revision = min(one.last, other.last)
-    if _checksum(pieces, revision) != _checksum(other_pieces, revision):
+    """Checks the revisions that both files have. Errors: CorruptionError."""
+    first = max(one.first, other.first)
+    last = min(one.last, other.last)
+    if first <= last and _checksum(pieces, first, last) != _checksum(other_pieces, first, last):
         raise CorruptionError(
-            f"this file and {one.name} disagree about revision {revision}: "
-            "two clusters with the same ID have written them",
+            f"this file and {one.name} disagree about the revisions {first} to {last}: two "
+            f"clusters with the same ID have written them; --at {first - 1} is before that",
             other.name,
         )
 
 
-def _checksum(pieces: Iterable[Changes], revision: int) -> int:
+def _checksum(pieces: Iterable[Changes], first: int, last: int) -> int:
     checksum = 0
     for piece in pieces:
-        checksum = checksum_at(piece.data, revision, checksum)
+        checksum = checksum_between(piece.data, first, last, checksum)
     return checksum
 
 

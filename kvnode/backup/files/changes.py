@@ -27,9 +27,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from kvnode._core.codec.changes import whole_fields_size
+from kvnode._core.codec.changes import ChangeBuffer, whole_fields_size
 from kvnode.backup.files.archive import TIMELINE, Archive
 from kvnode.backup.files.compressed_files import SUFFIX
+from kvnode.backup.files.records import Tie
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CorruptionError, DecodeError, require_format
 from kvnode.base.limits import CLOCK_STEP_MS_MAX
@@ -70,6 +71,10 @@ class ChangeFile(NamedTuple):
     @property
     def is_merged(self) -> bool:
         return self.name.endswith(MERGED)
+
+    @property
+    def end(self) -> Tie:
+        return Tie(self.timeline, self.last, self.fingerprint)
 
     def label(self, kind: str = SMALL) -> str:
         """Returns the path without the checksum."""
@@ -119,9 +124,9 @@ def number_of(timeline: str) -> int:
     return int(timeline.partition("-")[0])
 
 
-def cluster_of(timeline: str) -> str:
-    """Returns the cluster's ID in hexadecimal digits."""
-    return timeline.partition("-")[2]
+def store_of(name: str) -> str:
+    """Returns the store ID with which a timeline or a lineage began, in hexadecimal digits."""
+    return name.partition("-")[2]
 
 
 def in_order(timelines: Iterable[str]) -> list[str]:
@@ -196,6 +201,14 @@ def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile |
     return tail
 
 
+def small_files_from(storage: Storage, file: ChangeFile) -> list[ChangeFile]:
+    """Returns the small files that reach as far as this one, or all if it is not stored yet."""
+    after = f"{file.last:019}" if file.is_stored else ""
+    if file.is_empty:  # Skip the earlier empty files. Many stay if the archiver may not delete.
+        after = file.label().rpartition("/")[2]
+    return list(scan(storage, file.timeline, SMALL, after))
+
+
 def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
     return max(files, key=lambda file: (file.last, file.is_empty, file.end_ms), default=None)
 
@@ -254,6 +267,16 @@ class Changes(NamedTuple):
         if (self.first, self.last) == (self.file.first, self.file.last):
             return events
         return [event for event in events if self.first <= event.kv.mod_revision <= self.last]
+
+    def replay(self, ignore_stamps: bool) -> ChangeBuffer:
+        """Returns a buffer that has the fingerprints of all revisions of the file.
+
+        ignore_stamps: the events came from etcd, so the archiver has added their times.
+        """
+        events = ChangeBuffer(self.file.first, False, ignore_stamps)
+        events.add(self.data, False, 0)
+        events.pass_first()
+        return events
 
 
 def encode_changes(file: ChangeFile, events: bytes, leases: Mapping[int, int]) -> bytes:

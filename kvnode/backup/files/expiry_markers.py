@@ -3,6 +3,8 @@
 backup/retention writes a marker for each:
 
     expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
+
+A timeline's NAME includes its end (`Timeline.name_and_end`), so a later write voids the marker.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ Invariants:
   2. The same small files give the same merged file. If two archivers choose different ones, their
      merged files overlap, which does no harm.
   3. Times decide only where a merged file ends. A wrong clock can't make a merge lose anything.
+  4. The small files with a timeline's last revision stay. So one listing shows where it ends.
 """
 
 from __future__ import annotations
@@ -152,8 +153,15 @@ def remove_merged(storage: Storage, timeline: str) -> None:
     """
     merged = list(scan(storage, timeline, MERGED))
     runs = runs_of(merged)
+    if not runs:
+        return
+    end = runs[-1].last
+    if any(scan(storage, timeline, SMALL, f"{end + 1:019}")):
+        end += 1
     redundant = (
-        file for file in scan(storage, timeline, SMALL) if any(run.holds(file) for run in runs)
+        file
+        for file in scan(storage, timeline, SMALL)
+        if file.last < end and any(run.holds(file) for run in runs)
     )
 
     def holders_of(file: ChangeFile) -> list[ChangeFile]:

@@ -15,26 +15,22 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import zip_longest
 
 from kvnode.backup.files.archive import Archive, Backup
-from kvnode.backup.files.change_reader import SEE_LIST, ChangeReader, NotArchivedError
+from kvnode.backup.files.change_reader import ChangeReader, NotArchivedError
 from kvnode.backup.files.changes import (
     ChangeFile,
     FileRun,
-    cluster_of,
     in_order,
     list_files,
     list_timelines,
-    number_of,
     runs_of,
     tail_of,
 )
-from kvnode.backup.files.expiry_markers import expired_names
 from kvnode.backup.restore.clock_eras import eras_of, repeated_times
-from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.text.times import format_iso, from_ms
 
 
@@ -51,7 +47,7 @@ class Period:
         self.snapshots = snapshots
         self.resumes_at = resumes_at
         self.timeline = snapshots[0].timeline
-        self.cluster = cluster_of(self.timeline)
+        self.cluster = snapshots[0].cluster
         self.first, self.last = snapshots[0].revision, run.last
         files = [file for file in run.files if file.last >= self.first]
         self.reader = ChangeReader(archive, self.timeline, files)
@@ -102,34 +98,47 @@ class Period:
         return last
 
 
-@dataclass
+@dataclass(eq=False)
 class Timeline:
-    """What an archive has of a timeline. `snapshots` and `periods` are ordered by revision."""
+    """What an archive has of a timeline. All lists are ordered by revision."""
 
+    archive: Archive
     name: str
     snapshots: list[Backup]
-    periods: list[Period]
-    tail: ChangeFile | None
+    files: list[ChangeFile]
+
+    @cached_property
+    def periods(self) -> list[Period]:
+        runs = runs_of(self.files)
+        periods = []
+        for run, next_run in zip_longest(runs, runs[1:]):
+            continued = [one for one in self.snapshots if run.continues(one.revision)]
+            if continued:
+                resumes_at = next_run.first if next_run else 0
+                periods.append(Period(self.archive, continued, run, resumes_at))
+        return periods
+
+    @cached_property
+    def tail(self) -> ChangeFile | None:
+        return tail_of(self.files)
 
     @property
     def last(self) -> int:
         """The highest revision, whether or not it can be restored."""
         return max([self.tail.last if self.tail else 0, *(one.revision for one in self.snapshots)])
 
-    def replaces(self, other: Timeline) -> bool:
-        """Whether this timeline is newer by its number and its revision, and has the same origin.
+    @property
+    def name_and_end(self) -> str:
+        """A text that changes with each new revision or snapshot."""
+        return f"{self.name}.{self.last}.{self.snapshots[-1].number if self.snapshots else 0}"
 
-        Equal revisions leave the number to decide: an idle cluster may begin a new timeline.
-        """
-        if number_of(self.name) <= number_of(other.name) or self.last < other.last:
-            return False
-        if cluster_of(self.name) == cluster_of(other.name) or was_bumped(other.last, self.last):
-            return True
-        # A cluster with another ID must go on where the other has ended, and not run beside it.
-        if not self.periods:
-            return False
-        ended_ms = other.tail.end_ms if other.tail else 0
-        return self.periods[0].first >= other.last and self.periods[0].start_ms >= ended_ms
+    def can_follow(self, earlier: Timeline) -> bool:
+        """Whether it begins after another timeline, or with the very revision that ends that."""
+        if not self.files or not earlier.tail:
+            return self.last >= earlier.last
+        head = self.files[0]
+        is_same = head.first == earlier.last and head.fingerprint == earlier.tail.fingerprint
+        return is_same or head.first > earlier.last
 
     def damage(self) -> list[str]:
         """Returns a sentence for each part that is missing."""
@@ -145,43 +154,17 @@ class Timeline:
         return holes + stranded
 
 
-def was_bumped(old_revision: int, new_revision: int) -> bool:
-    """Whether a revision is in a higher billion, as after a restore."""
-    return new_revision // REVISION_BUMP > old_revision // REVISION_BUMP
-
-
-def load_timelines(
-    archive: Archive, backups: list[Backup], expired: Collection[str] = ()
-) -> list[Timeline]:
-    """Returns the timelines, the lowest number first. It needs no private key.
+def load_timelines(archive: Archive, backups: list[Backup]) -> list[Timeline]:
+    """Returns the timelines, the lowest number first. Errors: the storage's.
 
     backups: from `archive.backups()`. They are listed first, so the change files reach them.
-    expired: the names of the timelines and the snapshots to leave out.
-    Errors: the storage's.
     """
     names = {*list_timelines(archive.storage), *(one.timeline for one in backups if one.timeline)}
-    kept = [one for one in backups if one.name not in expired]
-    timelines = [_load(archive, name, kept) for name in in_order(names)]
-    timelines = [one for one in timelines if one.tail or one.snapshots]
-    # A timeline may have grown since it expired, or the one that replaced it may be gone.
-    return [
-        one
-        for one in timelines
-        if one.name not in expired or not any(other.replaces(one) for other in timelines)
+    timelines = [
+        Timeline(archive, name, snapshots_of(name, backups), list_files(archive.storage, name))
+        for name in in_order(names)
     ]
-
-
-def _load(archive: Archive, name: str, backups: list[Backup]) -> Timeline:
-    snapshots = snapshots_of(name, backups)
-    files = list_files(archive.storage, name)
-    runs = runs_of(files)
-    periods = []
-    for run, next_run in zip_longest(runs, runs[1:]):
-        continued = [one for one in snapshots if run.continues(one.revision)]
-        if continued:
-            resumes_at = next_run.first if next_run else 0
-            periods.append(Period(archive, continued, run, resumes_at))
-    return Timeline(name, snapshots, periods, tail_of(files))
+    return [one for one in timelines if one.files or one.snapshots]
 
 
 def snapshots_of(timeline: str, backups: list[Backup]) -> list[Backup]:
@@ -190,25 +173,6 @@ def snapshots_of(timeline: str, backups: list[Backup]) -> list[Backup]:
         (one for one in backups if one.timeline == timeline),
         key=lambda one: (one.revision, one.number),
     )
-
-
-def list_periods(archive: Archive) -> list[Period]:
-    """Returns the periods that have not expired, in order. Errors: the storage's."""
-    timelines = load_timelines(archive, archive.backups(), expired_names(archive.storage))
-    return [period for timeline in timelines for period in timeline.periods]
-
-
-def period_with(periods: list[Period], revision: int) -> Period:
-    """Returns the only period that has a revision. Errors: NotArchivedError."""
-    found = [one for one in periods if one.first <= revision <= one.last]
-    if not found:
-        raise NotArchivedError(f"the archive does not have revision {revision}; {SEE_LIST}")
-    if len(found) > 1:
-        raise NotArchivedError(
-            f"revision {revision} is in several timelines; choose one by its name: "
-            f"{', '.join(one.timeline for one in found)}"
-        )
-    return found[0]
 
 
 def missing_files(period: Period) -> str:

@@ -4,28 +4,19 @@ Callers: cli/commands/backup, backup/pipeline_source, drill.
 
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
-  2. Among several timelines, only one that `replaces` all others is taken for the newest. If there
-     is none, the user must give a name. Times can make a choice doubtful, but never decide it.
+  2. If several lineages could be meant, and more than one is not retired, the user must choose.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from itertools import pairwise
 
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
-from kvnode.backup.files.changes import Changes, last_file, list_timelines
-from kvnode.backup.files.expiry_markers import expired_names
-from kvnode.backup.restore.periods import (
-    Period,
-    Timeline,
-    load_timelines,
-    period_with,
-    time_text,
-    was_bumped,
-)
+from kvnode.backup.files.changes import Changes
+from kvnode.backup.restore.lineages import Lineage, Lineages
+from kvnode.backup.restore.periods import Period, time_text
 from kvnode.backup.snapshot_backup import source_of
 from kvnode.base.errors import CorruptionError
 from kvnode.base.files.folders import scratch
@@ -57,10 +48,12 @@ class RestorePoint:
     ) -> EtcdDatabaseFile:
         """Opens a local copy of `snapshot`. If that is damaged, an older one takes its place.
 
-        Errors: those of `Archive.read`.
+        Errors: those of `Archive.read` and of ChangeReader.
         """
         while True:
             try:
+                if self.period and self.revision > self.snapshot.revision:
+                    self.period.reader.check_snapshot(self.snapshot)
                 with scratch(destination) as file:
                     progress("downloading", 0, self.snapshot.bytes)
                     for part in archive.read(self.snapshot):
@@ -82,12 +75,6 @@ class RestorePoint:
             yield from self.period.reader.read(self.snapshot.revision + 1, self.revision)
 
 
-def highest_revision(archive: Archive, backups: list[Backup]) -> int:
-    """Returns the highest revision of all backups and timelines, even if it can't be restored."""
-    tails = (last_file(archive.storage, one) for one in list_timelines(archive.storage))
-    return max([0, *(one.revision for one in backups), *(tail.last for tail in tails if tail)])
-
-
 def _point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
     """Returns how to restore a revision of a period, with the users that it had at a time."""
     usable = [one for one in period.snapshots if one.revision <= revision]
@@ -107,40 +94,32 @@ def choose(
     name: str = "",
     revision: int = 0,
     time_ms: int | None = None,
-    listed: list[Backup] | None = None,
+    lineages: Lineages | None = None,
 ) -> RestorePoint:
     """Returns how to restore a revision or a time, or else the newest state.
 
-    name: use only this timeline, or only this snapshot and the changes after it. It may have
-        expired.
-    listed: the result of `archive.backups()`, if the caller has it.
+    name: use only this lineage, timeline or backup. It may have expired.
+    lineages: those of the archive, if the caller has them.
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
-    listed = listed or archive.backups()
-    damaged = [one.name for one in listed if one.has_damaged_manifest]
-    backups = [one for one in listed if not one.has_damaged_manifest]
-    if name:
-        backups = [one for one in backups if name in (one.name, one.timeline)]
-        if not backups:
-            raise NotArchivedError(
-                f"there is no backup {name}; `kvnode backup list` shows the names"
-            )
-        if backups[0].name == name and not revision and time_ms is None:
-            return RestorePoint(backups[0], backups[0].revision)
-        timelines = [one for one in load_timelines(archive, backups) if one.snapshots]
-    else:
-        expired = expired_names(archive.storage)
-        backups = [one for one in backups if not one.is_among(expired)]
-        if not backups:
-            raise NotArchivedError(f"there is no backup in {archive.storage.place}")
-        timelines = load_timelines(archive, listed, expired)
+    lineages = lineages or Lineages(archive)
+    damaged = [one.name for one in lineages.backups if one.has_damaged_manifest]
+    found = [lineages.named(name)] if name else lineages.unexpired()
+    backups = {backup.name: backup for one in found for backup in one.backups}
+    if not backups:
+        raise NotArchivedError(f"there is no backup in {name or archive.storage.place}")
     if time_ms is not None:
-        point = _at_time(timelines, time_ms)
+        point = _at_time(found, time_ms)
     elif revision:
-        point = _at_revision(timelines, backups, revision)
+        point = _at_revision(found, revision)
+    elif name in backups:
+        return RestorePoint(backups[name], backups[name].revision)
     else:
-        point = _newest(timelines, [one for one in backups if not one.timeline])
+        point = _newest(only_lineage(found))
         _refuse_if_newest_is_damaged(point, damaged)
+    for one in found:
+        if one.is_retired and point.snapshot in one.backups:
+            point.warn(f"this state is from lineage {one.name}, which is retired")
     effect = _OLDER_USERS if point.period else "It may have been newer"
     for damaged_name in damaged:
         point.warn(f"the manifest of backup {damaged_name} is damaged. {effect}")
@@ -156,32 +135,42 @@ def _refuse_if_newest_is_damaged(point: RestorePoint, damaged: list[str]) -> Non
         )
 
 
-# --- a time ---------------------------------------------------------------------------------------
-
-
-def _at_time(timelines: list[Timeline], time_ms: int) -> RestorePoint:
-    when = time_text(time_ms)
-    covering = [one for one in timelines if any(period.covers(time_ms) for period in one.periods)]
-    if not covering:
+def only_lineage(found: list[Lineage], doubt: str = "could be the newest") -> Lineage:
+    """Returns the only lineage, or the only one that is not retired. Errors: NotArchivedError."""
+    left = [one for one in found if not one.is_retired] or found
+    if not left:
+        raise NotArchivedError("the archive has no intact backup")
+    if len(left) > 1:
+        choices = "".join(f"\n  {one}" for one in left)
         raise NotArchivedError(
-            f"the archive does not have {when}: {_why_not(timelines, time_ms)}; {SEE_LIST}"
+            f"several lineages {doubt}; choose one by its name:{choices}\n"
+            "To give one up, run `kvnode backup retire NAME` with the same --archive"
         )
-    timeline = _newest_timeline(covering, f"several timelines cover {when}")
-    period, *others = (one for one in timeline.periods if one.covers(time_ms))
-    if others:
+    return left[0]
+
+
+def _at_time(lineages: list[Lineage], time_ms: int) -> RestorePoint:
+    def covering(lineage: Lineage) -> list[Period]:
+        return [one for one in lineage.periods if one.covers(time_ms)]
+
+    when = time_text(time_ms)
+    found = list(filter(covering, lineages))
+    if not found:
+        raise NotArchivedError(
+            f"the archive does not have {when}: {_why_not(lineages, time_ms)}; {SEE_LIST}"
+        )
+    period, *others = covering(only_lineage(found, f"cover {when}"))
+    # Timelines of two archivers may overlap. Periods with different revisions had a wrong clock.
+    if any(one.first > period.last for one in others):
         raise NotArchivedError(f"{when} is in several periods; give a revision")
     revision = period.revision_at(time_ms)
     if revision < period.first:
         raise NotArchivedError(f"backup {period.snapshots[0].name} is later than {when}")
-    point = _point_in(period, revision, time_ms)
-    for other in covering:
-        if other is not timeline:
-            point.warn(_passed_over(other, timeline, "also covers that time"))
-    return point
+    return _point_in(period, revision, time_ms)
 
 
-def _why_not(timelines: list[Timeline], time_ms: int) -> str:
-    eras = [era for one in timelines for period in one.periods for era in period.eras]
+def _why_not(lineages: list[Lineage], time_ms: int) -> str:
+    eras = [era for one in lineages for period in one.periods for era in period.eras]
     before = max((era.end_ms for era in eras if era.end_ms < time_ms), default=None)
     after = min((era.start_ms for era in eras if era.start_ms > time_ms), default=None)
     if before is not None and after is not None:
@@ -193,114 +182,40 @@ def _why_not(timelines: list[Timeline], time_ms: int) -> str:
     return "only `kvnode backup --follow` records times"
 
 
-# --- a revision -----------------------------------------------------------------------------------
+def _at_revision(lineages: list[Lineage], revision: int) -> RestorePoint:
+    def covering(lineage: Lineage) -> list[Period]:
+        return [one for one in lineage.periods if one.first <= revision <= one.last]
 
+    def holding(lineage: Lineage) -> list[Backup]:
+        """A snapshot also has the history that the cluster had not compacted."""
+        return [one for one in lineage.backups if one.compacted <= revision <= one.revision]
 
-def _at_revision(timelines: list[Timeline], backups: list[Backup], revision: int) -> RestorePoint:
-    periods = [period for one in timelines for period in one.periods]
-    # A snapshot also has the history that the cluster had not compacted.
-    holding = [one for one in backups if one.compacted <= revision <= one.revision]
-    doubt = f"several clusters or timelines have revision {revision}"
-    if any(one.first <= revision <= one.last for one in periods):
-        point = _point_in(period_with(periods, revision), revision)
-        cluster = point.snapshot.cluster
-        foreign = [one for one in holding if not one.timeline and one.cluster != cluster]
-        if foreign:
-            raise _ambiguity_error(doubt, [point.snapshot, *foreign])
-        return point
-    if not holding:
+    found = [one for one in lineages if covering(one) or holding(one)]
+    if not found:
         raise NotArchivedError(
             f"no backup holds revision {revision}; `kvnode backup list` shows which revisions "
             "each holds"
         )
-    clusters = {one.cluster for one in holding}
-    names = {one.timeline for one in holding if one.timeline}
-    was_rewound = any(
-        later.revision < one.revision and not (one.timeline and later.timeline)
-        for one, later in pairwise(holding)
-    )
-    if len(clusters) > 1 or len(names) > 1 or was_rewound:
-        raise _ambiguity_error(doubt, holding)
-    return RestorePoint(holding[0], revision)
+    lineage = only_lineage(found, f"have revision {revision}")
+    if periods := covering(lineage):
+        return _point_in(periods[0], revision)
+    return RestorePoint(holding(lineage)[0], revision)
 
 
-# --- the newest state -----------------------------------------------------------------------------
-
-
-def _newest(timelines: list[Timeline], plain: list[Backup]) -> RestorePoint:
-    """`plain` are the backups without a timeline, in the order in which they were taken."""
-    if not timelines:
-        return _newest_plain(plain)
-    timeline = _newest_timeline(timelines, "several timelines could be the newest")
-    if plain and timeline.snapshots:
-        # A backup from outside the timeline may be newer. Its revision and its number must agree
-        # on that, or else the user has to choose.
-        snapshot = timeline.snapshots[-1]
-        latest = plain[-1]
-        highest = max(reversed(plain), key=lambda one: one.revision)  # the last among equals
-        doubt = "several backups could be the newest"
-        if highest.revision > timeline.last:
-            is_same_cluster = highest.cluster == snapshot.cluster
-            is_related = is_same_cluster or was_bumped(timeline.last, highest.revision)
-            if highest.number < snapshot.number or not is_related:
-                raise _ambiguity_error(doubt, [timeline, highest])
-            return _newest_plain([one for one in plain if one.number >= snapshot.number])
-        fits_in = latest.cluster == snapshot.cluster and latest.revision >= snapshot.revision
-        if latest.number >= snapshot.number and not fits_in:
-            raise _ambiguity_error(doubt, [timeline, latest])
-    period = _last_period(timeline, timelines)
-    point = _point_in(period, period.last)
-    for other in timelines:
-        if other is not timeline and other.tail and other.tail.end_ms > period.end_ms:
-            point.warn(_passed_over(other, timeline, "has later times"))
-    return point
-
-
-def _newest_timeline(timelines: list[Timeline], doubt: str) -> Timeline:
-    *others, newest = timelines
-    if not all(map(newest.replaces, others)):
-        raise _ambiguity_error(doubt, timelines)
-    return newest
-
-
-def _newest_plain(backups: list[Backup]) -> RestorePoint:
-    newest_of_each = list({one.cluster: one for one in backups}.values())
-    if len(newest_of_each) > 1:
-        raise _ambiguity_error("there are backups of several clusters", newest_of_each)
-    newest = max(backups, key=lambda one: (one.number, one.revision))
-    highest = max(backups, key=lambda one: one.revision)
-    if highest.revision > newest.revision:
-        raise _ambiguity_error("several backups could be the newest", [highest, newest])
-    return RestorePoint(newest, newest.revision)
-
-
-def _last_period(timeline: Timeline, timelines: list[Timeline]) -> Period:
-    """Returns the period at a timeline's end. An older state must not pass for the newest."""
-    if timeline.periods and timeline.periods[-1].last == timeline.last:
-        return timeline.periods[-1]
-    choices = [
-        f"{period.timeline} --at {period.last}" for one in timelines for period in one.periods[-1:]
-    ]
-    choices += [one.name for one in timeline.snapshots[-1:]]
+def _newest(lineage: Lineage) -> RestorePoint:
+    """Returns a lineage's last state. An older state must not pass for it."""
+    timeline = lineage.newest_timeline
+    backups = lineage.backups
+    for period in reversed(lineage.periods):
+        if period.last == lineage.last:
+            return _point_in(period, period.last)
+    if backups and not backups[-1].timeline and backups[-1].revision == lineage.last:
+        return RestorePoint(backups[-1], lineage.last)
+    if timeline is None:
+        raise CorruptionError(f"lineage {lineage.name} has no intact manifest")
+    choices = [f"{one.timeline} --at {one.last}" for one in lineage.periods[-1:]]
+    choices += [one.name for one in backups[-1:]]
     raise CorruptionError(
         f"timeline {timeline.name} is the newest, but {timeline.damage()[-1]}; for an older "
         f"state, give {' or '.join(choices) or 'the name of a backup'}"
     )
-
-
-def _passed_over(other: Timeline, chosen: Timeline, reason: str) -> str:
-    return (
-        f"timeline {chosen.name} is used, because it is the newest. Timeline {other.name} "
-        f"{reason}; if you mean that one, give its name"
-    )
-
-
-def _ambiguity_error(doubt: str, choices: Sequence[Timeline | Backup]) -> NotArchivedError:
-    lines = [f"{doubt}; choose one by its name:"]
-    for one in choices:
-        if isinstance(one, Backup):
-            lines.append(f"  {one.name}  revision {one.revision} of cluster {one.cluster}")
-        else:
-            until = f", {time_text(one.tail.end_ms)}" if one.tail else ""
-            lines.append(f"  {one.name}  up to revision {one.last}{until}")
-    return NotArchivedError("\n".join(lines))

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CorruptionError, KvnodeError
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from kvnode.backup.archiver import Archiver
     from kvnode.backup.files.archive import Archive, Backup
     from kvnode.backup.files.changes import Changes
+    from kvnode.backup.restore.lineages import Lineage, Lineages
     from kvnode.backup.restore.periods import Period, Timeline
     from kvnode.backup.restore.restore_point import RestorePoint
 
@@ -70,7 +72,7 @@ def _address(text: str) -> tuple[str, int]:
 
 
 @client_command(
-    "[list|verify|restore|prune]",
+    "[list|verify|restore|retire|prune]",
     _PLACE,
     switch("follow", "Keep running and also store every change, so you can restore any second"),
     seconds("every", "With --follow, take a new snapshot this often  [24h]", default=0),
@@ -83,7 +85,7 @@ def _address(text: str) -> tuple[str, int]:
     ),
     number(
         "keep-last",
-        "Without --follow, keep so many backups of this cluster  [all]",
+        "Without --follow, keep so many backups of this lineage  [all]",
         default=0,
         least=0,
     ),
@@ -117,7 +119,7 @@ def take(args: Args) -> None:
     positional(
         args,
         0,
-        "backup expects list, verify, restore, prune, or only flags",
+        "backup expects list, verify, restore, retire, prune, or only flags",
         "`kvnode backup --archive PLACE` takes a backup",
     )
     if args.keep and not args.follow:
@@ -193,7 +195,8 @@ def _serve_metrics(archiver: Archiver, host: str, port: int) -> None:
 
 def _take(args: Args, archive: Archive) -> None:
     """Takes one backup, records it in the cluster, and removes old backups."""
-    from kvnode.backup import snapshot_backup
+    from kvnode.backup import retention, snapshot_backup
+    from kvnode.backup.restore.lineages import Lineages
 
     started = time.monotonic()
     with connect(args, timeout=_CALL_SECONDS) as client:
@@ -208,8 +211,22 @@ def _take(args: Args, archive: Archive) -> None:
         except KvnodeError as error:
             report(f"Warning: the cluster's metrics will not show this backup: {error}")
     if args.keep_last:
-        for old in archive.keep(args.keep_last, backup):
+        for old in retention.keep_last(archive, args.keep_last, backup):
             _log(f"backup {old.name} is removed: --keep-last {args.keep_last}")
+    _warn_of_doubt(args, Lineages(archive))
+
+
+def _retire_command(args: Args, name: str) -> str:
+    return f"kvnode backup retire {name} --archive {quote(args.archive)}"
+
+
+def _warn_of_doubt(args: Args, lineages: Lineages) -> None:
+    if len(lineages.left) > 1:
+        names = ", ".join(one.name for one in lineages.left)
+        report(
+            f"Warning: a restore would ask which lineage you mean: {names}",
+            f"`kvnode backup list` shows them, and `{_retire_command(args, 'NAME')}` gives one up",
+        )
 
 
 def _log(text: str) -> None:
@@ -219,24 +236,39 @@ def _log(text: str) -> None:
 
 @command("", _PLACE, SIMPLE_OR_JSON)
 def list_backups(args: Args) -> None:
-    """Lists the backups, and the periods in which every second can be restored.
+    """Lists the lineages, the backups, and the periods that can be restored.
 
     # See what you can restore
     kvnode backup list --archive backups/
     """
-    from kvnode.backup.files.expiry_markers import expired_names
-    from kvnode.backup.restore.periods import list_periods
+    from kvnode.backup.restore.lineages import Lineages
 
-    archive = open_archive(args)
-    expired = expired_names(archive.storage)
-    rows = [_backup_row(one, one.is_among(expired)) for one in archive.backups()]
-    rows += _period_rows(list_periods(archive))
+    lineages = Lineages(open_archive(args))
+    unexpired = lineages.unexpired()
+    kept = {backup.name for one in unexpired for backup in one.backups}
+    rows = [_lineage_row(one) for one in lineages.stored]
+    rows += [
+        _backup_row(one, bool(one.timeline) and one.name not in kept) for one in lineages.backups
+    ]
+    rows += _period_rows([period for one in unexpired for period in one.periods])
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
         write_line("\n".join(line for _, line in rows))
     else:
         report(f"Note: there is no backup in {args.archive}")
+
+
+def _lineage_row(lineage: Lineage) -> _Row:
+    row = {
+        "type": "lineage",
+        "name": lineage.name,
+        "last": lineage.last,
+        "retired": lineage.is_retired,
+        "timelines": [one.name for one in lineage.timelines],
+        "backups": [one.name for one in lineage.backups],
+    }
+    return row, f"lineage {lineage}"
 
 
 def _backup_row(backup: Backup, expired: bool) -> _Row:
@@ -301,7 +333,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
     ),
 )
 def verify(args: Args) -> int:
-    """Reads and checks the named backups and timelines, or all of them.
+    """Reads and checks the named backups, timelines and lineages, or all.
 
     # Check everything in an archive
     kvnode backup verify --archive backups/
@@ -312,44 +344,45 @@ def verify(args: Args) -> int:
 
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
     a backup is damaged, if the identity does not decrypt one, if there are no backups, or if the
-    archive differs from the cluster. --against also fails if no archiver stores the cluster's
-    present state within 30 s. For it, TMPDIR needs twice the size of the database.
+    archive differs from the cluster. --against also fails if a restore would ask for a name, or if
+    no archiver stores the cluster's present state within 75 s. For it, TMPDIR needs twice the size
+    of the database.
     """
-    from kvnode.backup.files.expiry_markers import expired_names
-    from kvnode.backup.restore.periods import load_timelines
+    from kvnode.backup.restore.lineages import Lineages
 
+    names = args.positional
     if args.against == "":
         raise Fault("--against is empty", EXIT_ARGS, "give an endpoint of the cluster")
+    if args.against and len(names) > 1:
+        raise Fault("--against takes at most one name, as a restore does", EXIT_ARGS)
     archive = open_archive(args)
-    expired = set() if args.positional else expired_names(archive.storage)
-    listed = archive.backups()
-    backups = [one for one in listed if not one.is_among(expired)]
-    timelines = load_timelines(archive, listed, expired)
-    if names := args.positional:
-        known = {one.name for one in backups} | {one.timeline for one in backups if one.timeline}
-        unknown = [name for name in names if name not in known]
-        if unknown:
-            raise Fault(
-                f"there is no backup {unknown[0]}", hint="`kvnode backup list` shows the names"
-            )
-        backups = [one for one in backups if one.is_among(names)]
-        timelines = [one for one in timelines if one.name in names]
-    elif not backups:
+    lineages = Lineages(archive)
+    backups = [
+        one
+        for one in lineages.backups
+        if one.name in names or (one.has_damaged_manifest and not names)
+    ]
+    others = [name for name in names if name not in {one.name for one in backups}]
+    chosen = [lineages.named(name) for name in others] if names else lineages.unexpired()
+    backups += [backup for one in chosen for backup in one.backups]
+    timelines = [timeline for one in chosen for timeline in one.timelines]
+    if not backups and not names:
         raise Fault(f"there is no backup in {args.archive}")
     if args.against:  # first, because the cluster will compact the archive's last revision
-        _compare_with_cluster(args, archive, timelines)
+        _compare_with_cluster(args, lineages, names[0] if names else "")
+    _warn_of_doubt(args, lineages)
     passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
     passed += map(_check_timeline, timelines)
     return 0 if all(passed) else EXIT_ERROR
 
 
-def _compare_with_cluster(args: Args, archive: Archive, timelines: list[Timeline]) -> None:
+def _compare_with_cluster(args: Args, lineages: Lineages, name: str) -> None:
     from kvnode.drill import compare
 
     with connect(args, args.against, _CALL_SECONDS) as client:
-        result = compare(archive, [one.name for one in timelines], client)
+        result = compare(lineages, name, client)
     write_line(
-        f"{result.timeline}: revision {result.revision} is restored, and its {result.keys} "
+        f"{result.lineage}: revision {result.revision} is restored, and its {result.keys} "
         f"keys equal the cluster's, which is now at revision {result.cluster_revision}"
     )
 
@@ -359,6 +392,9 @@ def _check_timeline(timeline: Timeline) -> bool:
 
     def verify() -> bool:
         readable = [one.reader.verify(one.first + 1, one.last) for one in timeline.periods]
+        for period in timeline.periods:
+            for snapshot in period.snapshots:
+                period.reader.check_snapshot(snapshot)
         if damage := timeline.damage():
             raise CorruptionError("; ".join(damage))
         return all(readable)
@@ -410,13 +446,15 @@ def restore(args: Args) -> None:
     kvnode backup restore --archive s3://bucket/folder --data-dir restored \\
         --at 2027-01-05T14:03:00Z
 
-    It restores the newest state, or that of --at. NAME is a backup or a timeline, from `kvnode
-    backup list`. Afterwards, start the node with the same member flags.
+    It restores the newest state, or that of --at. NAME is a lineage, a timeline or a backup, from
+    `kvnode backup list`. If several lineages could be meant, it lists them and asks for a name.
+    Afterwards, start the node with the same member flags.
 
     To restore several members, run it on one machine. On the others, give the NAME, --at and
     --bump-revision that it prints. All need the same --initial-cluster.
     """
-    from kvnode.backup.restore.restore_point import choose, highest_revision
+    from kvnode.backup.restore.lineages import Lineages
+    from kvnode.backup.restore.restore_point import choose
 
     name = ""
     if args.positional:
@@ -424,19 +462,19 @@ def restore(args: Args) -> None:
     if isinstance(args.at, int) and args.at < 1:
         raise Fault(f"there is no revision {args.at}: revisions start at 1", EXIT_ARGS)
     archive = open_archive(args)
-    listed = archive.backups()
+    lineages = Lineages(archive)
     if isinstance(args.at, datetime):
-        point = choose(archive, name, time_ms=to_ms(args.at), listed=listed)
+        point = choose(archive, name, time_ms=to_ms(args.at), lineages=lineages)
     else:
-        point = choose(archive, name, args.at or 0, listed=listed)
+        point = choose(archive, name, args.at or 0, lineages=lineages)
     if args.bump_revision is None:
         # Clients may have seen any revision of any timeline.
-        highest = highest_revision(archive, listed)
+        highest = max(one.last for one in lineages.stored)
         args.bump_revision = max(highest - point.revision, 0) + REVISION_BUMP
-    _restore_point(args, archive, point)
+    _restore_point(args, lineages, point)
 
 
-def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
+def _restore_point(args: Args, lineages: Lineages, point: RestorePoint) -> None:
     bar = ProgressBar(wants_bar(args))
 
     def changes() -> Iterator[Changes]:
@@ -450,7 +488,7 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
         done = restore_member(
             args,
             f"revision {point.revision}",
-            partial(point.download, archive, progress=bar.progress),
+            partial(point.download, lineages.archive, progress=bar.progress),
             point.revision,
             changes=changes(),
         )
@@ -459,9 +497,36 @@ def _restore_point(args: Args, archive: Archive, point: RestorePoint) -> None:
         for text in point.warnings:
             report(f"Warning: {text}")
     write_line(
-        f"{done}\nRestore the other members with: {point.snapshot.name} "
+        f"{done}\nThe restored cluster begins a new lineage. Unless this is a rehearsal, back it "
+        "up, and then retire what it replaces:"
+    )
+    for lineage in lineages.left:
+        write_line(f"  {_retire_command(args, lineage.name)}")
+    write_line(
+        f"Restore the other members with: {point.snapshot.name} "
         f"--at {point.revision} --bump-revision {args.bump_revision}"
     )
+
+
+@command("LINEAGE", _PLACE)
+def retire(args: Args) -> None:
+    """Gives up a lineage, so that a restore no longer asks about it.
+
+    # After a restore, give up the lost cluster's lineage
+    kvnode backup retire L1-6683e5868ba478dc --archive backups/
+
+    A lineage is the life of one cluster's data. `kvnode backup list` shows the names.
+
+    This deletes nothing. The lineage can still be restored by its name, until --keep or --keep-last
+    removes it. If it gets another change or backup, it counts again, so stop its archiver first.
+    The last lineage can't be retired.
+    """
+    from kvnode.backup.restore.lineages import Lineages
+
+    (name,) = positional(args, 1, "backup retire takes the name of one lineage")
+    lineages = Lineages(open_archive(args))
+    write_line(f"lineage {name} is retired at revision {lineages.retire(name).last}")
+    _warn_of_doubt(args, lineages)
 
 
 @command(
@@ -487,8 +552,9 @@ def prune(args: Args) -> None:
 
     `kvnode backup --follow` also removes expired files, but it waits for a day first.
 
-    It needs no cluster and no free space. The newest state always stays, and so do backups that
-    were taken without --follow. --keep counts back from the last write to the archive.
+    It needs no cluster and no free space. Each lineage's last state stays until you retire it.
+    Backups that were taken without --follow stay too. --keep counts back from the last write to the
+    archive.
     """
     from kvnode.backup import retention
     from kvnode.backup.clocks import ClockReadings, now_ms, storage_ms
@@ -509,4 +575,11 @@ def prune(args: Args) -> None:
         )
 
 
-backup = {"": take, "list": list_backups, "verify": verify, "restore": restore, "prune": prune}
+backup = {
+    "": take,
+    "list": list_backups,
+    "verify": verify,
+    "restore": restore,
+    "retire": retire,
+    "prune": prune,
+}

@@ -29,6 +29,7 @@ from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.support.files.archives import wait_archived
+from tests.support.files.handmade_archives import add_snapshot
 from tests.support.paths import ROOT
 from tests.support.plugins.skips import need_programs
 from tests.support.servers.authority import Authority
@@ -490,6 +491,15 @@ def test_the_archive_lags(operator: Operator) -> None:
         f"until {listing.strip()} | grep '^period '; do sleep 1; done"
     )
     assert "timeline 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
+
+
+@slow
+def test_a_restore_would_ask(operator: Operator) -> None:
+    (block,) = BLOCKS["A restore would ask"]
+    archive = Archive(Folder(str(operator.folder / "two")))
+    for timeline in "0001-6683e5868ba478dc", "0002-d":
+        add_snapshot(archive, 1, 1000, timeline)
+    assert "is retired" in operator.run(block, {"/var/backups/kvnode": operator.folder / "two"})
 
 
 @slow

@@ -24,7 +24,8 @@ from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import list_timelines
 from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.restore.periods import list_periods, time_text
+from kvnode.backup.restore.lineages import Lineages, list_periods
+from kvnode.backup.restore.periods import time_text
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import DiskError, UnavailableError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, REVISION_BUMP
@@ -70,7 +71,7 @@ def listed(archive: Archive, capfd: pytest.CaptureFixture[str]) -> list[str]:
     capfd.readouterr()
     assert kvnode(archive, "list", "-w", "json") == kvnode(archive, "list") == 0
     rows, *lines = capfd.readouterr().out.splitlines()
-    kinds = [row["type"] for row in json.loads(rows) if row["type"] != "backup"]
+    kinds = [row["type"] for row in json.loads(rows) if row["type"] not in ("backup", "lineage")]
     assert kinds == [line.split()[0] for line in lines[-len(kinds) :]]
     return kinds
 
@@ -84,7 +85,7 @@ def moment() -> int:
 
 
 def test_a_restore_has_the_keys_and_leases_of_its_time(
-    url: str, client: Client, archive: Archive, tmp_path: Path
+    url: str, client: Client, archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """The snapshot has a lease that ends later. That drops no write after it."""
     old = client.grant(500).id
@@ -128,6 +129,12 @@ def test_a_restore_has_the_keys_and_leases_of_its_time(
             second.put("later", "6")
             following.wait(second)
         assert len(list_timelines(archive.storage)) == 2
+        assert kvnode(archive, "verify", "--against", url) == 1
+        assert kvnode(archive, "restore", "--data-dir", tmp_path / "asks") == 1
+        out, err = capfd.readouterr()
+        assert err.count("several lineages could be the newest") == 2
+        (retire,) = (line.split() for line in out.splitlines() if "backup retire" in line)
+        assert run(retire[1:]) == 0
         assert restored(archive) == live(second)
         assert restored(archive, time_ms=at_ms) == expected
 
@@ -422,8 +429,33 @@ def test_a_timeline_is_left_if_another_cluster_writes_to_it(
         period = following.wait(client)
         add_changes(archive, period.last + 1, [moment()], period.timeline)
         wait_until(lambda: len(list_periods(archive)) == 2, "a second timeline")
-    with pytest.raises(NotArchivedError, match="several timelines"):
+    with pytest.raises(NotArchivedError, match="several lineages"):
         choose(archive)
+
+
+@pytest.mark.slow(seconds=8)
+def test_a_copied_machine_gets_a_lineage_of_its_own(archive: Archive, tmp_path: Path) -> None:
+    with Node(tmp_path / "data") as node, Client(node.endpoint, 60) as client:
+        client.put("site", "both")
+    shutil.copytree(tmp_path / "data", tmp_path / "copy", ignore=shutil.ignore_patterns("run"))
+    with (
+        Node(tmp_path / "data") as node,
+        Node(tmp_path / "copy") as copied,
+        Client(node.endpoint, 60) as client,
+        Client(copied.endpoint, 60) as copy,
+        Following(archive, node.endpoint) as following,
+    ):
+        following.wait(client)
+        client.publish({"site": "production", "other": "key"})
+        copy.put("site", "copy")
+        following.wait(client)
+        for one in client, copy, client, copy:
+            snapshot_backup.take(one, archive)
+        with Following(archive, copied.endpoint) as other:
+            other.wait(copy)
+        left = Lineages(archive).left
+        assert [len(one.plain) for one in left] == [2, 2]
+        assert [restored(archive, name=one.name) for one in left] == [live(client), live(copy)]
 
 
 def test_the_archivers_clock_dates_and_expires_nothing(
@@ -493,15 +525,15 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
                 states.append((moment(), live(client)))
                 following.wait(client)
         shutil.rmtree(tmp_path / "etcd")
-    if writes < 3:
-        with pytest.raises(NotArchivedError, match="several timelines"):
+    if writes < 3 or not encrypted:  # Otherwise nothing can be compared, so it is a gap.
+        with pytest.raises(NotArchivedError, match="several lineages"):
             choose(reader)
     else:
         assert restored(reader) == states[-1][1]
     assert restored(reader, time_ms=states[0][0]) == states[0][1]
     assert restored(reader, time_ms=states[1][0]) == states[1][1]
-    if writes == 3:
-        with pytest.raises(NotArchivedError, match="several timelines"):
+    if writes == 3 and not encrypted:
+        with pytest.raises(NotArchivedError, match="several lineages"):
             choose(reader, revision=4)
 
 

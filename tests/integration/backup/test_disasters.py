@@ -20,7 +20,8 @@ from kvnode.backup.clocks import storage_ms
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.storage import Folder, open_storage
-from kvnode.backup.restore.periods import list_periods, time_text
+from kvnode.backup.restore.lineages import Lineages, list_periods
+from kvnode.backup.restore.periods import time_text
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.deploy.kubernetes import SECONDS_MAX, ApiServer, Namespace
@@ -181,7 +182,7 @@ def test_the_watched_member_freezes_and_the_cluster_is_recovered(tmp_path: Path)
             client.put("key", "after the recovery")
             after = wait_archived(archive, client)
             assert before.timeline.startswith("0001-") and after.timeline.startswith("0002-")
-            assert restored(archive) == live(client)
+            assert restored(archive, name=after.timeline) == live(client)
             assert restored(archive, time_ms=before.end_ms) == expected
     finally:
         cluster.kill()
@@ -197,15 +198,17 @@ def test_the_old_site_returns_after_a_standby_has_taken_over(tmp_path: Path) -> 
             client.put("site", value)
             return wait_archived(archive, client).timeline, live(client)
 
-    archive_a_write(old, "both")
+    abandoned, _ = archive_a_write(old, "both")
     shutil.copytree(old.data_dir, tmp_path / "copy", ignore=shutil.ignore_patterns("run"))
     assert run(["recover", "--yes", "--force", str(old.data_dir)]) == 0
     standby, wanted = archive_a_write(old, "standby")
+    lineages = Lineages(archive)
+    lineages.retire(lineages.named(abandoned).name)
     assert restored(archive) == wanted
     shutil.rmtree(old.data_dir)
     (tmp_path / "copy").rename(old.data_dir)
-    abandoned, _ = archive_a_write(old, "abandoned")
-    with pytest.raises(NotArchivedError, match=f"{standby}.*\n.*{abandoned}"):
+    assert archive_a_write(old, "abandoned")[0] == abandoned
+    with pytest.raises(NotArchivedError, match=f"{abandoned}.*\n.*{standby}"):
         restored(archive)
     assert restored(archive, name=standby) == wanted
 

@@ -15,7 +15,7 @@ from kvnode.backup.files.changes import MERGED, SMALL, last_file, scan
 from kvnode.backup.files.merged_files import HOUR_MS, decode_merged, merge, remove_merged
 from kvnode.backup.files.storage import Storage, open_storage
 from kvnode.backup.pipeline_source import ArchiveSource
-from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.restore.lineages import list_periods
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
 from tests.support.files.handmade_archives import (
@@ -169,6 +169,6 @@ def test_merging_in_a_bucket(locked: bool, monkeypatch: pytest.MonkeyPatch) -> N
         assert spans(archive, SMALL) == [(8, 8), (9, 9)]
         assert archive.storage.modified(last_file(archive.storage, TIMELINE).name) > 0
         (snapshot,) = archive.backups()
-        assert archive.has(snapshot)
+        assert archive.has_parts(snapshot)
         archive.remove(snapshot)
-        assert not archive.has(snapshot)
+        assert not archive.has_parts(snapshot)

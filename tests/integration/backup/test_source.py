@@ -256,9 +256,9 @@ def test_a_revision_of_two_timelines_needs_a_choice(
     revision = client.put("/shop/a", "1").revision
     old.catch_up(ms(1))
     new.catch_up(ms(11))
-    assert "0001-a, 0002-b" in kvnode("revert", revision, status=1)
+    assert "several lineages have" in kvnode("revert", revision, status=1)
     assert "has no timeline 3" in kvnode("history", "--timeline=3", status=1)
-    kvnode("revert", revision, "--timeline=0001-a")
+    kvnode("revert", revision, "--timeline=L1-a")
     assert stored(client) == {}
 
 

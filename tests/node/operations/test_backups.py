@@ -181,6 +181,7 @@ def test_an_encrypted_archive_in_s3_restores_and_rolls_back_but_shows_nothing(
         assert [kv.key for kv in client.range("", prefix=True).kvs] == shop
     bucket = from_url(place, client_options={"allow_http": True})
     names = [row["path"] for page in bucket.list() for row in page]
-    assert {name.rpartition(".")[2] for name in names} - {"merged"} == {"age", "json"}
+    with_contents = filter(archive.storage.read, names)
+    assert {name.rpartition(".")[2] for name in with_contents} - {"merged"} == {"age", "json"}
     for name in names:
         assert not re.search(rb"secret|shop|127\.0\.0", name.encode() + archive.storage.read(name))

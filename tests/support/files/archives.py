@@ -15,7 +15,8 @@ import pytest
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.backup import archiver, capture, clocks
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.restore.periods import Period, list_periods
+from kvnode.backup.restore.lineages import Lineages
+from kvnode.backup.restore.periods import Period
 from kvnode.backup.restore.restore_point import choose
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue
@@ -35,6 +36,7 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capture, "TICK_SECONDS", 0.05)
     monkeypatch.setattr(capture, "EMPTY_FILE_SECONDS", 0.1)
     monkeypatch.setattr(archiver, "CHECK_SECONDS", 0.1)
+    monkeypatch.setattr(archiver, "LISTING_EVERY", 1)
 
 
 class Following:
@@ -78,20 +80,19 @@ class Following:
 
 
 def wait_archived(archive: Archive, client: Client) -> Period:
-    """Waits until the newest period has the cluster's present revision and time."""
-    now_ms, header = clocks.now_ms(), client.range("any").header
+    """Waits until a period has the cluster's present revision and time."""
+    now_ms, identity = clocks.now_ms(), client.store_identity()
     found: list[Period] = []
 
     def is_archived() -> bool:
-        found[:] = list_periods(archive)[-1:]
+        own = [one for one in Lineages(archive).unexpired() if one.has_id_of(identity)]
+        found[:] = own[-1].periods[-1:] if own else []
         return any(
-            one.cluster == f"{header.cluster_id:x}"
-            and one.last >= header.revision
-            and one.end_ms > max(now_ms, one.start_ms)
+            one.last >= identity.revision and one.end_ms > max(now_ms, one.start_ms)
             for one in found
         )
 
-    wait_until(is_archived, f"revision {header.revision} is archived", 90)
+    wait_until(is_archived, f"revision {identity.revision} is archived", 90)
     return found[0]
 
 

@@ -6,7 +6,7 @@ import io
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from kvnode.backup.files.archive import Archive, Backup
-from kvnode.backup.files.changes import ChangeFile, cluster_of, write_changes
+from kvnode.backup.files.changes import ChangeFile, store_of, write_changes
 from kvnode.backup.files.storage import Folder, Listing
 from kvnode.proto import kv_pb2, rpc_pb2
 
@@ -111,7 +111,7 @@ def add_snapshot(
         io.BytesIO(data),
         Backup(
             (own_ms or time_ms) // 1000,
-            cluster_of(timeline) or "c",
+            store_of(timeline) or "c",
             revision,
             compacted or revision,
             0,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from kvnode.backup.files.archive import Archive, Backup
-from kvnode.backup.files.changes import ChangeFile, cluster_of, write_changes
+from kvnode.backup.files.changes import ChangeFile, store_of, write_changes
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
 from kvnode.proto import kv_pb2, rpc_pb2
@@ -29,7 +29,7 @@ class Recording:
             io.BytesIO(file.getvalue()),
             Backup(
                 time_ms // 1000,
-                cluster_of(self.timeline),
+                store_of(self.timeline),
                 self.last,
                 self.last,
                 0,

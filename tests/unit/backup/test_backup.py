@@ -15,7 +15,9 @@ import pytest
 from kvnode.backup.files import archive as module
 from kvnode.backup.files.archive import ABANDONED_SECONDS, Archive, Backup
 from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.restore_point import choose
+from kvnode.backup.retention import keep_last
 from kvnode.backup.snapshot_backup import report
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, CorruptionError, RequestError
@@ -68,12 +70,12 @@ def test_an_interrupted_backup_is_resumed(tmp_path: Path) -> None:
     assert b"".join(archive.read(backup)) == changed and archive.backups() == [backup]
     # The first run might still be active, so its leftovers are only removed a day later.
     (left,) = {path.name for path in tmp_path.iterdir() if path.is_dir()} - {backup.name}
-    archive.keep(1, backup)
+    keep_last(archive, 1, backup)
     assert (tmp_path / left).exists()
     for path in (tmp_path / left).iterdir():
         os.utime(path, (0, path.stat().st_mtime - ABANDONED_SECONDS - 1))
-    archive.keep(1, backup)
-    assert {path.name for path in tmp_path.iterdir()} == {backup.name, f"{backup.name}.json"}
+    keep_last(archive, 1, backup)
+    assert {path.name for path in tmp_path.glob("1970*")} == {backup.name, f"{backup.name}.json"}
 
 
 def test_concurrent_backups_are_both_complete(tmp_path: Path) -> None:
@@ -83,14 +85,14 @@ def test_concurrent_backups_are_both_complete(tmp_path: Path) -> None:
     def run_another(count: int) -> None:
         if count == 5:
             done.append(add(other, taken=1))
-            other.keep(1, done[0])
+            keep_last(other, 1, done[0])
 
     mine = Archive(Watched(str(tmp_path), run_another))
     done.append(add(mine, taken=2))
     for backup in done:
         mine.verify(backup)
     assert mine.backups() == done
-    assert mine.keep(1, done[1]) == done[:1] and mine.backups() == done[1:]
+    assert keep_last(mine, 1, done[1]) == done[:1] and mine.backups() == done[1:]
 
 
 def test_damage_to_any_file_is_detected(tmp_path: Path) -> None:
@@ -113,12 +115,22 @@ def test_damage_to_any_file_is_detected(tmp_path: Path) -> None:
 
 def test_the_newest_backups_of_each_cluster_are_kept(tmp_path: Path) -> None:
     archive = Archive(Folder(str(tmp_path)))
-    others = [add(archive, taken=taken, cluster="other") for taken in (1, 2)]
+    others = [add(archive, taken=taken, cluster="d") for taken in (1, 2)]
     own = [add(archive, taken=taken) for taken in (10, 20, 30)]
-    assert archive.keep(2, own[2]) == own[:1]
+    assert keep_last(archive, 2, own[2]) == own[:1]
     late = add(archive, taken=5)  # the clock was set back
-    assert archive.keep(1, late) == own[1:]
+    assert keep_last(archive, 1, late) == own[1:]
     assert archive.backups() == [*others, late]
+
+
+def test_a_retired_lineage_goes_after_a_day_and_enough_newer_backups(tmp_path: Path) -> None:
+    archive = Archive(Folder(str(tmp_path)))
+    old, new = add(archive, cluster="d"), add(archive, taken=1)
+    (end,) = Lineages(archive).retire("L1-d").retirements
+    assert keep_last(archive, 1, new) == []
+    os.utime(tmp_path / end.path, (0, 0))
+    assert keep_last(archive, 2, new) == []
+    assert keep_last(archive, 1, new) == [old]
 
 
 def test_unrelated_folders_are_left_alone(tmp_path: Path) -> None:
@@ -127,7 +139,7 @@ def test_unrelated_folders_are_left_alone(tmp_path: Path) -> None:
     other.write_text("precious")
     os.utime(other, (0, 0))
     archive = Archive(Folder(str(tmp_path)))
-    archive.keep(1, add(archive))
+    keep_last(archive, 1, add(archive))
     assert other.exists()
 
 
@@ -136,9 +148,9 @@ def test_other_json_files_are_not_backups(tmp_path: Path) -> None:
     own = [add(archive, taken=taken) for taken in (1, 2)]
     (tmp_path / "notes.json").write_text("{}")
     (tmp_path / "copy.json").write_bytes(archive.storage.read(f"{own[0].name}.json"))
-    assert archive.keep(2, own[1]) == []
+    assert keep_last(archive, 2, own[1]) == []
     assert archive.backups() == own
-    assert archive.keep(1, own[1]) == own[:1]
+    assert keep_last(archive, 1, own[1]) == own[:1]
     assert (tmp_path / "notes.json").exists()
 
 
@@ -156,6 +168,7 @@ def test_other_json_files_are_not_backups(tmp_path: Path) -> None:
         {"compacted": []},
         {"cluster": ["c"]},
         {"cluster": "\ud800"},
+        {"cluster": "/../../other"},
         {"version": 3},
         {"history": "../../other"},
     ],
@@ -166,7 +179,7 @@ def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) ->
     archive = Archive(Folder(str(tmp_path / "backups")))
     old = add(archive)
     archive.storage.write(f"{old.name}.json", json.dumps(vars(old) | change).encode())
-    assert archive.keep(1, add(archive, taken=1)) == []
+    assert keep_last(archive, 1, add(archive, taken=1)) == []
     assert (tmp_path / "other" / "file").exists()
     with pytest.raises(CorruptionError, match="the manifest is invalid"):
         archive.verify(archive.backups()[0])
@@ -177,7 +190,7 @@ def test_a_manifest_of_another_format_is_not_skipped(tmp_path: Path, format: int
     archive = Archive(Folder(str(tmp_path)))
     old, new = add(archive, taken=1), add(archive, taken=2)
     archive.storage.write(f"{new.name}.json", json.dumps({"format": format, "x": 1}).encode())
-    for use in (lambda: choose(archive), lambda: archive.keep(1, old)):
+    for use in (lambda: choose(archive), lambda: keep_last(archive, 1, old)):
         with pytest.raises(CallerError, match=f"{new.name}.json has format {format}, .* 2:"):
             use()
 
@@ -198,7 +211,7 @@ def test_nothing_is_removed_through_a_link(tmp_path: Path) -> None:
     old = add(archive)
     (folder / old.name).symlink_to((folder / old.name).rename(tmp_path / "other"))
     (folder / "dangling").symlink_to("nowhere")
-    assert archive.keep(1, add(archive, taken=1)) == [old]
+    assert keep_last(archive, 1, add(archive, taken=1)) == [old]
     assert len(list((tmp_path / "other").iterdir())) == PARTS
 
 

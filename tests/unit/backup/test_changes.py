@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -13,16 +15,24 @@ from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import ChangeFile, last_file, list_timelines
 from kvnode.backup.files.merged_files import encode_merged
+from kvnode.backup.files.records import Origin, Tie, write_record
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.fingerprints import Fingerprints
+from kvnode.backup.restore.lineages import list_periods
 from kvnode.backup.restore.restore_point import choose
 from kvnode.backup.retention import expire
-from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
+from kvnode.backup.timeline_choice import TimelineChooser
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
-from tests.support.files.handmade_archives import TIMELINE, MemoryStorage, add_changes, add_snapshot
+from tests.support.files.handmade_archives import (
+    TIMELINE,
+    MemoryStorage,
+    add_changes,
+    add_snapshot,
+    events_at,
+)
 
 
 def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
@@ -116,8 +126,32 @@ def test_files_of_two_clusters_are_not_mixed(archive: Archive, last: int) -> Non
     add_snapshot(archive, 1, 1000)
     add_file(archive, 1, last)
     add_file(archive, 3, 8, value=b"other")
-    with pytest.raises(CorruptionError, match=f"disagree about revision {min(last, 8)}"):
+    with pytest.raises(CorruptionError, match=f"disagree about the revisions 3 to {min(last, 8)}"):
         revisions(archive)
+
+
+@pytest.mark.parametrize("stamped", [True, False])
+@pytest.mark.parametrize("value", [b"v", b"other"])
+def test_a_tie_is_checked_inside_another_archivers_file(
+    archive: Archive, value: bytes, stamped: bool
+) -> None:
+    events = ChangeBuffer(3, True, ignore_stamps=not stamped)
+    events.add(events_at(3, [3000], value), False, 0)
+    snapshot = add_snapshot(archive, 2, 2000)
+    write_record(archive.storage, Tie(snapshot.name, 3, events.closing[0]))
+    add_file(archive, 1, 5)
+    assert run(["backup", "verify", "--archive", archive.storage.place]) == (value != b"v")
+    if value != b"v":
+        with pytest.raises(CorruptionError, match="don't continue this backup"):
+            choose(archive).download(archive, "")
+
+
+def test_a_copys_snapshot_from_release_0_1_is_not_continued(archive: Archive) -> None:
+    add_file(archive, 1, 5)
+    add_file(archive, 3, 3, value=b"of the copy")
+    add_snapshot(archive, 3, 3000)
+    with pytest.raises(CorruptionError, match="disagree"):
+        choose(archive).download(archive, "")
 
 
 def test_a_missing_or_damaged_file_is_never_skipped(archive: Archive, tmp_path: Path) -> None:
@@ -148,7 +182,7 @@ def test_verify_finds_a_timeline_whose_only_manifest_is_gone(
     assert f"{timeline}: its changes can't be restored" in capfd.readouterr().err
     (other,) = snapshots
     assert run([*verify, other]) == 0
-    list(expire(archive, other, 1000, ClockReadings(60_000, 60_000)))
+    list(expire(archive, 1000, ClockReadings(60_000, 60_000)))
     assert run(verify) == (0 if timeline == TIMELINE else 1)  # The newest never expires.
 
 
@@ -159,7 +193,7 @@ def test_prune_needs_no_space(
         add_file(archive, revision, revision)
         add_snapshot(archive, revision, revision * 1000)
     archive.storage.write(f"changes/{TIMELINE}/merged/.{2:019}-killed.part", b"")
-    monkeypatch.delattr(Folder, "write")
+    monkeypatch.setattr(Folder, "write", Mock(side_effect=OSError("No space left")))
     for flags, left in ([], 4), (["--keep=1d", "--dry-run"], 4), (["--keep=1d"], 1):
         assert run(["backup", "prune", f"--archive={tmp_path}", *flags]) == 0
         assert len(list(tmp_path.glob("changes/*/*/*"))) == left
@@ -195,9 +229,10 @@ def test_a_reconnection_lists_only_new_files() -> None:
     archive, steps = Archive(MemoryStorage()), []
     *_, own, newest = (add_file(archive, revision, revision) for revision in range(1, 50))
     chooser = TimelineChooser(archive)
-    chooser.remember(own, Fingerprints(0, 0))
+    chooser.remember(Origin("L1-c", TIMELINE, "c"), own.last, Fingerprints(0, 0))
+    identify = AsyncMock(return_value=Mock(store_id=0xC, revision=60))
     archive.storage.before = steps.append
-    assert chooser.find_tail("c", 60).name == newest.name
+    assert asyncio.run(chooser.choose(identify)).tail.name == newest.name
     assert steps.count("name") <= 4
     archive.storage.remove([own.name, newest.name])
-    assert chooser.find_tail("c", 60).last == own.last - 1
+    assert asyncio.run(chooser.choose(identify)).tail.last == own.last - 1

@@ -70,7 +70,7 @@ def test_verify_holds_no_whole_file() -> None:
     other = add_changes(archive, 160, [1])
     with little_memory():
         assert ChangeReader(archive, TIMELINE, files).verify(1, 168)
-        with pytest.raises(CorruptionError, match="disagree about revision 160"):
+        with pytest.raises(CorruptionError, match="disagree about the revisions 160 to 160"):
             ChangeReader(archive, TIMELINE, [*files, other]).verify(1, 168)
 
 

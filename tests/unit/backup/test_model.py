@@ -1,295 +1,439 @@
-"""Writes, failovers, restores, wrong clocks, merging and expiry in any order, against a model.
+"""Clusters are copied, emptied, restored and revived in any order, while real archivers run.
 
-The model is each site's list of writes. The archive is written by the real buffer, chooser, merging
-and pruning, without a network. Every restore must equal the model or refuse. It may not refuse a
-revision that is still to be kept, nor a time of a timeline whose node had a correct clock.
+The model knows every state that a cluster has had. It judges the archive only by restores:
+
+  1. A restore gives a state that a cluster has had, or refuses.
+  2. After a minute, the state of each cluster with an archiver can be restored, at least by name.
+  3. Such a state is *owed*. It or a later one stays restorable, until the operator gives it up.
+  4. A restore without a name passes over no owed state.
+  5. Nothing is asked while only one cluster has used the archive since the operator's last choice.
+
+The one excuse is a copy that hides in a gap: see `World.excuse_gaps`.
 """
 
 from __future__ import annotations
 
 import os
 import random
-from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Any, NamedTuple
 
 import pytest
 
-from kvnode._core.codec.changes import ChangeBuffer
-from kvnode.backup import retention
+from kvnode.backup import retention, snapshot_backup
 from kvnode.backup.clocks import ClockReadings
-from kvnode.backup.files import merged_files
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
-from kvnode.backup.files.changes import ChangeFile, list_timelines, write_changes
-from kvnode.backup.files.expiry_markers import expired_names
-from kvnode.backup.restore.periods import snapshots_of
-from kvnode.backup.restore.restore_point import RestorePoint, choose, highest_revision
-from kvnode.backup.timeline_choice import Fingerprints, TimelineChooser
-from kvnode.base.errors import CorruptionError, StoreReplacedError, UnavailableError
+from kvnode.backup.files.changes import list_timelines
+from kvnode.backup.files.encryption import AgeKeys
+from kvnode.backup.restore.lineages import Lineages
+from kvnode.backup.restore.restore_point import choose
+from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import REVISION_BUMP
-from tests.support.files.handmade_archives import (
-    Killed,
-    MemoryStorage,
-    add_snapshot,
-    events_at,
-    kill,
+from kvnode.proto import kv_pb2
+from tests.unit.backup.simulated_clusters import (
+    DAY,
+    Cluster,
+    Connection,
+    Running,
+    Simulation,
+    text_of,
 )
 
-MINUTE, DAY = 60_000, 86_400_000
 KEEP = 3 * DAY
-REFUSED = NotArchivedError, CorruptionError
+KINDS = "format 3", "format 3, encrypted", "format 2", "etcd"
 
 
-class Write(NamedTuple):
-    """`state` lists the values of all writes up to this one."""
+class ClearKeys(AgeKeys):
+    """Makes an archive count as encrypted, without the cost."""
 
-    value: bytes
+    def __init__(self, decrypts: bool) -> None:
+        self.encrypts = True
+        self.decrypts = decrypts
+
+    def encrypt(self, data: bytes) -> bytes:
+        return data
+
+    def decrypt(self, data: bytes, name: str) -> bytes:
+        assert self.decrypts
+        return data
+
+
+class Owed(NamedTuple):
     state: bytes
-    stamp_ms: int
-    true_ms: int
-
-
-@dataclass
-class Site:
-    cluster: str
-    chooser: TimelineChooser
-    writes: dict[int, Write] = field(default_factory=dict)
-    compacted: int = 0
-    timeline: str = ""
+    revision: int
+    id: int
 
 
 class World:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, patch: pytest.MonkeyPatch, kind: str, seed: int = 0) -> None:
+        self.kind = kind
         self.rng = random.Random(seed)
-        self.archive = Archive(storage := MemoryStorage())
-        self.storage = storage
-        self.true_ms = 1000 * DAY
-        self.own_error = self.node_error = 0
-        self.sites: list[Site] = []
-        self.archived: dict[str, dict[int, Write]] = {}  # by timeline
-        self.first_snapshot: dict[str, tuple[int, int]] = {}  # its revision and true time
-        self.misdated: set[str] = set()
-        self.revived: set[str] = set()  # Written while expired. The next `expire` notices that.
-        self.kept = 0
-        self.add_site("c", 1, b"start")
+        self.time = Simulation(patch, self.rng)
+        self.storage = self.time.storage
+        self.writer = Archive(self.storage, ClearKeys(False) if "encrypted" in kind else None)
+        self.reader = Archive(self.storage, ClearKeys(True))
+        self.first = Cluster(0xC, self.new_id(), has_stamps=kind != "etcd")
+        self.clusters = [self.first]
+        self.running: list[Running] = []
+        self.states = {b""}
+        self.given_up: set[bytes] = set()
+        self.owed: dict[Cluster, Owed] = {}
+        self.writers: set[Cluster] = set()  # those since the operator's last choice
 
-    @property
-    def clocks(self) -> ClockReadings:
-        return ClockReadings(self.true_ms + self.own_error, self.true_ms + self.node_error)
+    def close(self) -> None:
+        for cluster in self.clusters:
+            self.stop(cluster)
+        self.time.loop.close()
 
-    def add_site(self, cluster: str, revision: int, state: bytes) -> None:
-        site = Site(cluster, TimelineChooser(self.archive), compacted=revision)
-        self.add_write(site, revision, state)
-        self.sites = [*self.sites[-1:], site]  # The old site stays alive.
+    def new_id(self) -> int:
+        return self.rng.getrandbits(32) if "3" in self.kind else 0
 
-    def add_write(self, site: Site, revision: int, state: bytes) -> None:
-        self.true_ms += 2 * MINUTE
-        value = self.rng.randbytes(4)
-        site.writes[revision] = Write(value, state + value, self.clocks.other_ms, self.true_ms)
+    def add(self, cluster: Cluster) -> Cluster:
+        self.clusters.append(cluster)
+        return cluster
 
-    # --- what can happen --------------------------------------------------------------------------
+    # --- what can happen to a cluster -------------------------------------------------------------
 
-    def write(self, site: Site) -> None:
-        for _ in range(self.rng.randint(1, 3)):
-            last = max(site.writes)
-            self.add_write(site, last + 1, site.writes[last].state)
-        if self.rng.random() < 0.8:
-            self.follow(site)
+    def change(self, cluster: Cluster, count: int = 1) -> None:
+        """Puts, deletes, uses a lease, or does several of these in one revision."""
+        for _ in range(count):
+            self.time.run(0.002)
+            cluster.revision += 1
+            # Only stamps can tell equal changes apart.
+            key = b"k" if cluster.has_stamps else self.rng.randbytes(3).hex().encode()
+            kv: dict[str, Any] = {"key": key, "mod_revision": cluster.revision}
+            if cluster.has_stamps:
+                kv["stamp"] = {"time_ms": self.time.node_ms}
+            put = kv | {"value": self.rng.randbytes(2).hex().encode(), "version": 1}
+            kinds = [{"kv": put}, {"kv": put | {"lease": 7}}, {"kv": kv, "type": "DELETE"}]
+            events = [kv_pb2.Event(**one) for one in self.rng.sample(kinds, self.rng.randint(1, 2))]
+            cluster.events[cluster.revision] = events
+            cluster.state += b"".join(text_of(event.kv) for event in events)
+            self.states.add(cluster.state)
 
-    def wait(self, site: Site) -> None:
-        self.true_ms += self.rng.choice([30 * MINUTE, DAY // 2, 2 * DAY])
+    def change_all(self, _: Cluster) -> None:
+        for cluster in self.clusters:
+            self.change(cluster)
 
-    def set_clock(self, site: Site) -> None:
-        error = self.rng.choice([0, 0, 10 * MINUTE, -10 * MINUTE, 40 * DAY, -40 * DAY])
-        self.own_error, self.node_error = self.rng.choice([(error, 0), (0, error)])
+    def change_users(self, cluster: Cluster) -> None:
+        cluster.users += 1
 
-    def compact(self, site: Site) -> None:
-        site.compacted = max(site.writes)
+    def compact(self, cluster: Cluster) -> None:
+        cluster.compacted = cluster.revision
 
-    def restart(self, site: Site) -> None:
-        site.chooser = TimelineChooser(self.archive)
+    def upgrade(self, cluster: Cluster) -> None:
+        if cluster.has_stamps and not cluster.store_id:
+            cluster.store_id = self.rng.getrandbits(32)
+            cluster.from_upgrade = True
 
-    def fail_over(self, site: Site) -> None:
-        """A standby that lags takes over. kvnode raises the revision, and etcd does not."""
-        revision = self.rng.choice(list(site.writes)[-3:])
-        bump = self.rng.choice([REVISION_BUMP, REVISION_BUMP, 1])
-        self.add_site(site.cluster, revision + bump, site.writes[revision].state)
+    def copy(self, cluster: Cluster) -> Cluster:
+        return self.add(replace(cluster, events=dict(cluster.events)))
 
-    def restore(self, site: Site) -> None:
-        with suppress(*REFUSED):
-            state = self.check(choose(self.archive))
-            cluster = f"{self.rng.getrandbits(16):x}"
-            highest = highest_revision(self.archive, self.archive.backups())
-            self.add_site(cluster, highest + REVISION_BUMP, state)
+    def empty(self, cluster: Cluster) -> Cluster:
+        self.stop(cluster)
+        return self.add(Cluster(cluster.cluster_id, self.new_id(), cluster.has_stamps))
 
-    def follow(self, site: Site) -> None:
-        """Archives all writes. Sometimes a second archiver writes some of them again."""
-        while True:
-            tail = site.chooser.find_tail(site.cluster, max(site.writes))
-            try:
-                last = self.capture(site, tail)
-                if self.rng.random() < 0.2:
-                    last = max(last, self.capture(site, tail))
-                if last == max(site.writes):
-                    break
-            except StoreReplacedError:
-                site.chooser.end(tail.timeline)
-        site.timeline = tail.timeline
-        if not snapshots_of(site.timeline, self.archive.backups()):  # A pruning removed them.
-            self.first_snapshot.pop(site.timeline, None)
-        if site.timeline not in self.first_snapshot and self.rng.random() < 0.9:
-            self.snapshot(site)
+    def restore(self, cluster: Cluster) -> Cluster:
+        """In format 3, this may also be a recovery, which keeps the cluster ID."""
+        made = Cluster(self.rng.getrandbits(32), self.new_id(), cluster.has_stamps)
+        if made.store_id and self.rng.random() < 0.5:
+            made.cluster_id = cluster.cluster_id
+        made.state = cluster.state
+        made.revision = made.compacted = cluster.revision + REVISION_BUMP
+        return self.add(made)
 
-    def capture(self, site: Site, tail: ChangeFile) -> int:
-        """Writes one file, and returns its last revision."""
-        if not site.compacted <= tail.last <= max(site.writes):
-            raise StoreReplacedError("it does not have that revision")
-        events = ChangeBuffer(tail.last, keep_first=not tail.name)
-        with suppress(UnavailableError, KeyError):
-            for revision in range(tail.last, tail.last + self.rng.randint(2, 5)):
-                write = site.writes[revision]
-                events.add(events_at(revision, [write.stamp_ms], write.value), False, 0)
-        if tail.name:
-            site.chooser.compare(tail, Fingerprints(*events.opening), True)
-        data, start_ms, end_ms, _ = events.take()
-        now_ms = self.clocks.other_ms
-        file = ChangeFile(
-            tail.timeline,
-            tail.last + bool(tail.name),
-            events.last,
-            start_ms or now_ms,
-            end_ms or now_ms,
-            events.closing[0],
-        )
-        file = write_changes(self.archive, file, data, {})
-        site.chooser.remember(file, Fingerprints(*events.closing))
-        new = {revision: site.writes[revision] for revision in range(tail.last, events.last + 1)}
-        self.archived.setdefault(tail.timeline, {}).update(new)
-        if self.node_error or any(one.stamp_ms != one.true_ms for one in new.values()):
-            self.misdated.add(tail.timeline)
-        self.revived |= {tail.timeline} & expired_names(self.storage)
-        return events.last
+    # --- what can happen to the archive -----------------------------------------------------------
 
-    def snapshot(self, site: Site) -> None:
-        last = max(site.writes)
-        self.first_snapshot.setdefault(site.timeline, (last, self.true_ms))
-        add_snapshot(
-            self.archive,
-            last,
-            self.clocks.other_ms,
-            site.timeline,
-            self.clocks.own_ms,
-            site.writes[last].state,
-        )
+    def start(self, cluster: Cluster) -> Cluster:
+        """Starts an archiver. That may be the cluster's second one, or revive an old cluster."""
+        if len(self.running) == 3:
+            self.time.stop(self.running.pop(0))
+        self.running.append(self.time.start(self.writer, cluster, KEEP))
+        self.writers.add(cluster)
+        return cluster
 
-    def take_snapshot(self, site: Site) -> None:
-        self.follow(site)
-        self.snapshot(site)
+    def stop(self, cluster: Cluster) -> None:
+        for running in [one for one in self.running if one.cluster is cluster]:
+            self.running.remove(running)
+            self.time.stop(running)
 
-    def merge(self, site: Site) -> None:
-        for timeline in list_timelines(self.storage):
-            merged_files.merge(self.storage, timeline, self.clocks.other_ms, pytest.fail)
-            merged_files.remove_merged(self.storage, timeline)
+    def back_up(self, cluster: Cluster) -> None:
+        backup = snapshot_backup.take(Connection(self.time, cluster), self.writer)
+        retention.keep_last(self.writer, 2, backup)
+        self.writers.add(cluster)
+        self.owe(cluster)
 
-    def expire(self, site: Site, keep_ms: int = KEEP) -> None:
-        list(retention.expire(self.archive, site.timeline, keep_ms, self.clocks))
-        self.revived.clear()
+    def pass_days(self, _: Cluster) -> None:
+        self.time.skipped += 2 * KEEP
 
-    def mistype_keep(self, site: Site) -> None:
-        for keep_ms in 3 * MINUTE, 3 * MINUTE, KEEP:
-            self.true_ms += 60 * MINUTE
-            self.expire(site, keep_ms)
+    def set_clock(self, _: Cluster) -> None:
+        errors = [0, 0, 600, -600, 40 * DAY, -40 * DAY]
+        self.time.own_error, self.time.node_error = self.rng.choices(errors, k=2)
 
-    def prune(self, site: Site) -> None:
-        list(retention.prune(self.archive, self.rng.choice([0, KEEP]), self.clocks))
+    def prune(self, _: Cluster) -> None:
+        now = ClockReadings(self.time.own_ms, self.time.node_ms)
+        for keep_ms in 0, KEEP * 1000:
+            print(*retention.prune(self.writer, keep_ms, now), sep="\n")
 
-    def be_killed(self, site: Site) -> None:
-        """Kills a merge or a pruning, just before one of its first changes."""
-        left = iter(range(self.rng.randrange(6), -1, -1))
-        self.storage.before = lambda kind: kind in ("write", "remove") and (next(left) or kill())
-        with suppress(Killed):
-            self.rng.choice([self.merge, self.expire, self.prune])(site)
-        self.storage.before = lambda kind: None
+    def prefer(self, cluster: Cluster) -> None:
+        """The operator stops the other archivers, and retires all lineages but this cluster's."""
+        for other in self.clusters:
+            self.stop(other)
+        self.start(cluster)
+        self.settle(cluster)
+        before = cluster.state
+        while cluster.state == before or cluster.state.endswith(b"= "):  # until it is unique
+            self.change(cluster)
+        self.time.run(10)
+        self.retire_all_but(cluster.state)
+        self.owed.clear()
+        self.given_up = self.states - {cluster.state}
+        self.writers = {cluster}
+        self.settle(cluster)
+
+    def retire_all_but(self, state: bytes) -> None:
+        for lineage in Lineages(self.writer).left:
+            if self.restored(lineage.name) != state:
+                Lineages(self.writer).retire(lineage.name)
+
+    def settle(self, _: Cluster) -> None:
+        self.time.run(70)  # a minute to notice, and the time for a snapshot
+        restorable = set(self.restorable())
+        for running in self.running:
+            assert running.cluster.state in restorable, "a running cluster can't be restored"
+            assert running.archiver.lag() < 10
+            self.owe(running.cluster)
+        if len(self.writers) == 1 and self.running:
+            assert self.restored() == self.running[0].cluster.state, "a needless question"
+        self.check()
 
     def step(self) -> None:
-        weights = {
-            self.write: 14,
-            self.wait: 5,
-            self.take_snapshot: 5,
-            self.set_clock: 2,
-            self.merge: 3,
-            self.expire: 3,
-            self.be_killed: 3,
-            self.prune: 1,
-            self.compact: 1,
-            self.mistype_keep: 1,
-            self.restart: 1,
-            self.fail_over: 0.6,
-            self.restore: 0.4,
+        weights: dict[Callable[[Cluster], Cluster | None], float] = {
+            self.change: 8,
+            self.change_all: 4,
+            self.settle: 4,
+            self.start: 3,
+            self.stop: 2,
+            self.pass_days: 2,
+            self.prune: 2,
+            self.set_clock: 1,
+            self.change_users: 1,
+            self.back_up: 1,
+            self.copy: 1,
+            self.compact: 0.5,
+            self.prefer: 0.5,
+            self.empty: 0.5,
+            self.restore: 0.5,
+            self.upgrade: 0.5,
         }
         (action,) = self.rng.choices(list(weights), list(weights.values()))
-        action(self.sites[-1 if self.rng.random() < 0.85 else 0])
+        cluster = self.rng.choice(self.clusters)
+        print(f"{self.time.seconds:.1f} {id(cluster):x} at {cluster.revision}: {action.__name__}")
+        made = action(cluster)
+        if made not in (None, cluster) and self.rng.random() < 0.7:
+            self.start(made)
+        self.time.run(self.rng.choice([0, 0.5, 3]))
+        self.check()
 
     # --- checks -----------------------------------------------------------------------------------
 
-    def check(self, point: RestorePoint) -> bytes:
-        values = [event.kv.value for one in point.changes() for event in one.events()]
-        state = b"".join([*self.archive.read(point.snapshot), *values])
-        assert state == self.archived[point.snapshot.timeline][point.revision].state
-        return state
+    def owe(self, cluster: Cluster) -> None:
+        id = cluster.store_id or cluster.cluster_id
+        if cluster.state not in self.given_up:
+            self.owed[cluster] = Owed(cluster.state, cluster.revision, id)
 
-    def check_newest(self) -> None:
-        try:
-            point = choose(self.archive)
-        except REFUSED:
-            assert len(self.archived) > 1 or not self.first_snapshot
-            return
-        self.check(point)
-        assert point.snapshot.timeline == max(self.archived)
-        assert point.revision == max(max(self.archived[one]) for one in self.first_snapshot)
+    def excuse_gaps(self) -> None:
+        """A cluster with the same ID may pass for another, once it has compacted the evidence."""
+        for other in self.writers:
+            ids = [other.store_id or other.cluster_id, other.from_upgrade and other.cluster_id]
+            for cluster, owed in list(self.owed.items()):
+                has_gap = max(other.compacted, cluster.compacted) >= owed.revision
+                has_not_fallen = other.revision >= owed.revision
+                if other is not cluster and owed.id in ids and has_gap and has_not_fallen:
+                    del self.owed[cluster]
 
-    def check_the_past(self) -> None:
-        timeline = self.rng.choice(list(self.first_snapshot)[-3:])
-        first, first_ms = self.first_snapshot[timeline]
-        revision, write = self.rng.choice(list(self.archived[timeline].items())[-25:])
-        is_kept = revision > first and write.true_ms >= max(first_ms, self.true_ms - KEEP + 1)
-        if write.stamp_ms < write.true_ms and timeline != max(self.archived):
-            is_kept = False  # Only the node's clock dates the end of a timeline.
-        if is_kept:
-            self.check(point := choose(self.archive, timeline, revision))
-            assert point.revision == revision
-            expired = expired_names(self.storage) - self.revived
-            assert not {timeline, point.snapshot.name} & expired
-            self.kept += 1
-            if timeline not in self.misdated:
-                assert choose(self.archive, timeline, time_ms=write.true_ms).revision == revision
-        time_ms = write.stamp_ms + self.rng.choice([0, -1, MINUTE, 7 * MINUTE])
-        try:
-            point = choose(self.archive, time_ms=time_ms)
-        except NotArchivedError:
-            return
-        self.check(point)
-        # Exactly the writes up to that time are restored. Leaps of the clock don't count.
-        for revision, write in self.archived[point.snapshot.timeline].items():
-            is_near = abs(write.stamp_ms - time_ms) < DAY // 2
-            if revision == point.revision or (revision >= point.period.first and is_near):
-                assert (write.stamp_ms <= time_ms) == (revision <= point.revision)
+    def restored(
+        self, name: str = "", revision: int = 0, time_ms: int | None = None
+    ) -> bytes | None:
+        with suppress(NotArchivedError, CorruptionError):
+            point = choose(self.reader, name, revision, time_ms)
+            state = point.download(self.reader, "")
+            state += b"".join(
+                text_of(event.kv) for one in point.changes() for event in one.events()
+            )
+            assert state in self.states, "a state that never existed"
+            return state
+        return None
 
+    def restorable(self) -> Iterator[bytes]:
+        plain = [one.name for one in self.reader.backups() if not one.timeline]
+        for name in list_timelines(self.storage) + plain:
+            if (state := self.restored(name)) is not None:
+                yield state
 
-def play(seed: int, steps: int) -> int:
-    """Returns how many revisions had to be restored."""
-    print("seed", seed)
-    world = World(seed)
-    for _ in range(steps):
-        world.step()
-        world.check_newest()
-        if world.first_snapshot:
-            world.check_the_past()
-    return world.kept
+    def check(self) -> None:
+        self.excuse_gaps()
+        default = self.restored()
+        names = [*list_timelines(self.storage), *(one.name for one in self.reader.backups())]
+        for owed in self.owed.values():
+            found = (self.restored(name, at) for at in (0, owed.revision) for name in names)
+            assert any(one is not None and one.startswith(owed.state) for one in found), (
+                "data is lost"
+            )
+            assert default is None or default.startswith(owed.state), "another history is taken"
+        name = self.rng.choice(["", *names])
+        self.restored(name, max(0, self.rng.choice(self.clusters).revision - self.rng.randrange(4)))
+        self.restored(name, time_ms=self.time.node_ms - self.rng.randrange(100_000))
 
 
-@pytest.mark.parametrize("seeds", [1, pytest.param(60, marks=pytest.mark.slow(seconds=60))])
-def test_every_restore_equals_the_model_or_refuses(seeds: int) -> None:
-    first = int(os.environ.get("KVNODE_SEED", "0")) * 1000
-    assert sum(play(seed, 120) for seed in range(first, first + seeds)) > 0
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("seeds", [1, pytest.param(30, marks=pytest.mark.slow(seconds=30))])
+def test_the_rules_hold_in_any_order(
+    kind: str, seeds: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = int(os.environ.get("KVNODE_SEED", "0")) * 1000 + KINDS.index(kind) * 100
+    for seed in range(first, first + seeds):
+        print("seed", seed)
+        with closing(World(monkeypatch, kind, seed)) as world:
+            world.start(world.first)
+            for _ in range(40):
+                world.step()
+
+
+# --- chosen orders of the same steps --------------------------------------------------------------
+
+
+@pytest.fixture(
+    params=[
+        KINDS[0],
+        *(pytest.param(kind, marks=pytest.mark.slow(seconds=1)) for kind in KINDS[1:]),
+    ]
+)
+def world(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
+    """The first cluster has three changes, which its archiver has stored."""
+    with closing(World(monkeypatch, request.param)) as world:
+        world.change(world.start(world.first), 3)
+        world.settle(world.first)
+        yield world
+
+
+def test_an_emptied_cluster_overtakes_the_lost_one(world: World) -> None:
+    empty = world.start(world.empty(world.first))
+    world.time.run(5)
+    world.change(empty, 5)
+    for action in world.pass_days, world.settle, world.pass_days, world.prune, world.settle:
+        action(empty)
+
+
+def test_a_rehearsal_uses_the_archive(world: World) -> None:
+    rehearsal = world.start(world.restore(world.first))
+    world.change_all(rehearsal)
+    world.time.run(10)
+    world.stop(rehearsal)
+    world.settle(world.first)
+    assert lineages_metric(world) == 2
+    world.retire_all_but(world.first.state)
+    world.time.run(60)
+    assert lineages_metric(world) == 1 and world.restored() == world.first.state
+
+
+def test_a_retired_copy_does_not_take_over_its_idle_original(world: World) -> None:
+    copy = world.start(world.copy(world.first))
+    world.change(copy)
+    world.settle(copy)
+    world.stop(copy)
+    world.stop(world.first)
+    world.retire_all_but(world.first.state)
+    assert world.restored() == world.first.state
+    world.change(world.start(copy))
+    world.time.run(10)
+    assert world.restored() is None
+
+
+def test_a_snapshot_from_another_endpoint_is_refused(world: World) -> None:
+    copy = world.copy(world.first)
+    world.stop(world.first)
+    world.change_all(copy)
+    world.change_users(copy)
+    world.start(world.first)
+    world.running[0].archiver._connect = lambda _: Connection(world.time, copy)
+    world.time.run(10)
+    world.change(world.first)
+    world.time.run(3)
+    assert world.restored() == world.first.state
+
+
+def lineages_metric(world: World) -> float:
+    metrics = {one.name: one for one in world.running[0].archiver.collect()}
+    return metrics["kvnode_archive_lineages"].samples[0].value
+
+
+@pytest.mark.parametrize("takes_snapshot", [False, True])
+def test_a_copy_writes_the_same_revision(world: World, takes_snapshot: bool) -> None:
+    copy = world.start(world.copy(world.first))
+    world.time.run(5)
+    world.change_all(copy)
+    if takes_snapshot:
+        world.change_users(copy)
+    world.time.run(15)
+    world.stop(copy)
+    world.change(world.first)
+    world.settle(world.first)
+
+
+def test_a_retired_cluster_returns_with_a_wrong_clock(world: World) -> None:
+    old = world.first
+    world.prefer(world.restore(old))
+    world.pass_days(old)
+    world.settle(old)
+    assert world.storage.listing("expired").files
+    world.stop(world.clusters[-1])
+    world.time.own_error = world.time.node_error = -40 * DAY
+    world.change(world.start(old))
+    world.time.run(5)
+    world.stop(old)
+    world.owe(old)
+    world.time.own_error = world.time.node_error = 0
+    world.prune(old)
+    world.check()
+
+
+def test_plain_backups_count_within_their_lineage(world: World) -> None:
+    cluster = world.first
+    world.stop(cluster)
+    world.storage.files.clear()
+    for night in range(30):
+        world.change(cluster, night % 3)
+        if night % 4 == 0:
+            world.compact(cluster)
+        if night == 10:
+            world.upgrade(cluster)
+        world.back_up(cluster)
+        assert world.restored() == cluster.state
+    empty = world.empty(cluster)
+    world.change(empty, 40)
+    for _ in range(3):
+        world.back_up(empty)
+    assert list(world.restorable())[1:] == [cluster.state, empty.state, empty.state]
+    assert world.restored() is None
+
+
+@pytest.mark.parametrize("minutes", [10, pytest.param(24 * 60, marks=pytest.mark.slow(seconds=30))])
+def test_an_idle_archiver_makes_few_requests(minutes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    with closing(World(monkeypatch, "format 3")) as world:
+        for _ in range(30):
+            snapshot_backup.take(Connection(world.time, world.first), world.writer)
+        world.settle(world.start(world.first))
+        steps: list[str] = []
+        world.storage.before = steps.append
+        world.time.run(minutes * 60)
+        requests = (len(steps) - steps.count("name")) / minutes
+        print(f"{requests:.2f} requests a minute")
+        assert requests <= 6 and world.running[0].archiver.lag() < 5
+        assert world.restored(time_ms=world.time.node_ms - 60_000) is not None
+        world.change(world.first)
+        world.time.run(3)
+        assert world.restored() == world.first.state

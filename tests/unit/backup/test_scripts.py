@@ -19,7 +19,8 @@ from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files import merged_files
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import ChangeFile, list_files, list_timelines, write_changes
-from kvnode.backup.restore.periods import list_periods
+from kvnode.backup.files.records import Tie, write_record
+from kvnode.backup.restore.lineages import Lineages, list_periods
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import KvnodeError
 from kvnode.base.text.times import to_ms
@@ -51,6 +52,7 @@ class Script:
         for short, full in self.names.items():
             text = text.replace(full, short)
         noise = r"2027-(03-01T)?|(T00:00)?:00(\.000)?Z|-[0-9a-f]{64}|; `kvnode backup list`.*"
+        text = re.sub("\nTo give one up.*", "", text)
         return re.sub(noise, "", text).splitlines()
 
     def new(self) -> None:
@@ -101,7 +103,6 @@ class Script:
     def expire(self, keep: str, now: str, own: str = "") -> Iterator[str]:
         return retention.expire(
             self.archive,
-            self.current,
             int(parse_seconds(keep) * 1000),
             ClockReadings(ms(own or now), ms(now)),
         )
@@ -113,6 +114,12 @@ class Script:
             ClockReadings(ms(now), ms(now)),
             bool(dry_run),
         )
+
+    def retire(self, name: str) -> None:
+        Lineages(self.archive).retire(name)
+
+    def tie(self, snapshot: str, revision: str, fingerprint: str) -> None:
+        write_record(self.storage, Tie(snapshot, int(revision), int(fingerprint)))
 
     def periods(self) -> Iterator[str]:
         return (line for _, line in _period_rows(list_periods(self.archive)))

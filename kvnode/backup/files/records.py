@@ -1,0 +1,95 @@
+"""Writes and lists what an archive knows about its lineages. Callers: the rest of backup/.
+
+A *record* is a file without contents, beside the manifests. So one listing shows them all.
+
+    LINEAGE.has.NAME.STORE               the timeline or plain backup NAME came from this store ID
+    LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
+    BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
+
+Invariant: a record is written before the files that it describes, and listed after them.
+Release 0.1 ignores records, so they change no format.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from kvnode.backup.files.storage import Storage
+
+_ID = "[0-9a-f]{1,16}"
+_NUMBER = "[0-9]{1,19}"
+_LINEAGE = f"L{_NUMBER}-{_ID}"
+_NAME = "[-0-9a-fTZ]+"
+_ORIGIN = re.compile(rf"({_LINEAGE})\.has\.({_NAME})\.({_ID})")
+_RETIREMENT = re.compile(rf"({_LINEAGE})\.retired\.({_NUMBER})\.({_NUMBER})")
+_TIE = re.compile(rf"({_NAME})\.tie\.({_NUMBER})\.([0-9a-f]{{8}})")
+
+
+class Origin(NamedTuple):
+    """The timeline or plain backup `name` belongs to `lineage`, and came from this store ID."""
+
+    lineage: str
+    name: str
+    store: str
+
+    @property
+    def path(self) -> str:
+        return f"{self.lineage}.has.{self.name}.{self.store}"
+
+
+class Retirement(NamedTuple):
+    """The operator gave up a lineage, whose highest revision and backup number were these."""
+
+    lineage: str
+    revision: int
+    number: int
+
+    @property
+    def path(self) -> str:
+        return f"{self.lineage}.retired.{self.revision}.{self.number}"
+
+
+class Tie(NamedTuple):
+    """The cluster of the backup or timeline `name` had a revision with this fingerprint.
+
+    For a backup, that is its own revision, or one just after it.
+    """
+
+    name: str
+    revision: int
+    fingerprint: int
+
+    @property
+    def path(self) -> str:
+        return f"{self.name}.tie.{self.revision}.{self.fingerprint:08x}"
+
+
+class Records(NamedTuple):
+    origins: list[Origin]
+    retirements: list[Retirement]
+    ties: list[Tie]
+
+
+def write_record(storage: Storage, record: Origin | Retirement | Tie) -> None:
+    storage.write(record.path, b"")
+
+
+def list_records(storage: Storage) -> Records:
+    found = Records([], [], [])
+    for name in sorted(storage.listing().files):
+        if match := _ORIGIN.fullmatch(name):
+            found.origins.append(Origin(*match.groups()))
+        elif match := _RETIREMENT.fullmatch(name):
+            found.retirements.append(Retirement(match[1], int(match[2]), int(match[3])))
+        elif match := _TIE.fullmatch(name):
+            found.ties.append(Tie(match[1], int(match[2]), int(match[3], 16)))
+    return found
+
+
+def remove_records(storage: Storage, backup: str) -> None:
+    """Removes the records of a backup. A timeline's stay, so that its name is not used again."""
+    found = list_records(storage)
+    records: list[Origin | Tie] = [*found.origins, *found.ties]
+    if paths := [one.path for one in records if one.name == backup]:
+        storage.remove(paths)

@@ -1,0 +1,269 @@
+"""Groups an archive's timelines and plain backups into lineages. Callers: backup/, cli/, drill.
+
+A *lineage* is the life of one cluster's data. Its name is L, a running number, and the store ID
+with which it began. Whoever adds a timeline or a backup records its lineage (files/records).
+
+Invariants:
+  1. Revisions are compared only within a lineage. There, the highest is the newest.
+  2. Only the operator prefers one lineage to another, by retiring. A later write undoes that.
+  3. No clock decides anything here.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, replace
+
+from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
+from kvnode.backup.files.changes import number_of, store_of
+from kvnode.backup.files.expiry_markers import expired_names
+from kvnode.backup.files.records import Origin, Retirement, Tie, list_records, write_record
+from kvnode.backup.restore.periods import Period, Timeline, load_timelines, time_text
+from kvnode.base.errors import CallerError
+from kvnode.client.results import StoreIdentity
+
+
+def store_id_of(identity: StoreIdentity) -> str:
+    """Returns the store ID in hexadecimal digits. Without one, the cluster ID stands in."""
+    return f"{identity.store_id or identity.cluster_id:x}"
+
+
+@dataclass
+class Lineage:
+    """What an archive has of one lineage. `plain` are its backups that have no timeline."""
+
+    name: str
+    origins: list[Origin] = field(default_factory=list)
+    retirements: list[Retirement] = field(default_factory=list)
+    timelines: list[Timeline] = field(default_factory=list)
+    plain: list[Backup] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        times_ms = [one.tail.end_ms for one in self.timelines if one.tail]
+        times_ms += [one.taken * 1000 for one in self.plain]
+        until = f", {time_text(max(times_ms))}" if times_ms else ""
+        parts = [f"timeline {one.name}" for one in self.timelines[-1:]]
+        parts += [f"backup {one.name}" for one in self.plain[-1:]]
+        retired = ", retired" if self.is_retired else ""
+        return f"{self.name}  up to revision {self.last}{until}, {', '.join(parts)}{retired}"
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it has only records: its files are not stored yet, or have been removed."""
+        return not self.timelines and not self.plain
+
+    @property
+    def backups(self) -> list[Backup]:
+        """Its snapshots and plain backups that have an intact manifest, the oldest first."""
+        found = [snapshot for one in self.timelines for snapshot in one.snapshots]
+        found += [one for one in self.plain if not one.has_damaged_manifest]
+        return sorted(found, key=lambda one: (one.revision, one.number))
+
+    @property
+    def periods(self) -> list[Period]:
+        return [period for one in self.timelines for period in one.periods]
+
+    @property
+    def newest_timeline(self) -> Timeline | None:
+        return max(reversed(self.timelines), key=lambda one: one.last, default=None)
+
+    @property
+    def last(self) -> int:
+        """The highest revision, whether or not it can be restored."""
+        return max(
+            [0, *(one.last for one in self.timelines), *(one.revision for one in self.plain)]
+        )
+
+    @property
+    def last_number(self) -> int:
+        """The highest number of its backups. A change of users raises only this."""
+        return max((one.number for one in self.backups), default=0)
+
+    @property
+    def is_retired(self) -> bool:
+        return any(
+            self.last <= end.revision and self.last_number <= end.number for end in self.retirements
+        )
+
+    def has_id_of(self, identity: StoreIdentity) -> bool:
+        """An upgrade gives a lineage its store ID. From then on, the cluster ID does not count."""
+        first = store_of(self.name)
+        if upgraded := {one.store for one in self.origins} - {first}:
+            return store_id_of(identity) in upgraded
+        is_upgrade = identity.from_upgrade and first == f"{identity.cluster_id:x}"
+        return is_upgrade or first == store_id_of(identity)
+
+
+class Lineages:
+    """The lineages of an archive at one moment. It needs no private key. Errors: the storage's.
+
+    `backups` has every manifest, also the damaged ones.
+    """
+
+    def __init__(self, archive: Archive) -> None:
+        self.archive = archive
+        self.backups = archive.backups()
+        self.timelines = load_timelines(archive, self.backups)
+        self.records = list_records(archive.storage)
+        self._by_name: dict[str, Lineage] = {}  # the lowest number first
+        self._unrecorded: list[Origin] = []
+        self._group()
+        if not any(one.backups for one in self.left):  # Two operators have each retired one.
+            for one in self.stored:
+                one.retirements.clear()
+
+    def _group(self) -> None:
+        origins, retirements, _ = self.records
+        names = {one.lineage for one in origins} | {one.lineage for one in retirements}
+        for name in sorted(names, key=lambda name: (number_of(name[1:]), name)):
+            self._by_name[name] = Lineage(
+                name,
+                [one for one in origins if one.lineage == name],
+                [one for one in retirements if one.lineage == name],
+            )
+        recorded = {origin.name: one for one in self._by_name.values() for origin in one.origins}
+        parts: list[Timeline | Backup] = [*self.timelines]
+        parts += [one for one in self.backups if not one.timeline]
+        for part in sorted(parts, key=self._order_of):
+            lineage = recorded.get(part.name)
+            if isinstance(part, Timeline):
+                (lineage or self._infer(part, store_of(part.name))).timelines.append(part)
+            elif lineage or not part.has_damaged_manifest:
+                (lineage or self._infer(part, part.cluster)).plain.append(part)
+
+    def _order_of(self, part: Timeline | Backup) -> float:
+        """A timeline began before its own snapshots, and before those of later timelines."""
+        if isinstance(part, Backup):
+            return part.number
+        later = self.timelines[self.timelines.index(part) :]
+        return min((one.snapshots[0].number for one in later if one.snapshots), default=math.inf)
+
+    def _infer(self, part: Timeline | Backup, store: str) -> Lineage:
+        """Applies the rule for a gap to what has no record, because release 0.1 wrote it."""
+        same_id = [one for one in self.stored if store_of(one.name) == store]
+        if same_id and _can_follow(part, same_id[-1]):
+            lineage = same_id[-1]
+        else:
+            lineage = Lineage(self.new_name(store))
+            self._by_name[lineage.name] = lineage
+        self._unrecorded.append(Origin(lineage.name, part.name, store))
+        return lineage
+
+    @property
+    def stored(self) -> list[Lineage]:
+        """The lineages that have files, the lowest number first."""
+        return [one for one in self._by_name.values() if not one.is_empty]
+
+    @property
+    def left(self) -> list[Lineage]:
+        """The lineages that are not retired. With more than one, a restore asks."""
+        return [one for one in self.stored if not one.is_retired]
+
+    def successor(self, lineage: Lineage, timeline: Timeline) -> Backup | None:
+        """Returns a backup that lets a whole timeline expire, or None if that must stay."""
+        if lineage.is_retired:
+            return next(one.backups[-1] for one in reversed(self.left) if one.backups)
+        newest = lineage.newest_timeline
+        if newest and newest is not timeline and newest.periods:
+            return newest.snapshots[-1]
+        return None
+
+    def ends_of(self, lineage: Lineage) -> list[Tie]:
+        """Returns the revisions with which a lineage's changes and its plain backups end."""
+        newest = [one.name for one in lineage.plain[-1:]]
+        ends = [one for one in self.records.ties if one.name in newest]
+        if lineage.newest_timeline and (tail := lineage.newest_timeline.tail):
+            ends.append(tail.end)
+        return ends
+
+    def unexpired(self) -> list[Lineage]:
+        """Returns `stored` without the timelines and the snapshots that have expired."""
+        expired = expired_names(self.archive.storage)
+        found = []
+        for lineage in self.stored:
+            timelines = [
+                replace(one, snapshots=[kept for kept in one.snapshots if kept.name not in expired])
+                for one in lineage.timelines
+                if one.name_and_end not in expired or not self.successor(lineage, one)
+            ]
+            found.append(replace(lineage, timelines=timelines))
+        return [one for one in found if not one.is_empty]
+
+    def named(self, name: str) -> Lineage:
+        """Returns a lineage, or its part that has this name. Errors: NotArchivedError.
+
+        A snapshot comes with the changes after it.
+        """
+        for lineage in self.stored:
+            if lineage.name == name:
+                return lineage
+            for timeline in lineage.timelines:
+                snapshots = [one for one in timeline.snapshots if name in (one.name, one.timeline)]
+                if snapshots or timeline.name == name:
+                    part = replace(timeline, snapshots=snapshots)
+                    return replace(lineage, timelines=[part], plain=[], retirements=[])
+            if plain := [one for one in lineage.plain if one.name == name]:
+                return replace(lineage, timelines=[], plain=plain, retirements=[])
+        raise NotArchivedError(f"there is no backup {name}; `kvnode backup list` shows the names")
+
+    def with_id_of(self, identity: StoreIdentity) -> list[Lineage]:
+        """Returns the lineages that a store may continue: the newest first, but retired ones last.
+
+        Across a gap, it continues the first of them, unless its revision has fallen.
+        """
+        found = [
+            one
+            for one in reversed(self._by_name.values())
+            if one.has_id_of(identity) and not (one.is_empty and one.retirements)
+        ]
+        return sorted(found, key=lambda one: one.is_retired)
+
+    def new_name(self, store: str) -> str:
+        number = max((number_of(name[1:]) for name in self._by_name), default=0) + 1
+        return f"L{number}-{store}"
+
+    def record_inferred(self) -> None:
+        """Records the lineages of 0.1's files. Pruning may remove the evidence for them."""
+        while self._unrecorded:
+            write_record(self.archive.storage, self._unrecorded[0])
+            del self._unrecorded[0]
+
+    def retire(self, name: str) -> Lineage:
+        """Records the present end of a lineage, and returns the lineage. Errors: CallerError."""
+        lineage = self._by_name.get(name)
+        if lineage is None or lineage.is_empty:
+            raise NotArchivedError(f"there is no lineage {name}; {SEE_LIST}")
+        if not any(one.backups for one in self.left if one is not lineage):
+            raise CallerError(
+                f"{name} is the last lineage that can be restored, so it can't be retired; first "
+                "back up the cluster that replaces it"
+            )
+        self.record_inferred()
+        end = Retirement(name, lineage.last, lineage.last_number)
+        write_record(self.archive.storage, end)
+        lineage.retirements.append(end)
+        return lineage
+
+
+def _can_follow(part: Timeline | Backup, lineage: Lineage) -> bool:
+    """Whether nothing that a lineage had before contradicts a timeline or a backup."""
+    if isinstance(part, Backup):
+        earlier = [one for one in lineage.backups if one.number < part.number]
+        return all(one.revision <= part.revision for one in earlier)
+    follows_backups = all(_can_follow(one, lineage) for one in part.snapshots[:1])
+    return follows_backups and all(map(part.can_follow, lineage.timelines))
+
+
+def list_periods(archive: Archive, name: str = "") -> list[Period]:
+    """Returns the periods that have not expired, in order. Errors: the storage's.
+
+    name: only those of this lineage or timeline.
+    """
+    periods = [
+        period
+        for lineage in Lineages(archive).unexpired()
+        for period in lineage.periods
+        if name in ("", lineage.name, period.timeline)
+    ]
+    return sorted(periods, key=lambda period: number_of(period.timeline))
