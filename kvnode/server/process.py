@@ -27,6 +27,10 @@ EXIT_AGAIN = 80
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
+# In the data directory.
+LOCK_FILE = "lock"
+RUN_FOLDER = "run"
+
 
 class NodeLayout:
     """The paths in a node's data directory and run directory, and its shared memory.
@@ -49,7 +53,7 @@ class NodeLayout:
         self.wal = os.path.join(self.member, "wal")
         self.state = os.path.join(self.member, "state")
         self.identity = os.path.join(self.member, "identity.json")
-        self.lock = os.path.join(data, "lock")
+        self.lock = os.path.join(data, LOCK_FILE)
         self.counters = (
             os.path.join(run, "counters") if counters_fd is None else f"fd:{counters_fd}"
         )
@@ -61,7 +65,7 @@ class NodeLayout:
 
 def run_folder(data: str) -> str:
     """Returns the directory for the node's sockets."""
-    return os.path.join(data, "run")
+    return os.path.join(data, RUN_FOLDER)
 
 
 def short_path(folder: int) -> str:
@@ -119,11 +123,16 @@ class ProcessContext:
         os.write(self.status_fd, b"no leader\n")
 
 
+def set_title(title: str) -> None:
+    """Sets what `ps` shows. It may have a path that is not UTF-8."""
+    setproctitle.setproctitle(os.fsencode(title).decode(errors="replace"))
+
+
 def set_up_process(title: str, config: Config, layout: NodeLayout) -> None:
     """Sets up a child's title, signals and failpoints. Logging is inherited from the supervisor."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     stack_dumps.set_title(title)
-    setproctitle.setproctitle(f"kvnode: {title} [{config.name}] {layout.data}")
+    set_title(f"kvnode: {title} [{config.name}] {layout.data}")
     failpoint.arm(title.partition("-")[0])
 
 

@@ -72,6 +72,7 @@ if held is not None:
     held.end()
 with store.begin_read() as txn:
     print(txn.entries(2), flush=True)
+assert store.info()["map_bytes"] < 64 << 20, "the recorded size may not fit this machine"
 """
 
 
@@ -190,6 +191,7 @@ def mapped_bytes(path: Path) -> int:
     return found
 
 
+@pytest.mark.skipif("KVNODE_TEST_ARM64" in os.environ, reason="qemu-user shows no resident pages")
 def test_released_pages_are_read_again(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 256 * MIB)
     for _ in range(2):
