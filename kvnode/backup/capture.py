@@ -131,13 +131,13 @@ class ChangeCapture:
         log: Callable[[str], None],
         stall_seconds: float,
     ) -> None:
-        self.origin, tail = choice
+        self.origin, tail, ends = choice
         self.tail = tail
         self.tails_missed = 0  # how often a listing lacked the last file
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
         self.continues = False  # the fingerprint has been compared
         self._archived_revision = tail.last  # this archiver or another has stored it
-        self._listed: list[Tie] = []  # revisions of the lineage that are still to be compared
+        self._listed = ends  # revisions of the lineage that are still to be compared
         self._compared: set[str] = set()  # the labels of the files at the timeline's end
         self._confirms_after = math.inf  # see `store_probe_after`
         self._client = client
@@ -258,9 +258,7 @@ class ChangeCapture:
                 raise StoreReplacedError(
                     f"it is at revision {found.revision}, but the archive has reached {known}"
                 )
-            for end in self._listed:
-                self._compare(end)
-            self._listed = [end for end in self._listed if end.revision > self.events.last]
+            self._compare_listed()
             self._probes.append(found)
             if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
@@ -280,6 +278,7 @@ class ChangeCapture:
         Errors: StoreReplacedError, NoEvidenceError, the storage's; UnavailableError if only a new
         watch can tell.
         """
+        self._compare_listed()
         files = await in_thread(partial(small_files_from, self._archive.storage, self.tail))
         if not files:
             if self.tail.is_stored:
@@ -298,6 +297,11 @@ class ChangeCapture:
             if not self.events.stamped and not file.is_empty and file.last > self.events.first:
                 await self._compare_contents(file)
         self._compared = {file.label() for file in files}
+
+    def _compare_listed(self) -> None:
+        for end in self._listed:
+            self._compare(end)
+        self._listed = [end for end in self._listed if end.revision > self.events.last]
 
     def _compare(self, archived: Tie) -> None:
         if found := self.events.fingerprints(archived.revision):

@@ -14,13 +14,13 @@ would look like a fallen revision.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from kvnode.backup.files.archive import TIMELINE, Archive
 from kvnode.backup.files.changes import ChangeFile, last_file, number_of
-from kvnode.backup.files.records import Origin, write_record
+from kvnode.backup.files.records import Origin, Tie, write_record
 from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
 from kvnode.backup.restore.lineages import Lineages, store_id_of
 from kvnode.client.concurrency.threads import in_thread
@@ -32,6 +32,8 @@ class Choice(NamedTuple):
 
     origin: Origin
     tail: ChangeFile
+    ends: Sequence[Tie] = ()
+    """More revisions of the lineage to compare. A plain backup may be ahead of `tail`."""
 
 
 class _Position(NamedTuple):
@@ -74,7 +76,8 @@ class TimelineChooser:
         for one in sorted(possible, key=lambda one: -one.last):
             timeline = one.newest_timeline
             if timeline and timeline.tail and timeline.name not in self._ended:
-                return Choice(Origin(one.name, timeline.name, store), timeline.tail)
+                origin = Origin(one.name, timeline.name, store)
+                return Choice(origin, timeline.tail, lineages.ends_of(one))
         # An empty lineage has just been begun, by another archiver or by an earlier try.
         across_gap = [one.name for one in possible if one is same_id[0] or one.is_empty]
         lineage = across_gap[0] if across_gap else lineages.new_name(store)

@@ -165,6 +165,8 @@ class World:
         retention.keep_last(self.writer, 2, backup)
         self.writers.add(cluster)
         self.owe(cluster)
+        if self.running:
+            self.settle(cluster)  # An archiver has a minute to notice the backup.
 
     def pass_days(self, _: Cluster) -> None:
         self.time.skipped += 2 * KEEP
@@ -366,6 +368,16 @@ def test_a_snapshot_from_another_endpoint_is_refused(world: World) -> None:
     assert world.restored() == world.first.state
 
 
+def test_a_copy_does_not_continue_past_a_plain_backup(world: World) -> None:
+    world.stop(world.first)
+    copy = world.copy(world.first)
+    world.change_all(copy)
+    world.back_up(world.first)
+    world.settle(world.start(copy))
+    states = [world.restored(one.name) for one in Lineages(world.reader).left]
+    assert states == [world.first.state, copy.state]
+
+
 def lineages_metric(world: World) -> float:
     metrics = {one.name: one for one in world.running[0].archiver.collect()}
     return metrics["kvnode_archive_lineages"].samples[0].value
@@ -399,6 +411,22 @@ def test_a_retired_cluster_returns_with_a_wrong_clock(world: World) -> None:
     world.time.own_error = world.time.node_error = 0
     world.prune(old)
     world.check()
+
+
+def test_two_archivers_continue_an_archive_of_0_1_through_the_upgrade(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with closing(World(monkeypatch, "format 2")) as world:
+        cluster = world.start(world.first)
+        world.settle(cluster)
+        world.stop(cluster)
+        world.storage.remove([name for name, data in world.storage.files.items() if not data])
+        for action in world.start, world.start, world.upgrade:
+            action(cluster)
+            world.change(cluster, 2)
+            world.time.run(3)
+        world.settle(cluster)
+        assert list_timelines(world.storage) == ["0001-c"] and len(world.reader.backups()) == 1
 
 
 def test_plain_backups_count_within_their_lineage(world: World) -> None:
