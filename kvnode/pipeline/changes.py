@@ -9,7 +9,7 @@ from typing import Literal
 import msgspec
 
 from kvnode.base.errors import KvnodeError, UncertainError
-from kvnode.client.results import KeyValue
+from kvnode.client.results import KeyValue, StoreIdentity
 from kvnode.pipeline.keys import printable
 
 Action = Literal["added", "changed", "deleted"]
@@ -113,9 +113,17 @@ class ChangeSetDigest:
         data = msgspec.msgpack.encode([(one.key, one.previous, one.value) for one in changes])
         self._hashes.append((revision, sha256(data).digest()))
 
-    def text(self, cluster_id: int) -> str:
+    def text(self, store: StoreIdentity) -> str:
         """Returns six hexadecimal digits."""
-        data = msgspec.msgpack.encode([cluster_id, sorted(self._hashes)])
+        return self._with_id(store.store_id or store.cluster_id)
+
+    def matches(self, text: str, store: StoreIdentity) -> bool:
+        """Returns whether `text` was made on this store, also before its upgrade gave it an ID."""
+        is_from_before = store.from_upgrade and text == self._with_id(store.cluster_id)
+        return is_from_before or text == self.text(store)
+
+    def _with_id(self, number: int) -> str:
+        data = msgspec.msgpack.encode([number, sorted(self._hashes)])
         return sha256(data).hexdigest()[:_DIGEST_CHARACTERS]
 
 

@@ -119,10 +119,12 @@ def test_the_upgrade_brings_a_store_id(release: Release) -> None:
         url = f"http://{node.address}"
         with connect(url, user="root", password=PASSWORD) as client:
             before = client.store_identity()
+            done = pipeline.plan(client, {"undone": "1"}).apply()
             pipeline.plan(client, {"new": "1"}).save(release.files / "new.plan")
             assert run(["upgrade", "finish", f"--endpoints={url}", f"--user=root:{PASSWORD}"]) == 0
             after = client.store_identity()
             assert pipeline.load_plan(client, release.files / "new.plan").apply().total == 1
+            assert pipeline.plan_revert(client, done.revisions, digest=done.digest).apply().total
     assert not before.store_id and not before.from_upgrade
     assert after.store_id and after.from_upgrade and after.cluster_id == before.cluster_id
 

@@ -6,29 +6,26 @@ for example because the plan was published and reverted.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue
-from kvnode.pipeline.planning.comparison import Comparison
+from kvnode.pipeline.changes import Change
 
 _KEYS_PER_REPLAY = 100_000  # they are held in memory
 
 
-def deletions_after(revision: int, current: Comparison) -> Iterator[KeyValue]:
-    """Yields the first deletion after `revision` of each key that `current` would add.
+def deletions_after(client: Client, revision: int, changes: Iterable[Change]) -> Iterator[KeyValue]:
+    """Yields the first deletion after `revision` of each key that the sorted `changes` add.
 
     It misses those that are compacted. Only these keys must be readable. Errors: the client's.
     """
-    assert isinstance(current.store, Client)
-    if current.revision == revision:
-        return
-    added = (change.key for change in current.changes if change.action == "added")
+    added = (change.key for change in changes if change.action == "added")
     while keys := [*islice(added, _KEYS_PER_REPLAY)]:
-        yield from _deletions(current.store, keys, revision + 1)
+        yield from _deletions(client, keys, revision + 1)
 
 
 def _deletions(client: Client, keys: list[bytes], start: int) -> Iterator[KeyValue]:

@@ -214,13 +214,11 @@ def plan_revert(
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
     steps, found = read_steps(archive or client, revisions, target, progress)
-    if digest is not None:
-        cluster_id = client.range(prefix or b"\0", count_only=True).header.cluster_id
-        if digest != found.text(cluster_id):
-            raise PipelineError(
-                "the digest differs, so this undo was made for another cluster or another change; "
-                "check --endpoints and the context. `kvnode history` shows what happened here"
-            )
+    if digest is not None and not found.matches(digest, client.store_identity()):
+        raise PipelineError(
+            "the digest differs, so this undo was made for another cluster or another change; "
+            "check --endpoints and the context. `kvnode history` shows what happened here"
+        )
     return Plan(client, steps, target, revision=0, progress=progress, comparison_type=Reversal)
 
 

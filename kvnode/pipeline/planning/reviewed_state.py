@@ -87,7 +87,8 @@ class ReviewedState:
             return
         # etcd before 3.5.13 can't say where its history ends.
         if not conflicts.count and identity is not None and not identity.is_etcd:
-            for deletion in deletions_after(self.revision, current):
+            assert isinstance(current.store, Client)  # an archive has no identity
+            for deletion in deletions_after(current.store, self.revision, current.changes):
                 conflicts.add(deletion.key, deletion)
         if conflicts.count:
             raise conflicts.error(

@@ -77,6 +77,7 @@ class ChangeWriter:
         self._digest = ChangeSetDigest()
         self._outer_keys: list[bytes] = []  # the first and last of each request
         self._client = client
+        self._identity = client.store_identity()  # now, because `finish` must not fail
         self._exclusions = exclusions
         self._progress = progress
         self._message = message
@@ -100,7 +101,7 @@ class ChangeWriter:
                 revision=revisions[-1] if revisions else comparison.revision,
                 previous_revision=revisions[0] - 1 if revisions else comparison.revision,
                 prefix=prefix or common_folder,
-                digest=self._digest.text(comparison.cluster_id),
+                digest=self._digest.text(self._identity),
                 message_lost=bool(self._message and revisions and not self._can_publish),
             )
 

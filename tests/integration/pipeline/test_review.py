@@ -129,6 +129,15 @@ def test_a_reverted_plan_is_refused_while_the_history_shows_it(store: StoreUnder
     assert "2 added" in store.run("import --plan plan")
 
 
+@on_one_store
+def test_a_loaded_plan_is_refused_after_its_revert(store: StoreUnderTest) -> None:
+    pipeline.plan(store.client, {"/p/a": "1"}).save("plan")
+    loaded = pipeline.load_plan(store.client, "plan")
+    store.undo(store.run("import --plan plan"))
+    with pytest.raises(ConflictError, match="/p/a: deleted at"):
+        loaded.apply()
+
+
 @pytest.mark.slow(seconds=10)
 @pytest.mark.usefixtures("with_users")
 def test_a_plan_needs_permission_only_on_its_keys(store: StoreUnderTest) -> None:
@@ -305,6 +314,11 @@ def test_two_clusters_with_one_id(twins: tuple[StoreUnderTest, StoreUnderTest]) 
     staging.run(f"revert 5{there}")
     production.undo(f"{printed} --exclude new --endpoints {production.url}")
     assert production.contents() == STORED | {"/p/new": "2"}
+    ours, theirs = (pipeline.plan(twin.client, {"/same": "1"}).apply() for twin in twins)
+    assert ours.revisions == theirs.revisions
+    assert "digest differs" in production.refused(
+        f"revert {ours.revision} --digest {theirs.digest}"
+    )
 
 
 @on_one_store
