@@ -17,6 +17,14 @@ def names_in(folder: str | os.PathLike[str]) -> set[str]:
     return set(os.listdir(folder)) - {LOST_AND_FOUND}
 
 
+def is_missing_or_empty(folder: str) -> bool:
+    """Returns whether a folder is known to hold nothing. One that can't be read may hold data."""
+    try:
+        return not names_in(folder)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
 def temporary_folder(*candidates: str) -> str | None:
     """Returns TMPDIR, or else the first candidate in which this user can create files.
 

@@ -122,11 +122,15 @@ def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
 
 
 def _load(arguments: list[str]) -> LoadedConfig:
+    from kvnode.base.files.folders import is_missing_or_empty
     from kvnode.base.system.cgroup import memory_limit_bytes
     from kvnode.config.loader import load_config
 
     try:
-        return load_config(arguments, os.environ, memory_limit_bytes())
+        loaded = load_config(arguments, os.environ, memory_limit_bytes())
+        if is_missing_or_empty(loaded.config.data_dir):
+            loaded.config.cluster_members()  # Raises before `serve` has created any file.
+        return loaded
     except ConfigError as error:
         raise Fault(
             str(error),

@@ -44,14 +44,18 @@ UNFINISHED = ".unfinished"
 ETCD_ORIGINAL = "etcd-original-"
 """With a number, the folder in which server/offline/auto_migration keeps etcd's files."""
 
-_ROOT_UID = 0
+ROOT_UID = 0
 _ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
 _ETCD_FILES = _ETCD_SEGMENT, f"member/wal/{_ETCD_SEGMENT}", "member/snap/db"
 
 
-def has_etcd_files(path: str) -> bool:
-    """Returns whether `path` contains etcd's data or etcd's log."""
-    return any(glob(pattern, root_dir=path) for pattern in _ETCD_FILES)
+def _etcd_files(path: str) -> list[str]:
+    return [name for pattern in _ETCD_FILES for name in glob(pattern, root_dir=path)]
+
+
+def is_etcd_dir(path: str) -> bool:
+    """Returns whether `path` contains etcd's data or etcd's log, and no member of kvnode."""
+    return bool(_etcd_files(path)) and not os.path.exists(NodeLayout(path).identity)
 
 
 def is_leftover(name: str) -> bool:
@@ -61,11 +65,16 @@ def is_leftover(name: str) -> bool:
 
 def refuse_etcd_dir(path: str, flag: str = "data-dir") -> None:
     """Raises ConfigError if `path` contains etcd's data or etcd's log."""
-    if has_etcd_files(path):
+    if is_etcd_dir(path):
         source = path if flag == "data-dir" else "DIR"
         raise ConfigError(
             f"{path}: this is etcd's data directory; convert it with `kvnode migrate "
             f"--source-data-dir {source} --data-dir NEW`, or choose another --{flag}"
+        )
+    if names := _etcd_files(path):  # etcd creates its database before it fails on our log.
+        raise ConfigError(
+            f"{path} has kvnode's data, but also etcd's {', '.join(names)}: if etcd was started "
+            "here by mistake, move that out of the directory"
         )
 
 
@@ -96,22 +105,31 @@ def claim_folder(path: str, flag: str) -> None:
 
 
 def _check_owner(path: str) -> None:
-    """Raises ConfigError if `path` is another user's link, or a file that this user can't change.
+    _refuse_foreign_link(path)
+    _check_access(path)
+
+
+def _refuse_foreign_link(path: str) -> None:
+    user = os.getuid()
+    link = os.lstat(os.path.abspath(path))
+    if stat.S_ISLNK(link.st_mode) and link.st_uid not in (user, ROOT_UID):
+        raise ConfigError(
+            f"the link {path} belongs to user id {link.st_uid}, and could lead anywhere: remove "
+            f"it, or trust it with `chown -h {user}`"
+        )
+
+
+def _check_access(path: str) -> None:
+    """Raises ConfigError if `path` belongs to another user, and this one can't change it.
 
     OpenShift changes a pod's user, and gives access through a group. Hardening guides give the
     directory to the user etcd, while the node still runs as root.
     """
     user = os.getuid()
-    link = os.lstat(os.path.abspath(path))
-    if stat.S_ISLNK(link.st_mode) and link.st_uid not in (user, _ROOT_UID):
-        raise ConfigError(
-            f"the link {path} belongs to user id {link.st_uid}, and could lead anywhere: remove "
-            f"it, or trust it with `chown -h {user}`"
-        )
     owner = os.stat(path).st_uid
     needed = os.R_OK | os.W_OK | (os.X_OK if os.path.isdir(path) else 0)
     if owner != user and not os.access(path, needed):
-        remedy = "give it the capability DAC_OVERRIDE" if user == _ROOT_UID else "run as its owner"
+        remedy = "give it the capability DAC_OVERRIDE" if user == ROOT_UID else "run as its owner"
         raise ConfigError(
             f"{path} belongs to user id {owner}, this process runs as {user}: "
             f"{remedy}, or change the owner"
@@ -121,12 +139,19 @@ def _check_owner(path: str) -> None:
 def check_owners(layout: NodeLayout) -> None:
     """Refuses foreign links and inaccessible files, which would later look like damage.
 
-    Errors: ConfigError, OSError.
+    Access is not checked if this user has started the member last. Another user's file is then
+    none of the node's, but for example a copy made with sudo. Errors: ConfigError, OSError.
     """
+    is_own = all(
+        os.path.exists(path) and os.stat(path).st_uid == os.getuid()
+        for path in (layout.member, layout.identity)  # Each start replaces the identity.
+    )
     for path in _used_paths(layout):
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            is_log = path == layout.wal and _is_owners_log(layout)
-            _check_owner(os.path.realpath(path) if is_log else path)
+            if path != layout.wal or not _is_owners_log(layout):
+                _refuse_foreign_link(path)
+            if not is_own:
+                _check_access(path)
 
 
 def _used_paths(layout: NodeLayout) -> Iterator[str]:

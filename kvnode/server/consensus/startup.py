@@ -162,13 +162,24 @@ def open_log(context: ProcessContext, hello: ProcessHello, io: ConsensusIO) -> L
         configuration = encode_configuration(Configuration(voters))
         state = LogState(context.cluster, context.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
-    if context.config.force_new_cluster and not is_sole_member(wal, context.member):
-        index = become_sole_member(wal, context.member)
+    if context.config.force_new_cluster:
+        _force_new_cluster(wal, context.member)
+    return wal
+
+
+def _force_new_cluster(wal: Log, member: int) -> None:
+    if is_sole_member(wal, member):  # A forgotten flag must not drop the history at each start.
+        log.warning(
+            "--force-new-cluster changes nothing, because this member is already the only one. "
+            "If its directory is a restored copy, stop it and run `kvnode recover --force`, which "
+            "raises the revision and renews the store ID"
+        )
+    else:
+        index = become_sole_member(wal, member)
         log.warning(
             "--force-new-cluster: this member is now the only one",
             extra={"fields": {"index": index}},
         )
-    return wal
 
 
 def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: ConsensusIO) -> RaftNode:

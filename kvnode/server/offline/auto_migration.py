@@ -30,7 +30,7 @@ from kvnode.server.bootstrap.data_directory import (
     ETCD_ORIGINAL,
     UNFINISHED,
     check_owners,
-    has_etcd_files,
+    is_etcd_dir,
     locked_folder,
 )
 from kvnode.server.process import NodeLayout
@@ -49,13 +49,17 @@ def migrate_in_place(config: Config) -> None:
     member = data / "member"
     unfinished = data / UNFINISHED
     migrated = unfinished / "migrated"
-    if not has_etcd_files(str(data)) and not os.path.exists(migrated):
+    if not is_etcd_dir(str(data)) and not os.path.exists(migrated):
         return
     check_owners(NodeLayout(config.data_dir))
     with locked_folder(os.open(data, os.O_DIRECTORY), str(data)):
-        if has_etcd_files(str(data)):
+        if is_etcd_dir(str(data)):
             shutil.rmtree(unfinished, ignore_errors=True)
-            _convert(config, data, migrated)
+            try:
+                _convert(config, data, migrated)
+            except BaseException:
+                shutil.rmtree(unfinished, ignore_errors=True)
+                raise
             malloc.trim()  # All processes of the node are forks of this one.
             hit("migrated")
             _keep_original(data)

@@ -18,7 +18,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CallerError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.server import copier
-from kvnode.server.bootstrap.data_directory import open_data_dir
+from kvnode.server.offline.stopped_member import stopped_member
 from kvnode.server.process import NodeLayout
 from kvnode.storage import layout
 from kvnode.storage.disk.disk_space import require_space
@@ -40,8 +40,7 @@ def defragment(data_dir: str) -> tuple[int, int]:
     if layout.current_generation(root) is None:
         raise CallerError(f"{root} has no database: is {data_dir} a kvnode data directory?")
     copier.check_formats()
-    with ExitStack() as stack:
-        stack.callback(os.close, open_data_dir(data_dir))
+    with stopped_member(paths), ExitStack() as stack:
         if read_quarantine(root) is not None:
             raise CallerError(f"{data_dir} is in quarantine: start it, so that it is repaired")
         with closing(open_for_write(root)) as database, database.store.base.begin_read() as txn:

@@ -20,12 +20,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
+from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import MIB
 from kvnode.net.peers.peer_frames import START_BYTES, Started, incarnation_after, with_start
@@ -42,14 +43,10 @@ from kvnode.raft.configuration import (
 )
 from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.types import ENTRY_CONFIGURATION
-from kvnode.server.bootstrap.data_directory import (
-    lock_log,
-    log_folder,
-    open_data_dir,
-    refuse_etcd_dir,
-)
+from kvnode.server.bootstrap.data_directory import lock_log, log_folder, refuse_etcd_dir
 from kvnode.server.bootstrap.identity import fence, read_identity_file, write_identity_file
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
+from kvnode.server.offline.stopped_member import stopped_member
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.real_disk import RealDisk
@@ -121,10 +118,8 @@ def stopped_log(path: str) -> Iterator[Log]:
     refuse_etcd_dir(path)
     if not os.path.exists(layout.identity):
         raise CallerError(f"{path} is not a member's data directory: {layout.identity} is missing")
-    read_identity_file(layout)  # Opening the log may repair it, so its format must be known.
-    with ExitStack() as stack:
-        stack.callback(os.close, open_data_dir(path))
-        stack.callback(os.close, lock_log(layout))
+    raw = read_identity_file(layout)  # Opening the log may repair it, so its format must be known.
+    with stopped_member(layout), closing_fd(lock_log(layout)):
         restore_current(Path(layout.state))
         if quarantine_file := read_quarantine(layout.state):
             raise CallerError(
@@ -132,10 +127,15 @@ def stopped_log(path: str) -> Iterator[Log]:
                 f"member, or delete {layout.state}/{QUARANTINE_FILE} if you "
                 "trust this one"
             )
-        known = flushed_index(layout.state)
-        yield stack.enter_context(
-            closing(Log.open(RealDisk(), log_folder(layout), known_durable_index=known))
+        wal = Log.open(
+            RealDisk(),
+            log_folder(layout),
+            known_durable_index=flushed_index(layout.state),
+            cluster_id=int(raw["cluster"], 16),
+            member_id=int(raw["member"], 16),
         )
+        with closing(wal):
+            yield wal
 
 
 def entries_after(wal: Log, index: int) -> Iterator[tuple[int, int, int, bytes]]:
@@ -227,7 +227,9 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
         if best.fenced:
             _adopt_published_starts(layout, wal, best)
         for other in others:
-            fence(NodeLayout(os.path.abspath(other.path)), why)
+            other_layout = NodeLayout(os.path.abspath(other.path))
+            with stopped_member(other_layout):
+                fence(other_layout, why)
         index = become_sole_member(wal, best.member)
         if best.fenced:  # Only now, because its votes can no longer harm the old cluster.
             fence(layout, why="")

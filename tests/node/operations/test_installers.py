@@ -16,7 +16,9 @@ from kvnode.client.client import Client
 from kvnode.server.bootstrap.data_directory import UNFINISHED, open_data_dir
 from kvnode.server.offline import restore
 from kvnode.server.offline.auto_migration import migrate_in_place
+from kvnode.server.offline.quorum_recovery import stopped_log
 from tests.support.config import load
+from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 
@@ -60,6 +62,51 @@ def test_root_starts_again_after_chown(tmp_path: Path, has_wal_dir: bool) -> Non
 
 
 @needs_root
+@pytest.mark.slow(seconds=20)
+def test_roots_commands_leave_the_files_to_their_owner(tmp_path: Path) -> None:
+    top = tmp_path / "members"
+    top.mkdir()
+    with serving(Cluster(top, 2)) as cluster:
+        put(cluster.nodes[0])
+    first, second = (path.parent for path in top.glob("*/member"))
+    (first / "lock").unlink()
+    (first / "member/wal").rename(top / "wal")
+    (first / "member/wal").symlink_to(top / "wal")
+    subprocess.run(["chown", "-R", f"{USER}:{USER}", top], check=True)
+    notes = first / "member/notes"
+    notes.touch()
+    for words in (
+        ["snapshot", "save", f"{tmp_path}/saved.db", f"--data-dir={first}"],
+        ["defrag", f"--data-dir={first}"],
+        ["recover", "--yes", "--force", str(first), str(second)],
+    ):
+        assert run(words) == 0
+        assert [path for path in top.rglob("*") if path.lstat().st_uid != USER] == [notes]
+
+    (first / "member/wal").unlink()
+    (first / "member/wal").symlink_to(second / "member/wal")
+    os.lchown(first / "member/wal", USER, USER)
+    with pytest.raises(ConfigError, match="is the log of member"), stopped_log(str(first)):
+        pass
+
+
+@needs_root
+def test_another_users_stray_file_stops_no_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stray, identity = tmp_path / "member/identity.json.bak", tmp_path / "member/identity.json"
+    stray.parent.mkdir()
+    stray.touch()
+    identity.touch()
+    os.chown(stray, USER, USER)
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    os.close(open_data_dir(str(tmp_path)))
+    stray.rename(identity)
+    with pytest.raises(ConfigError, match=f"{identity} belongs to user id {USER}"):
+        open_data_dir(str(tmp_path))
+
+
+@needs_root
 @pytest.mark.parametrize("target", ["folder", "missing"])
 @pytest.mark.parametrize(
     "name", ["", "lock", "member", "member/wal", "member/state/1/data.mdb", "fixtures/peer"]
@@ -100,12 +147,32 @@ def test_a_restore_after_only_member_was_removed(
 @pytest.mark.slow(seconds=10)
 def test_the_initial_cluster_counts_only_without_data(tmp_path: Path) -> None:
     flags = "--initial-cluster=default", "--initial-cluster-state=existing"
-    for _ in range(2):
-        with pytest.raises(RuntimeError, match="is not NAME=PEER-URL"):
-            Node(tmp_path, *flags).start()
+    data = tmp_path / "data"
+    show = ["config", "show", f"--data-dir={data}", *flags]
+    assert run(show) == 1
+    data.mkdir()
+    with pytest.raises(RuntimeError, match="is not NAME=PEER-URL"):
+        Node(data, *flags).start()
+    assert not os.listdir(data)  # Installers take any file for data.
+    with Node(data) as node:
+        put(node)
+    assert run(show) == 0
+    check_serves(Node(data, *flags))
+
+
+@pytest.mark.slow(seconds=10)
+def test_etcd_was_started_by_mistake(tmp_path: Path) -> None:
+    if find("etcd") is None:
+        pytest.skip(why_missing())
     with Node(tmp_path) as node:
         put(node)
-    check_serves(Node(tmp_path, *flags))
+    urls = "listen-client", "advertise-client", "listen-peer"
+    flags = [f"--data-dir={tmp_path}", *(f"--{name}-urls=http://127.0.0.1:0" for name in urls)]
+    assert subprocess.run([find("etcd"), *flags], capture_output=True, timeout=60).returncode
+    with pytest.raises(RuntimeError, match="has kvnode's data, but also etcd's member/snap/db"):
+        Node(tmp_path, "--auto-migrate").start()
+    (tmp_path / "member/snap/db").unlink()
+    check_serves(Node(tmp_path))
 
 
 # --- --auto-migrate -------------------------------------------------------------------------------
@@ -188,6 +255,7 @@ def test_etcd_starts_after_a_failed_conversion_and_each_original_stays(
     with monkeypatch.context() as patch, pytest.raises(DiskError):
         patch.setattr(restore, "write_identity", fail)
         convert(data)
+    assert os.listdir(data) == ["member"]
     with Etcd(data, member="n1"), pytest.raises(CallerError, match="running etcd"):
         convert(data)
     convert(data)
