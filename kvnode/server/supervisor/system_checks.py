@@ -101,17 +101,24 @@ def check_run_folder(run: str, data: str) -> None:
         ) from None
 
 
+def _refusal(name: str, *arguments: object) -> str:
+    """Returns the call's name and why the system refuses it, or "" if it doesn't."""
+    try:
+        system_calls.call(name, *arguments)
+    except OSError as error:
+        if error.errno in system_calls.REFUSALS:
+            return str(error.strerror)
+    return ""
+
+
 def _check_calls() -> None:
-    refused = []
-    for name, arguments in REQUIRED_CALLS.items():
-        try:
-            system_calls.call(name, *arguments)
-        except OSError as error:
-            if error.errno in system_calls.REFUSALS:
-                refused.append(str(error.strerror))
-    if refused:
+    refusals = [_refusal(name, *arguments) for name, arguments in REQUIRED_CALLS.items()]
+    # libuv does without io_uring, but aborts if it gets a ring that it can't use.
+    if not _refusal("io_uring_setup", 0, None):
+        refusals.append(_refusal("io_uring_enter", _INVALID, 0, 0, 0, None, 0))
+    if refused := ", ".join(filter(None, refusals)):
         raise ConfigError(
-            f"a node needs system calls that this system refuses ({', '.join(refused)}): use Linux "
+            f"a node needs system calls that this system refuses ({refused}): use Linux "
             "5.3 or newer. In a sandbox, allow them in the seccomp profile or SystemCallFilter=, "
             "or use a newer gVisor or another runtime"
         )

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.server.supervisor.system_checks import REQUIRED_CALLS
+from kvnode.server.supervisor.system_checks import REQUIRED_CALLS, _refusal
 from tests.faults.machines import tour
 from tests.support.servers.etcd import Etcd, require
 
@@ -26,9 +26,9 @@ pytestmark = [
     pytest.mark.skipif(platform.machine() != "x86_64", reason="the calls have x86's names"),
 ]
 
-FATAL_CALLS = [*REQUIRED_CALLS, "clone"]
+FATAL_CALLS = [*REQUIRED_CALLS, "clone", "io_uring_enter"]
 OPTIONAL_CALLS = [
-    "fadvise64", "fstatfs", "getpriority", "getrusage", "io_uring_enter", "io_uring_setup",
+    "fadvise64", "fstatfs", "getpriority", "getrusage", "io_uring_setup",
     "madvise", "mremap", "sched_yield", "setpriority", "statx", "sync_file_range", "sysinfo",
     "timer_create", "timer_delete", "timer_settime",
 ]  # fmt: skip
@@ -84,6 +84,8 @@ def test_the_lists_are_complete(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("call", FATAL_CALLS)
 def test_a_required_call_is_named(tmp_path: Path, call: str) -> None:
+    if call == "io_uring_enter" and _refusal("io_uring_setup", 0, None):
+        pytest.skip("this system has no io_uring, so a node needs none of its calls")
     assert re.search(rf"\b{call}\b.*allow", tour.refusal(tmp_path, fail(tmp_path, call)))
 
 
@@ -124,5 +126,5 @@ def test_it_serves_without_a_file(tmp_path: Path, hide: Hide, path: str) -> None
 def test_it_serves_in_a_strict_sandbox(tmp_path: Path, hide: Hide) -> None:
     """All optional calls are forbidden, and all optional files are empty."""
     files = [path for path in OPTIONAL_FILES if not path.endswith(("/fd", "/fd/*", "/task"))]
-    forbidden = fail(tmp_path, ",".join(OPTIONAL_CALLS), "EPERM")
+    forbidden = fail(tmp_path, ",".join([*OPTIONAL_CALLS, "io_uring_enter"]), "EPERM")
     tour.assert_serves(tmp_path, forbidden + hide(files, empty=True))
