@@ -42,12 +42,11 @@ class FakeUsers:
     def role_names(self) -> list[str]:
         return []
 
-    def log_in(self, name: str, password: str, peer, done) -> None:
+    def log_in(self, name: str, password: str, caller, done) -> None:
         done(Code.AUTH_NOT_ENABLED, "", 0)
 
-    def hash_password(self, password: str, done) -> bool:
+    def hash_password(self, password: str, caller, done) -> None:
         done(b"hash")
-        return True
 
 
 class FakeNode:
@@ -55,7 +54,9 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.users = FakeUsers()
-        self.config = complete({"name": "n1", "advertise-client-urls": ("http://10.0.0.1:2379",)})
+        self.config = complete(
+            {"name": "n1", "advertise-client-urls": ("http://10.0.0.1:2379",)}, 1 << 40
+        )
         self.member_id, self.cluster_id = 8, 7
         self.table = [
             Member(
