@@ -211,7 +211,9 @@ cdef class MemoryAccounts:
         return self.out_bytes + self.buffered_bytes
 
     cdef bint has_room_for_response(self) noexcept nogil:
-        return self.unsent_bytes() < max(self.message_room() // UNSENT_PART, self.ceiling)
+        # Requests reduce the room by half at most, because they may be waiting for it.
+        cdef int64_t room = max(self.message_room() - self.in_bytes, self.message_room() // 2)
+        return self.unsent_bytes() < max(room // UNSENT_PART, self.ceiling)
 
     cdef bint admit_response(self, uint64_t size) noexcept nogil:
         if size <= MODEST_BYTES:

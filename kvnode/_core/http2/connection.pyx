@@ -41,6 +41,7 @@ from kvnode._core.bytes.buf cimport (
     kv_slice,
 )
 from kvnode._core.admission.memory_accounts cimport Account, AccountHolder
+from kvnode._core.http2.allocator cimport sparing_allocator
 from kvnode._core.http2.call_queue cimport FRAME_HEADER_BYTES, CallQueue
 from kvnode._core.http2.flood_guard cimport FloodGuard
 from kvnode._core.http2.nghttp2 cimport *
@@ -229,6 +230,7 @@ cdef int send_data(
 
 cdef nghttp2_session_callbacks *callbacks
 cdef nghttp2_option *option
+cdef nghttp2_mem allocator = sparing_allocator()
 if nghttp2_session_callbacks_new(&callbacks) or nghttp2_option_new(&option):
     raise MemoryError
 nghttp2_session_callbacks_set_on_begin_headers_callback(callbacks, cb_begin_headers)
@@ -500,7 +502,7 @@ cdef class Connection:
         self.read_us = http2.now()
         self.headers = RequestHeaders(http2, http2.header_bytes_max)
         self.flood_guard = FloodGuard(http2.ping_min_us)
-        if nghttp2_session_server_new2(&self.session, callbacks, <void *> self, option):
+        if nghttp2_session_server_new3(&self.session, callbacks, <void *> self, option, &allocator):
             raise MemoryError
         self.holder = AccountHolder(
             http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES

@@ -12,6 +12,13 @@ cdef extern from "<nghttp2/nghttp2.h>":
     ctypedef struct nghttp2_option
     ctypedef struct nghttp2_priority_spec
 
+    ctypedef struct nghttp2_mem:
+        void *mem_user_data
+        void *(*malloc)(size_t, void *) noexcept
+        void (*free)(void *, void *) noexcept
+        void *(*calloc)(size_t, size_t, void *) noexcept
+        void *(*realloc)(void *, size_t, void *) noexcept
+
     ctypedef struct nghttp2_nv:
         uint8_t *name
         uint8_t *value
@@ -106,8 +113,12 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void nghttp2_option_set_no_closed_streams(nghttp2_option *, int)
     void nghttp2_option_set_max_send_header_block_length(nghttp2_option *, size_t)
 
-    int nghttp2_session_server_new2(
-        nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *
+    int nghttp2_session_server_new3(
+        nghttp2_session **,
+        const nghttp2_session_callbacks *,
+        void *,
+        const nghttp2_option *,
+        nghttp2_mem *,
     )
     int nghttp2_session_client_new2(
         nghttp2_session **, const nghttp2_session_callbacks *, void *, const nghttp2_option *
