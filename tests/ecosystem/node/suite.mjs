@@ -38,6 +38,15 @@ async function until(what, holds) {
   }
 }
 
+// Waits until every member has applied all acknowledged writes.
+async function settle() {
+  for (const hosts of options.hosts) {
+    const member = new Etcd3({ ...options, hosts });
+    await member.get('any');
+    member.close();
+  }
+}
+
 // Resolves to the values of the next `count` events from an emitter.
 function received(emitter, event, count) {
   return bounded(
@@ -91,7 +100,8 @@ add('old-revisions', async c => {
   const put = await c.put('a').value('1');
   await c.put('a').value('2');
   assert.equal(await c.get('a').revision(put.header.revision), '1');
-  await until('the member has it', async () => (await c.get('a').serializable(true)) === '2');
+  await settle();
+  assert.equal(await c.get('a').serializable(true), '2');
 });
 
 add('transactions', async c => {
@@ -146,6 +156,7 @@ add('watch-from-history', async c => {
 
 add('watch-options', async c => {
   await c.put('a').value('1');
+  await settle();
   const watcher = await c.watch().key('a').withPreviousKV().only('put').create();
   const got = new Promise(resolve => watcher.on('put', (kv, before) => resolve([kv, before])));
   await c.put('a').value('2');
@@ -172,6 +183,7 @@ add('leases', async c => {
   const lease = client.lease(60);
   const id = await lease.grant();
   await c.put('a').value('1').lease(id);
+  await settle();
   const left = await client.leaseClient.leaseTimeToLive({ ID: id, keys: true });
   assert.equal(left.grantedTTL, '60');
   assert.equal(left.keys.length, 1);

@@ -181,7 +181,9 @@ func (c testCase) try(client *clientv3.Client, members []*clientv3.Client) (why 
 	}()
 	// Delete keys left by an earlier run on the same server.
 	must(client.Delete(ctx, "/"+c.name+"/", clientv3.WithPrefix()))
-	c.run(&T{ctx, client, "/" + c.name + "/", members})
+	t := &T{ctx, client, "/" + c.name + "/", members}
+	t.settle()
+	c.run(t)
 	return ""
 }
 

@@ -48,6 +48,7 @@ func init() {
 		id := must(lease.Grant(t, 60)).ID
 		must(namespace.NewKV(t.KV, t.prefix).Put(t, "a", "", clientv3.WithLease(id)))
 		must(t.Put(t, "/elsewhere", "", clientv3.WithLease(id)))
+		t.settle()
 		keys := must(lease.TimeToLive(t, id, clientv3.WithAttachedKeys())).Keys
 		t.equal("keys inside", fmt.Sprintf("%s", keys), "[a]")
 		must(lease.Revoke(t, id))

@@ -55,7 +55,7 @@ final class Suite {
     }
 
     /** Returns a builder that uses the certificates in the ETCDCTL_* variables, if set. */
-    private static ClientBuilder builder(String[] urls) throws SSLException {
+    private static ClientBuilder builder(String... urls) throws SSLException {
         var builder = Client.builder().endpoints(urls);
         var env = System.getenv();
         return !env.containsKey("ETCDCTL_CACERT") ? builder : builder.sslContext(
@@ -91,6 +91,15 @@ final class Suite {
             return;
         }
         throw new AssertionError("no error, expected " + text);
+    }
+
+    /** Waits until every member has applied all acknowledged writes. */
+    private void settle() throws Exception {
+        for (String url : urls) {
+            try (Client member = builder(url).build()) {
+                get(member.getKVClient().get(key("")));
+            }
+        }
     }
 
     private long put(String name, String value) throws Exception {
@@ -174,6 +183,7 @@ final class Suite {
             get(kv.get(key(""), below().withCountOnly(true).build())).getCount(), 9L);
         var bare = get(kv.get(key(""), below().withKeysOnly(true).build()));
         equal("keys only", bare.getKvs().get(0).getValue().isEmpty(), true);
+        settle();
         var span = GetOption.builder().withRange(key("5")).withSerializable(true).build();
         equal("range", get(kv.get(key("2"), span)).getCount(), 3L);
         equal("deleted",
@@ -245,6 +255,7 @@ final class Suite {
             equal("live events", watching.events(1), "put a=3");
         }
         get(kv.compact(last));
+        settle();
         try (Watching late = new Watching("a", WatchOption.builder().withRevision(first))) {
             Throwable error = get(late.failed);
             if (!error.getMessage().contains("has been compacted")) {
@@ -255,6 +266,7 @@ final class Suite {
 
     private void watchOptions() throws Exception {
         put("a", "1");
+        settle();
         try (Watching puts = new Watching("a", WatchOption.builder().withNoDelete(true).withPrevKV(true));
             Watching deletes = new Watching("a", WatchOption.builder().withNoPut(true))) {
             put("a", "2");
@@ -283,6 +295,7 @@ final class Suite {
         var leases = client.getLeaseClient();
         long id = get(leases.grant(60)).getID();
         get(kv.put(key("a"), bytes("1"), PutOption.builder().withLeaseId(id).build()));
+        settle();
         var left = get(leases.timeToLive(id, LeaseOption.builder().withAttachedKeys().build()));
         equal("granted", left.getGrantedTTL(), 60L);
         equal("keys", left.getKeys(), List.of(key("a")));

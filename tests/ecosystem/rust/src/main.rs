@@ -115,6 +115,7 @@ async fn ranges(mut t: T) -> Done {
     equal("only counted", (counted.kvs().len(), counted.count()), (0, 9))?;
     let bare = t.client.get(t.key(""), Some(prefix.clone().with_keys_only())).await?;
     equal("keys only", bare.kvs()[0].value(), b"")?;
+    settle().await?;
     let span = GetOptions::new().with_range(t.key("5")).with_serializable();
     equal("range", t.client.get(t.key("2"), Some(span)).await?.count(), 3)?;
     let from = GetOptions::new().with_from_key().with_limit(1);
@@ -191,6 +192,7 @@ async fn watch_history(mut t: T) -> Done {
     let mut stream = t.watch("a", since.clone()).await?;
     equal("history", events(&mut stream, 2).await?, "put a=1, put a=2")?;
     t.client.compact(last, None).await?;
+    settle().await?;
     let mut late = t.watch("a", since).await?;
     let answer = late.message().await?.unwrap();
     holds("cancelled", answer.canceled())?;
@@ -222,6 +224,7 @@ async fn leases(mut t: T) -> Done {
     let attached = PutOptions::new().with_lease(lease);
     t.client.put(t.key("a"), "1", Some(attached)).await?;
     let keys = LeaseTimeToLiveOptions::new().with_keys();
+    settle().await?;
     let left = t.client.lease_time_to_live(lease, Some(keys)).await?;
     equal("keys", left.keys(), [t.key("a").into_bytes()])?;
     equal("granted", left.granted_ttl(), 60)?;
@@ -247,6 +250,14 @@ async fn lease_expires(mut t: T) -> Done {
 
 fn endpoints() -> Vec<String> {
     std::env::args().nth(1).expect("HOST:PORT,...").split(',').map(String::from).collect()
+}
+
+/// Waits until every member has applied all acknowledged writes.
+async fn settle() -> Done {
+    for endpoint in endpoints() {
+        Client::connect([endpoint], None).await?.get("any", None).await?;
+    }
+    Ok(())
 }
 
 async fn maintenance(mut t: T) -> Done {
