@@ -248,7 +248,7 @@ def test_commands(page: Path) -> None:
     used = re.findall(r"(?:^|\| |/)(?:\$ )?(?:\.venv/bin/)?kvnode (?:-w json )?([a-z]\S*)", blocks,
                       re.MULTILINE)  # fmt: skip
     wrong = [name for name in used if name not in known and not name.startswith("0.")]
-    wrong += [name for name in re.findall(r"(?:^|[`$] ?)make ([a-z-]+)", text, re.MULTILINE)
+    wrong += [name for name in re.findall(r"(?:^|[`$] ?)make ([a-z0-9-]+)", text, re.MULTILINE)
               if name not in targets]  # fmt: skip
     assert wrong == []
 
