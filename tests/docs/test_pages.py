@@ -243,7 +243,7 @@ def test_commands(page: Path) -> None:
     """Every `kvnode COMMAND` in a shell block and every `make TARGET` exists."""
     text = page.read_text()
     known = set(COMMANDS)
-    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    targets = set(re.findall(r"^([a-z0-9-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     blocks = "\n".join(re.findall(r"```(?:console|sh)\n(.*?)```", text, re.DOTALL))
     used = re.findall(r"(?:^|\| |/)(?:\$ )?(?:\.venv/bin/)?kvnode (?:-w json )?([a-z]\S*)", blocks,
                       re.MULTILINE)  # fmt: skip
