@@ -285,17 +285,6 @@ def encode_keyvalue(
     return take_bytes(&b)
 
 
-def keys_only(bytes raw not None):
-    """Returns a KeyValue as a keys-only range would, or None if it is malformed."""
-    cdef kv_buf b = empty_buf()
-    if range_add_keys_only(&b, slice_of(raw)):
-        return None
-    field = take_bytes(&b)
-    cdef Fields f = fields_of(field, len(field))
-    next_field(&f)
-    return bytes_of(f.data)
-
-
 def repeat_keyvalue(bytes raw not None, Py_ssize_t times):
     """Decodes and encodes a KeyValue `times` times, and returns its size."""
     cdef kv_buf b = empty_buf()
@@ -335,10 +324,7 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
     elif kind == OP_RANGE:
         put_header(b, now)
         for kv in a.get("kvs", ()):
-            if a.get("keys_only"):
-                range_add_keys_only(b, slice_of(kv))
-            else:
-                range_add(b, slice_of(kv))
+            range_add(b, slice_of(kv))
         plain.time_ms = 0
         range_finish(b, &plain, a.get("more", False), a.get("count", 0))
     elif kind == OP_TXN:

@@ -30,7 +30,6 @@ def fuzz(data: bytes) -> None:
         assert (code, fields) == (expected, expected_fields)
         assert checked == oracle.check(kind, body)
     codec_probe.decode_keyvalue(body)
-    codec_probe.keys_only(body)
 
 
 if __name__ == "__main__":

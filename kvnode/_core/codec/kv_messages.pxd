@@ -183,8 +183,6 @@ cdef void put_delete_response(
 
 # RangeResponse: put_header, range_add for each key, range_finish.
 cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil
-# Like range_add, without the value. Returns 0, or -1 without writing if raw_kv is malformed.
-cdef int range_add_keys_only(kv_buf *buf, kv_slice raw_kv) noexcept nogil
 # If the request has a time, its `revision` must be the one found for it.
 cdef void range_finish(
     kv_buf *buf, const RangeReq *request, bint more, int64_t count

@@ -398,19 +398,6 @@ cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil:
     put_message_field(buf, TAG_RANGE_RESPONSE_KVS, raw_kv.p, raw_kv.n)
 
 
-cdef int range_add_keys_only(kv_buf *buf, kv_slice raw_kv) noexcept nogil:
-    cdef KeyValue kv
-    if decode_kv(raw_kv.p, raw_kv.n, &kv) != CODE_OK:
-        return -1
-    kv.value.n = 0
-    kv_put_u8(buf, TAG_RANGE_RESPONSE_KVS)
-    kv_put_varint(buf, kv_size(&kv))
-    cdef uint8_t *dst = kv_buf_grow(buf, kv_size(&kv))
-    if dst != NULL:
-        kv_write(dst, &kv)
-    return 0
-
-
 cdef void range_finish(
     kv_buf *buf, const RangeReq *request, bint more, int64_t count
 ) noexcept nogil:

@@ -43,7 +43,6 @@ ctypedef struct RangeState:
     int64_t revision  # the revision being read
     int64_t head_revision  # for the response header: the current revision at the start
     RangePhase phase
-    int keys_mode  # a KeysMode (range_output.pxd)
     int64_t limit  # the most keys to return; 0: all
     int64_t collect_max  # the most keys to collect for sorting; 0: all
     int64_t count

@@ -402,11 +402,8 @@ def answers(draw: st.DrawFn, depth: int = 3) -> tuple[int, dict[str, Any], Messa
     header = header_of(fields["header"])
     if kind == 1:
         kvs = draw(st.lists(KVS, max_size=4))
-        fields |= {"more": draw(FLAGS), "count": draw(INTS), "keys_only": draw(FLAGS)}
+        fields |= {"more": draw(FLAGS), "count": draw(INTS)}
         fields["kvs"] = [deterministic(kv) for kv in kvs]
-        if fields["keys_only"]:
-            for kv in kvs:
-                kv.ClearField("value")
         more, count = fields["more"], fields["count"]
         message = rpc_pb2.RangeResponse(header=header, kvs=kvs, more=more, count=count)
     elif kind == 2:
@@ -459,12 +456,6 @@ def test_keyvalue_equals_protobuf(kv: kv_pb2.KeyValue):
     assert codec_probe.encode_keyvalue(**fields) == raw
     assert codec_probe.decode_keyvalue(raw) == (Code.OK, fields)
     assert oracle.encode_message("KeyValue", fields) == raw
-    kv.ClearField("value")
-    assert codec_probe.keys_only(raw) == deterministic(kv)
-
-
-def test_keys_only_returns_none_for_damaged_input():
-    assert codec_probe.keys_only(b"\x0a\x05k") is None
 
 
 @settings(max_examples=100)
