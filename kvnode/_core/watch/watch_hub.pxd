@@ -23,6 +23,7 @@ cdef enum SlicePhase:
 cdef enum:
     BANDS = 10
     BAND_BITS = 3  # each band reaches 2 ** BAND_BITS times as far back as the one before
+    LANES = 2 * BANDS  # for each band, its sweep and then the groups behind that
 
 ctypedef multimap[int64_t, WatcherGroup *].iterator LaggingEntry
 
@@ -44,8 +45,8 @@ cdef class WatchHub:
     # Watchers.
     cdef WatcherGroup head
     cdef multimap[int64_t, WatcherGroup *] lagging  # by cursor
-    cdef int band  # the last one that had its turn
-    cdef int64_t swept[BANDS]  # where the last slice of each band ended
+    cdef int lane  # the last one that got a slice
+    cdef int64_t lane_at[LANES]  # the cursor from which each lane continues
     cdef map[uint32_t, WatchStream *] streams  # by call number
     cdef readonly size_t watchers  # not counting dead ones
     cdef size_t ids  # watchers including dead ones
@@ -103,7 +104,7 @@ cdef class WatchHub:
     cdef bint is_slice_compacted(self) noexcept
     cdef bint start_head(self) except -1
     cdef bint start_lag(self) except -1
-    cdef LaggingEntry next_lagging(self) noexcept
+    cdef LaggingEntry next_lagging(self, int *lane) noexcept
     cdef int64_t band_end(self, int band) noexcept
     cdef void start_scan(self, int side, int64_t start, int64_t end) noexcept
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil

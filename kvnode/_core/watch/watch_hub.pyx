@@ -13,8 +13,9 @@ revisions cost one pass. A group that reaches the head's cursor joins the head.
 
 The lagging groups fall into *bands* by their distance from the head: up to 8 revisions, up to 64,
 and so on. The bands take turns, so a watcher's wait depends on its own distance, not on older
-watchers. Each band is swept upwards. A group that appears behind the sweep waits for the next one,
-so newcomers can't hold up those that are under way.
+watchers. A band has two *lanes*, with a turn each. The first sweeps the band upwards, so newcomers
+can't hold up those that are under way. The second gives one slice to each group behind the sweep.
+Without it, a slow reader would wait for a whole sweep each time that its stream has been full.
 
     watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
@@ -144,6 +145,10 @@ cdef WatchHead canceled_head(int64_t id, bytes reason) noexcept:
     head.canceled = True
     head.reason = slice_of(reason)
     return head
+
+
+cdef inline bint is_behind_sweep(int lane) noexcept:
+    return lane % 2 == 1
 
 
 cdef class WatchHub:
@@ -477,8 +482,9 @@ cdef class WatchHub:
         cdef WatcherGroup *group
         cdef Watcher *watcher
         cdef Watcher *rest
+        cdef int lane
         while not self.lagging.empty():
-            at = self.next_lagging()
+            at = self.next_lagging(&lane)
             group = dereference(at).second
             if group.cursor < self.head.cursor:
                 if group.cursor < self.compacted:
@@ -490,6 +496,7 @@ cdef class WatchHub:
                     if self.calls.request_space(watcher.stream.call) <= 0:
                         self.park(watcher, group.cursor)
                 if group.watchers.n:
+                    self.lane = lane  # only now, so that a full stream costs no lane its turn
                     self.start_scan(AT_LAG, group.cursor, self.head.cursor)
                     return True
             # The group is empty or has caught up.
@@ -497,18 +504,22 @@ cdef class WatchHub:
             self.merge(group, &self.head)
         return False
 
-    cdef LaggingEntry next_lagging(self) noexcept:
-        """Gives the next band its turn, and returns the group to serve. There must be a group."""
-        cdef int64_t start
+    cdef LaggingEntry next_lagging(self, int *lane) noexcept:
+        """Returns the group to serve next, and sets *lane to its lane. There must be a group."""
+        cdef int64_t start, end
+        lane[0] = self.lane
         while True:
-            self.band = (self.band + 1) % BANDS
-            start = self.band_end(self.band + 1)
+            lane[0] = (lane[0] + 1) % LANES
+            start = self.band_end(lane[0] // 2 + 1)
+            end = self.band_end(lane[0] // 2)
+            if is_behind_sweep(lane[0]):
+                end = min(end, self.lane_at[lane[0] - 1])
             first = self.lagging.lower_bound(start)
-            ahead = self.lagging.lower_bound(max(start, self.swept[self.band]))
-            if ahead != self.lagging.end() and dereference(ahead).first < self.band_end(self.band):
+            ahead = self.lagging.lower_bound(max(start, self.lane_at[lane[0]]))
+            if ahead != self.lagging.end() and dereference(ahead).first < end:
                 return ahead
-            if first != self.lagging.end() and dereference(first).first < self.band_end(self.band):
-                return first  # a new sweep begins
+            if first != self.lagging.end() and dereference(first).first < end:
+                return first  # the lane starts again
 
     cdef int64_t band_end(self, int band) noexcept:
         """Returns the cursor just above a band. Band 0 is the nearest, and all cursors have one."""
@@ -642,7 +653,8 @@ cdef class WatchHub:
         if self.side == AT_HEAD:
             self.head.cursor = self.end
         elif not self.served.empty():
-            self.swept[self.band] = self.end
+            # A sweep stays with its group. The other lane moves past it.
+            self.lane_at[self.lane] = self.end + 1 if is_behind_sweep(self.lane) else self.end
             largest = self.served[0]
             for group in self.served:
                 if group.watchers.n > largest.watchers.n:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.proto.rpc_pb2 import WatchResponse
 from tests.oracle.watch import WatchSpec
 from tests.support.in_memory.watching import Client, Site
 
@@ -19,6 +20,10 @@ def long_history(**options: int) -> Site:
     return site
 
 
+def has_last_event(responses: list[WatchResponse]) -> bool:
+    return any(event.kv.key == b"last" for one in responses for event in one.events)
+
+
 def turns_until_the_event(client: Client, behind: int, newcomers: list[WatchSpec]) -> int:
     """Watches from `behind` revisions ago, while the newcomers start again in every fifth turn."""
     client.watch(WatchSpec(b"last", start=LAST + 1 - behind))
@@ -27,7 +32,7 @@ def turns_until_the_event(client: Client, behind: int, newcomers: list[WatchSpec
             for spec in newcomers:
                 client.watch(spec)
         client.site.turn()
-        if any(event.kv.key == b"last" for one in client.read() for event in one.events):
+        if has_last_event(client.read()):
             return turn + 1
     raise AssertionError("the watcher starves")
 
@@ -38,7 +43,7 @@ def test_a_wait_depends_on_the_own_distance(behind: int, starts: list[int]) -> N
     client = Client(long_history())
     alone = turns_until_the_event(client, behind, [])
     newcomers = [WatchSpec(b"quiet", start=start) for start in starts]
-    assert turns_until_the_event(client, behind, newcomers) <= 5 * alone + 5
+    assert turns_until_the_event(client, behind, newcomers) <= 6 * alone + 5
 
 
 def test_old_watchers_that_fill_the_stream_let_a_recent_one_pass() -> None:
@@ -46,6 +51,39 @@ def test_old_watchers_that_fill_the_stream_let_a_recent_one_pass() -> None:
     old = WatchSpec(b"a", b"b", start=2)
     for _ in range(5):
         assert turns_until_the_event(client, 1, [old]) <= 10
+
+
+def test_every_band_gets_the_space_of_a_full_stream() -> None:
+    client = Client(long_history(limit=200))
+    for start in 2, LAST - 400, LAST - 300, LAST - 200:
+        client.watch(WatchSpec(b"a", b"b", start=start))
+    for _ in range(5):
+        client.site.settle()
+        client.read()
+    client.watch(WatchSpec(b"last", start=LAST))
+    for _ in range(5):
+        client.site.settle()
+        client.read()
+    assert has_last_event(client.seen)
+
+
+def test_a_slow_reader_does_not_wait_a_sweep_for_each_response() -> None:
+    site = long_history(limit=200)
+    slow, others = Client(site), Client(site)
+
+    def reads_until_the_end(with_others: bool) -> int:
+        slow.watch(WatchSpec(b"a", b"z", start=2))
+        for reads in range(1500):
+            if with_others and reads % 10 == 0:
+                others.watch(WatchSpec(b"quiet", start=2))
+                others.read()
+            for _ in range(4):
+                site.turn()
+            if has_last_event(slow.read()):
+                return reads
+        raise AssertionError("the watcher starves")
+
+    assert reads_until_the_end(with_others=True) <= 8 * reads_until_the_end(with_others=False)
 
 
 def test_a_flow_of_old_watchers_shares_the_sweeps() -> None:
@@ -56,4 +94,4 @@ def test_a_flow_of_old_watchers_shares_the_sweeps() -> None:
         site.turn()
     site.settle()
     assert sum(len(response.events) for response in client.read()) == 50
-    assert site.hub.events_read <= 2 * LAST
+    assert site.hub.events_read <= 3 * LAST  # two sweeps, and the slices behind the first
