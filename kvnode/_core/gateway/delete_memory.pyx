@@ -8,6 +8,7 @@ The estimate visits every live key of a range, because any smaller sample could 
 values that have most of its bytes. The index has their sizes, so this takes a small part of the
 delete's own time. A Txn counts with its larger branch, because the compares may change. The events
 for this gateway's watches count too, because it holds those of a whole revision at once.
+So do the Ranges of a Txn, because reading keys and deleting them takes as much as prev_kv.
 
 Invariants:
 1. What has not been counted never counts as zero. The write waits for it, or is refused.
@@ -20,10 +21,12 @@ from libc.stdint cimport UINT32_MAX, UINT64_MAX, int64_t, uint8_t
 from kvnode._core.bytes.buf cimport kv_arena_reset
 from kvnode._core.codec.kv_messages cimport (
     OP_DELETE_RANGE,
+    OP_RANGE,
     OP_TXN,
     BatchIter,
     DeleteReq,
     Op,
+    RangeReq,
     TxnReq,
     batch_iter,
     decode_delete_range,
@@ -73,6 +76,7 @@ cdef enum:
     BYTES_PER_KEY = 260  # besides the copies
     KEY_COPIES = 7
     RESPONSE_COPIES = 6  # in the applier, the gateway, and the sockets of both
+    BYTES_PER_BARE_KEY = 16  # in the response to keys_only, besides the key
     BYTES_PER_EVENT = 48  # besides its key
     EVENT_COPIES = 4
     BYTES_PER_LEASE_KEY = 500
@@ -88,7 +92,15 @@ cdef struct Estimator:
     uint64_t bytes_max
     bint has_response  # the items of a batch have none, so their prev_kv takes no memory
     uint64_t until  # the work_done() at which a scan pauses
-    size_t deletes_seen  # of the current Txn
+    size_t scans_seen  # of the current Txn
+
+# The keys of a delete or a Range.
+cdef struct Scan:
+    kv_slice key
+    kv_slice range_end
+    bint deletes
+    bint returns_values
+    uint64_t keys_max  # per slice, so a limit that one slice doesn't reach counts as none
 
 
 cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
@@ -96,18 +108,15 @@ cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
     cdef uint64_t decoding = WORK_STEP + body.n // DECODED_PER_WORK
     count_work(decoding)
     estimator.until = work_done() + max(decoding, <uint64_t>SLICE_WORK)
-    estimator.deletes_seen = 0
+    estimator.scans_seen = 0
 
 
-cdef int measure_key(
-    const Estimator *estimator, const IndexIter *it, bint prev_kv, uint64_t *size
-) except? -1:
-    """Adds the iterator's key, which is live, to *size. Returns REC_*."""
+cdef uint64_t measure_removal(
+    const Estimator *estimator, const IndexIter *it, uint64_t *size
+) except? 0:
+    """Adds a key's removal and events to *size. Returns how often those copy its record."""
     cdef InterestIndex watched = <InterestIndex>estimator.watched
-    cdef uint64_t kv_copies = RESPONSE_COPIES if prev_kv and estimator.has_response else 0
     cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + it.key.n)
-    cdef Record record
-    cdef int rc
     size[0] += BYTES_PER_KEY + KEY_COPIES * it.key.n
     watched.find(it.key)
     count_work(watched.found.size())
@@ -116,8 +125,21 @@ cdef int measure_key(
     for interest in watched.found:
         if interest.prevs:  # the event is encoded once more, with prev_kv
             size[0] += event_bytes
-            kv_copies += EVENT_COPIES
-            break
+            return EVENT_COPIES
+    return 0
+
+
+cdef int measure_key(
+    const Estimator *estimator, const IndexIter *it, const Scan *scan, uint64_t *size
+) except? -1:
+    """Adds the iterator's key, which is live, to *size. Returns REC_*."""
+    cdef uint64_t kv_copies = RESPONSE_COPIES if scan.returns_values else 0
+    cdef Record record
+    cdef int rc
+    if scan.deletes:
+        kv_copies += measure_removal(estimator, it, size)
+    elif not scan.returns_values:
+        size[0] += RESPONSE_COPIES * (BYTES_PER_BARE_KEY + it.key.n)
     cdef uint64_t kv_bytes = entry_kv_bytes(it.key.n, &it.entry)
     if kv_copies and kv_bytes == 0:
         rc = read_head(it.ops, it.txn, it.entry.mod_main, it.entry.mod_sub, &record)
@@ -128,17 +150,19 @@ cdef int measure_key(
     return REC_OK
 
 
-cdef int add_keys(Estimator *estimator, const DeleteReq *delete, uint64_t *size) except -1:
-    """Adds the delete's keys from `next_key` on. It leaves `next_key` empty at their end."""
+cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except -1:
+    """Adds the scan's keys from `next_key` on. It leaves `next_key` empty at their end."""
     cdef DeleteEstimate *estimate = estimator.estimate
     cdef kv_slice start = kv_slice(estimate.next_key.data(), estimate.next_key.size())
+    cdef uint64_t keys = 0
     cdef IndexIter it
-    iter_init(&it, estimator.ops, estimator.txn, start, delete.range_end)
+    iter_init(&it, estimator.ops, estimator.txn, start, scan.range_end)
     cdef int rc = iter_next(&it)
     while rc == REC_OK:
         if entry_is_live(&it.entry):
-            rc = measure_key(estimator, &it, delete.prev_kv, size)
-        rc = rc or iter_next(&it)
+            rc = measure_key(estimator, &it, scan, size)
+            keys += 1
+        rc = rc or (iter_next(&it) if keys < scan.keys_max else <int>REC_NONE)
         if work_done() >= estimator.until:
             break
     estimate.next_key.clear()
@@ -150,18 +174,42 @@ cdef int add_keys(Estimator *estimator, const DeleteReq *delete, uint64_t *size)
     return ESTIMATE_PAUSED if work_done() >= estimator.until else CODE_OK
 
 
-cdef int add_delete(Estimator *estimator, const DeleteReq *delete, uint64_t *size) except -1:
+cdef int add_scan(Estimator *estimator, const Scan *scan, uint64_t *size) except -1:
     cdef DeleteEstimate *estimate = estimator.estimate
-    cdef size_t index = estimator.deletes_seen
+    cdef size_t index = estimator.scans_seen
     cdef int code = CODE_OK
-    estimator.deletes_seen += 1
+    estimator.scans_seen += 1
     if index == estimate.deletes.size():  # no slice has got this far
         estimate.deletes.push_back(0)
-        estimate.next_key.assign(delete.key.p, delete.key.p + delete.key.n)
+        estimate.next_key.assign(scan.key.p, scan.key.p + scan.key.n)
     if index == estimate.deletes.size() - 1 and not estimate.next_key.empty():
-        code = add_keys(estimator, delete, &estimate.deletes[index])
+        code = add_keys(estimator, scan, &estimate.deletes[index])
     size[0] += estimate.deletes[index]
     return CODE_DELETE_TOO_LARGE if size[0] > estimator.bytes_max else code
+
+
+cdef int add_delete(Estimator *estimator, const DeleteReq *delete, uint64_t *size) except -1:
+    cdef Scan scan = Scan(
+        key=delete.key,
+        range_end=delete.range_end,
+        deletes=True,
+        returns_values=delete.prev_kv and estimator.has_response,
+        keys_max=UINT64_MAX,
+    )
+    return add_scan(estimator, &scan, size)
+
+
+cdef int add_range(Estimator *estimator, const RangeReq *request, uint64_t *size) except -1:
+    if request.count_only or not estimator.has_response:
+        return CODE_OK
+    cdef Scan scan = Scan(
+        key=request.key,
+        range_end=request.range_end,
+        deletes=False,
+        returns_values=not request.keys_only,
+        keys_max=<uint64_t>request.limit if request.limit > 0 else UINT64_MAX,
+    )
+    return add_scan(estimator, &scan, size)
 
 
 cdef int add_branch(Estimator *estimator, const Op *ops, size_t count, uint64_t *size) except -1:
@@ -170,6 +218,8 @@ cdef int add_branch(Estimator *estimator, const Op *ops, size_t count, uint64_t 
     for i in range(count):
         if ops[i].kind == OP_DELETE_RANGE:
             code = add_delete(estimator, ops[i].body.delete_req, size)
+        elif ops[i].kind == OP_RANGE:
+            code = add_range(estimator, ops[i].body.range_req, size)
         elif ops[i].kind == OP_TXN:
             code = add_txn(estimator, ops[i].body.txn_req, size)
         if code != CODE_OK:
@@ -253,7 +303,7 @@ cdef int estimate_step(
         bytes_max=bytes_max,
         has_response=kind != KIND_TXN_BATCH,
         until=0,
-        deletes_seen=0,
+        scans_seen=0,
     )
     cdef DeleteReq delete
     cdef LeaseReq lease

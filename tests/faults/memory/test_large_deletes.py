@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode import delete, get
 from kvnode.base.codes import Code
 from kvnode.base.errors import AppliedError, RequestError
 from kvnode.base.limits import MIB
@@ -66,6 +67,14 @@ def test_following_the_advice_of_the_error(client: Client) -> None:
         del keys[: delete_most(client, keys)]
     client.put("k/last", "v")
     assert client.delete("k/", prefix=True).deleted == 1
+
+
+@pytest.mark.slow(seconds=10)
+def test_reading_and_clearing_large_values(client: Client) -> None:
+    fill(client, 0, 250, key_bytes=20, value_bytes=600_000)
+    with pytest.raises(RequestError, match="delete smaller ranges"):
+        client.txn(then=[get("k/", prefix=True), delete("k/", prefix=True)], timeout=15)
+    assert client.delete("k/", prefix=True).deleted == 250
 
 
 @pytest.mark.slow(seconds=30)

@@ -105,7 +105,7 @@ def test_a_delete_that_does_not_fit_is_refused(site: Site, delete: Request) -> N
 
 
 def test_what_only_looks_large_is_accepted(site: Site) -> None:
-    assert site.run(Txn(success=(Range(b"a", b"d"), A), failure=(B,))) == [Code.OK]
+    assert site.run(Txn(success=(Range(b"a", b"d", limit=5), A), failure=(B,))) == [Code.OK]
     assert site.run(BOTH) == [Code.OK], "deleted keys don't count"
 
 
@@ -163,6 +163,22 @@ def test_values_count_if_they_are_returned(site: Site) -> None:
     assert site.finish(Delete(b"v2", b"w", prev_kv=True)) == Code.OK
     assert site.finish(Put(b"v2", bytes(70_000))) == Code.OK  # the index does not have this size
     assert site.finish(Delete(b"v2", b"w", prev_kv=True)) == Code.DELETE_TOO_LARGE
+
+
+@pytest.mark.parametrize(
+    ("read", "code"),
+    [
+        (Range(b"v", b"w"), Code.DELETE_TOO_LARGE),
+        (Range(b"v", b"w", limit=3), Code.DELETE_TOO_LARGE),
+        (Range(b"v", b"w", limit=2), Code.OK),
+        (Range(b"v", b"w", keys_only=True), Code.OK),
+        (Range(b"c", b"w", keys_only=True), Code.DELETE_TOO_LARGE),
+        (Range(b"c", b"w", count_only=True), Code.OK),
+    ],
+)
+def test_a_read_beside_a_delete_counts_like_prev_kv(site: Site, read: Range, code: Code) -> None:
+    assert site.run(*(Put(b"v%d" % n, bytes(20_000)) for n in range(3))) == [Code.OK] * 3
+    assert site.finish(Txn(success=(read, Delete(b"v", b"w")))) == code
 
 
 @pytest.mark.parametrize(
