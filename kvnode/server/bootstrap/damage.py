@@ -1,7 +1,7 @@
 """Checks the small files of a member, and decides whether others can replace its database.
 
-Callers: the supervisor, the applier, `kvnode verify`. docs/design/safeguards.md says what happens
-if each file is damaged.
+Callers: the supervisor, consensus, the applier, `kvnode verify`. docs/design/safeguards.md says
+what happens if each file is damaged.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from pathlib import Path
 
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError, DiskError
+from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import decode_configuration
 from kvnode.server.bootstrap.identity import read_identity_file
 from kvnode.server.process import NodeLayout
@@ -69,11 +70,18 @@ def has_other_voters(layout: NodeLayout, counters: SharedCounters, member: int) 
     """
     if counters.get(OTHERS):
         return True
+    return voters_in_log(layout) not in (None, (member,))
+
+
+def voters_in_log(layout: NodeLayout) -> tuple[MemberID, ...] | None:
+    """Returns the voters, or None if the log can't be read. A joining member knows of none yet.
+
+    Blocking: it reads the whole log.
+    """
     disk = RealDisk()
     try:
         scan = scan_log(disk, layout.wal, index_before_log(disk, layout.wal))
     except (DiskError, OSError):
-        return False
+        return None
     scan.close(disk)
-    # The configuration of a joining member is still empty.
-    return decode_configuration(scan.state.configuration).voters != (member,)
+    return decode_configuration(scan.state.configuration).voters

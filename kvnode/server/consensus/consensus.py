@@ -61,6 +61,7 @@ from kvnode.server.consensus.safeguards.disk_monitor import DiskMonitor
 from kvnode.server.consensus.safeguards.handover import Handover
 from kvnode.server.consensus.safeguards.integrity import IntegrityMonitor
 from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard
+from kvnode.server.consensus.safeguards.report_listener import ReportListener
 from kvnode.server.consensus.safeguards.stall_monitor import StallMonitor
 from kvnode.server.consensus.startup import ConsensusIO, make_node, open_log, wait_for_applier
 from kvnode.server.consensus.upgrade import UpgradeRounds
@@ -462,6 +463,8 @@ def main(context: ProcessContext) -> None:
     set_up_child("consensus", context)
     loop = Loop()
     server = Router(context.layout.consensus_socket)
+    io = ConsensusIO(context)
+    listener = ReportListener(context, loop, io)
 
     running: Consensus | None = None
 
@@ -474,7 +477,8 @@ def main(context: ProcessContext) -> None:
 
     def on_connected(hello: ProcessHello, messages: list[LinkMessage]) -> None:
         nonlocal running
-        consensus = create_consensus(context, loop, server, hello, ConsensusIO(context))
+        listener.on_applier()
+        consensus = create_consensus(context, loop, server, hello, io)
         running = consensus
         context.heartbeats.keep_beating(
             "consensus", loop.after, lambda: consensus.wal.writer.stalled_us() / 1e6

@@ -22,7 +22,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.storage.disk.files import InUseError, read_numbers, write_checked
 from tests.cluster.versions.upgrades import kvnode
 from tests.support.faults.corruption import database_file
-from tests.support.faults.flipped_bits import flip, regions
+from tests.support.faults.flipped_bits import break_page_headers, flip, regions
 from tests.support.servers.cluster import Cluster, MemberNode, serving
 from tests.support.servers.membership import add, remove, voter
 from tests.support.servers.node import CLI, Node
@@ -184,6 +184,26 @@ def test_the_first_member_of_a_grown_cluster_repairs_itself(grown: Cluster) -> N
         client.put("k", "v")
     first.stop()
     os.truncate(database_file(first), 8192)
+    first.begin()
+    first.wait_line("this member's state is repaired")
+    with Client(first.endpoint, timeout=60) as client:
+        assert wait_until(lambda: client.range("k").kvs, retry_on=KvnodeError)[0].value == b"v"
+
+
+@pytest.mark.slow(seconds=25)
+def test_a_database_that_crashes_each_start_is_replaced_only_with_a_quorum(grown: Cluster) -> None:
+    first, second, _ = grown.nodes
+    with Client(first.endpoint, timeout=60) as client:
+        client.put("k", "v")
+    first.stop()
+    second.stop()
+    break_page_headers(database_file(first))
+    first.begin()
+    assert first.wait_end() == 1
+    first.wait_line("a process keeps exiting")
+    assert not (first.data_dir / "member/state/QUARANTINE").exists()
+
+    second.start()
     first.begin()
     first.wait_line("this member's state is repaired")
     with Client(first.endpoint, timeout=60) as client:

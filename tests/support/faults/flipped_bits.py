@@ -89,6 +89,13 @@ def flip(path: Path, offset: int, bit: int) -> None:
         os.pwrite(file.fileno(), bytes([byte ^ 1 << bit]), offset)
 
 
+def break_page_headers(path: Path) -> None:
+    """Turns every page into a branch without entries, on which LMDB aborts or reads wildly."""
+    with path.open("r+b") as file:
+        for page in range(2 * PAGE_BYTES, path.stat().st_size, PAGE_BYTES):
+            os.pwrite(file.fileno(), b"\x01\0\x10\0", page + 10)  # its flags, and its entries' end
+
+
 def scrubber_finds(state: Path) -> bool:
     with closing(open_database(state)[0]) as store:
         scrubber = Scrubber(store, 1, 0.0)

@@ -2,7 +2,7 @@
 
 Crashes of the applier only suggest a damaged database. A quarantine would stop a cluster that needs
 this member, so the supervisor asks first (server/supervisor/quorum_question). The evidence is the
-report that each member sends to all others once a second. Caller: `integrity`.
+report that each member sends to all others once a second. Callers: `integrity`, `report_listener`.
 
 Invariants:
   1. A voter counts only if it has applied all that this member's applier was given. So an entry
@@ -11,7 +11,7 @@ Invariants:
      that it doesn't work. So two members that crash together never rely on each other.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from kvnode._core.shared.counters import (
@@ -22,6 +22,7 @@ from kvnode._core.shared.counters import (
     SHORTAGE,
     SharedCounters,
 )
+from kvnode.base.integer_types import MemberID
 from kvnode.net.peers.peer_frames import HashReport
 from kvnode.raft.node import RaftNode
 from kvnode.raft.quorum import VoteResult, tally
@@ -30,6 +31,7 @@ from kvnode.server.consensus.member_links import MemberLinks
 
 TRAVEL_SECONDS = 0.5  # a report that arrives sooner may have been sent before the question
 NOT_WORKING = 0  # in place of an applied index
+Reports = Mapping[int, tuple[float, HashReport]]  # each member's latest, with its arrival time
 
 
 @dataclass
@@ -52,20 +54,33 @@ class OtherVoters:
             return self.counters.get(APPLIED)
         return NOT_WORKING
 
-    def answer(self, reports: Mapping[int, tuple[float, HashReport]]) -> None:
-        """Answer the supervisor, if it asks. `reports` has each member's latest, with its time."""
-        asked_us = self.counters.get(OTHERS_ASKED)
-        if not asked_us:
-            return
-        voters = self.node.configuration.voters
-        works = {}
-        for voter in voters:
-            arrived_at, report = reports.get(voter, (0.0, None))
-            if voter == self.node.id or self.members.is_gone(voter):
+    def answer(self, reports: Reports) -> None:
+        """Answer the supervisor, if it asks."""
+        if self.counters.get(OTHERS_ASKED):
+            voters = self.node.configuration.voters
+            absent = {self.node.id, *filter(self.members.is_gone, voters)}
+            answer_question(self.counters, voters, absent, reports, self.applier.sent_commit)
+
+
+def answer_question(
+    counters: SharedCounters,
+    voters: Sequence[MemberID],
+    absent: Collection[int],
+    reports: Reports,
+    applied_min: int,
+) -> None:
+    """Tell the supervisor whether a quorum works without the `absent` voters."""
+    asked_us = counters.get(OTHERS_ASKED)
+    if not asked_us:  # the supervisor has given up meanwhile
+        return
+    works = {}
+    for voter in voters:
+        arrived_at, report = reports.get(voter, (0.0, None))
+        if voter in absent:
+            works[voter] = False
+        elif report is not None and arrived_at >= asked_us / 1e6 + TRAVEL_SECONDS:
+            if report.quarantined or report.applied == NOT_WORKING:
                 works[voter] = False
-            elif report is not None and arrived_at >= asked_us / 1e6 + TRAVEL_SECONDS:
-                if report.quarantined or report.applied == NOT_WORKING:
-                    works[voter] = False
-                elif report.applied >= self.applier.sent_commit:
-                    works[voter] = True
-        self.counters.set(OTHERS_ANSWER, tally(voters, works).value)
+            elif report.applied >= applied_min:
+                works[voter] = True
+    counters.set(OTHERS_ANSWER, tally(voters, works).value)
