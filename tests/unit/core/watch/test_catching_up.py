@@ -67,6 +67,7 @@ def test_every_band_gets_the_space_of_a_full_stream() -> None:
     assert has_last_event(client.seen)
 
 
+@pytest.mark.slow(seconds=3)
 def test_a_slow_reader_does_not_wait_a_sweep_for_each_response() -> None:
     site = long_history(limit=200)
     slow, others = Client(site), Client(site)
