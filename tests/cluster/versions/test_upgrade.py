@@ -21,6 +21,8 @@ from kvnode.base import versions
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.versions import FORMAT
+from kvnode.server.bootstrap.data_directory import recorded_format
+from kvnode.server.process import NodeLayout
 from tests.cluster.versions.upgrades import (
     TOO_NEW,
     ask,
@@ -277,7 +279,7 @@ def test_a_migration_that_fails_its_rehearsal_changes_nothing(tmp_path: Path) ->
         ok(ask(a, "role", "add", "poison"))
         replace(NEW, *cluster.nodes)
         assert "failed its rehearsal: the migration to format" in finish(a).err
-        assert not list(tmp_path.glob("*/member/format"))
+        assert {recorded_format(NodeLayout(str(one.data_dir))) for one in cluster.nodes} == {OLD}
         replace(OLD, a)
         replace(NEW, a)
         ok(ask(a, "role", "delete", "poison"))
