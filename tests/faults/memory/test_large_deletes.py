@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -83,5 +82,8 @@ def test_generated_shapes(client: Client, seed: int, prev_kv: bool, watch_prev_k
     with client.watch("k/", prefix=True, prev_kv=watch_prev_kv) as watch:
         while keys:
             count = delete_most(client, keys, prev_kv)
-            assert [event.kv.key for event in islice(watch, count)] == keys[:count]
+            seen: list[bytes] = []
+            while len(seen) < count:
+                seen += [event.kv.key for event in watch.take(timeout=30)]
+            assert seen == keys[:count]
             del keys[:count]
