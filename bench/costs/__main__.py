@@ -21,14 +21,20 @@ from bench.costs.measured_node import MeasuredNode
 from bench.costs.search import Cost, Search
 from bench.costs.shapes import SHAPES
 from kvnode.base.codes import NEEDS
-from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, FREE_PASSES, MIB
+from kvnode.base.limits import FREE_PASSES, MIB
 
 BUDGET_SECONDS = 2
 # The free passes over a million keys. Only one of them can delete the keys.
 DELETE_SECONDS, READ_SECONDS = 7, 2
 PASSES_SECONDS = DELETE_SECONDS + (FREE_PASSES - 1) * READ_SECONDS
+CLIENTS_BYTES = 512 * MIB
 # With a memory limit, the gateway estimates deletes. This one lowers no other limit.
-FLAGS = ("--bcrypt-cost=4", "--memory-limit-bytes=16GiB", "--auth-token-ttl=3600")
+FLAGS = (
+    f"--max-all-clients-bytes={CLIENTS_BYTES}",
+    "--bcrypt-cost=4",
+    "--memory-limit-bytes=16GiB",
+    "--auth-token-ttl=3600",
+)
 
 
 def faults_of(cost: Cost, args: argparse.Namespace) -> list[str]:
@@ -85,7 +91,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--memory-mib",
         type=float,
-        default=1.2 * CLIENTS_BYTES_DEFAULT / MIB,
+        default=1.2 * CLIENTS_BYTES / MIB,
         help="the bound on the gateway's growth",
     )
     parser.add_argument("--verbose", action="store_true", help="print every case")

@@ -126,7 +126,7 @@ class OptionValues:
     )
     memory_limit_bytes: int = _size(
         0,
-        "Memory for the whole node (default: its cgroup's limit; 0 = none). Below 1.7 GiB, it "
+        "Memory for the whole node (default: its cgroup's limit; 0 = none). Below 2.2 GiB, it "
         "lowers the defaults of --memtable-bytes and of the next two flags.",
         between(0),
         etcd=False,
@@ -196,6 +196,11 @@ class OptionValues:
     )
     auto_promote: bool = _own(
         True, "Let a new member vote only once it has caught up (false: at once, as in etcd)."
+    )
+    auto_migrate: bool = _own(
+        False,
+        "If the data directory is etcd's, and this is its sole member, convert it as `kvnode "
+        "migrate` does. The original stays inside the directory.",
     )
     auto_join: bool = _own(
         False,

@@ -144,6 +144,12 @@ def test_each_alert_links_to_its_section() -> None:
             "70m",
         ),
         (
+            "KvnodeRestoreWouldAsk",
+            {"kvnode_archive_lineages": "1x60 2x20 1x60"},
+            ["50m", "100m"],
+            "70m",
+        ),
+        (
             "KvnodeArchiveLostFiles",
             {"kvnode_archive_losses_total": "0x60 1x100"},
             ["50m", "150m"],
@@ -154,6 +160,25 @@ def test_each_alert_links_to_its_section() -> None:
             {"kvnode_archive_lag_seconds": "_x30 2x30 _x30 2x30"},
             ["25m", "55m", "100m"],
             "80m",
+        ),
+        (
+            "KvnodeConnectionsNearLimit",
+            {
+                "kvnode_connections_bytes": "79x60 81x10 0x60",
+                "kvnode_connections_limit_bytes": "100x130",
+            },
+            ["50m", "80m"],
+            "65m",
+        ),
+        (
+            "KvnodeOpenFilesNearLimit",
+            {
+                "process_open_fds": "79x60 81x10 0x60",
+                "process_max_fds": "100x130",
+                "kvnode_connections_bytes": "1x130",
+            },
+            ["50m", "80m"],
+            "65m",
         ),
         (
             "KvnodeClockSkew",

@@ -422,11 +422,12 @@ cdef class Proposer:
                 code = self.charge_deletes(waiting) if waiting.needs_estimate else CODE_OK
                 if code == CODE_OK and not self.release_request(waiting):
                     break
-                progressed = True
                 if code == ESTIMATE_PAUSED:
+                    progressed = True
                     continue
                 if code != CODE_OK:
                     refusals.push_back(Refusal(waiting.ref, code))
+            progressed = True
             count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
             self.accounts.pop_waiting(account)
         return progressed

@@ -9,10 +9,9 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
-from kvnode._core.shared.counters import WAITING, SharedCounters
+from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.integer_types import Index, MemberID, Term
@@ -163,13 +162,24 @@ def open_log(context: ProcessContext, hello: ProcessHello, io: ConsensusIO) -> L
         configuration = encode_configuration(Configuration(voters))
         state = LogState(context.cluster, context.member, configuration=configuration)
         wal = Log.create(disk, path, state, segment_bytes=segment_bytes)
-    if context.config.force_new_cluster and not is_sole_member(wal, context.member):
-        index = become_sole_member(wal, context.member)
+    if context.config.force_new_cluster:
+        _force_new_cluster(wal, context.member)
+    return wal
+
+
+def _force_new_cluster(wal: Log, member: int) -> None:
+    if is_sole_member(wal, member):  # A forgotten flag must not drop the history at each start.
+        log.warning(
+            "--force-new-cluster changes nothing, because this member is already the only one. "
+            "If its directory is a restored copy, stop it and run `kvnode recover --force`, which "
+            "raises the revision and renews the store ID"
+        )
+    else:
+        index = become_sole_member(wal, member)
         log.warning(
             "--force-new-cluster: this member is now the only one",
             extra={"fields": {"index": index}},
         )
-    return wal
 
 
 def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: ConsensusIO) -> RaftNode:
@@ -191,7 +201,6 @@ def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: Consen
         snapshot_index=Index(state.snapshot_index),
         snapshot_term=Term(state.snapshot_term),
         applied=Index(applied),
-        clients_wait=partial(io.counters.get, WAITING),
         election_ticks=config.election_timeout // config.heartbeat_interval,
         pre_vote=config.pre_vote,
         tail_bytes_max=config.buffers.queue,

@@ -29,6 +29,7 @@ from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from tests.support.files.archives import wait_archived
+from tests.support.files.handmade_archives import add_snapshot
 from tests.support.paths import ROOT
 from tests.support.plugins.skips import need_programs
 from tests.support.servers.authority import Authority
@@ -435,6 +436,14 @@ def test_the_clocks_differ(operator: Operator) -> None:
 
 
 @slow
+def test_there_are_too_many_connections(operator: Operator) -> None:
+    """test_many_connections.py fills a node."""
+    section = PAGE[PAGE.index("## There are too many connections") : PAGE.index("## It is slow")]
+    for name in re.findall(r"`((?:kvnode|process)_\w+)`", section):
+        assert operator.metric(operator.nodes[0], name) >= 0, name
+
+
+@slow
 def test_it_is_slow(operator: Operator) -> None:
     (move_leader,) = BLOCKS["It is slow"]
     section = PAGE[PAGE.index("## It is slow") : PAGE.index("## Data is corrupt")]
@@ -490,6 +499,15 @@ def test_the_archive_lags(operator: Operator) -> None:
         f"until {listing.strip()} | grep '^period '; do sleep 1; done"
     )
     assert "timeline 0001-" in operator.run(follow, {"/var/backups/kvnode": operator.folder / "a"})
+
+
+@slow
+def test_a_restore_would_ask(operator: Operator) -> None:
+    (block,) = BLOCKS["A restore would ask"]
+    archive = Archive(Folder(str(operator.folder / "two")))
+    for timeline in "0001-6683e5868ba478dc", "0002-d":
+        add_snapshot(archive, 1, 1000, timeline)
+    assert "is retired" in operator.run(block, {"/var/backups/kvnode": operator.folder / "two"})
 
 
 @slow

@@ -1,5 +1,5 @@
-// Tests every API of Node's etcd3 that a single member can serve. Run it with the argument
-// HOST:PORT in a folder that contains node_modules.
+// Tests the APIs of Node's etcd3. Run it with the argument HOST:PORT,... in a folder that
+// contains node_modules.
 
 import { createRequire } from 'node:module';
 import { readFileSync } from 'node:fs';
@@ -15,7 +15,7 @@ const credentials = ETCDCTL_CACERT && {
   certChain: readFileSync(ETCDCTL_CERT),
   privateKey: readFileSync(ETCDCTL_KEY),
 };
-const options = { hosts: process.argv[2], dialTimeout: 5000, credentials };
+const options = { hosts: process.argv[2].split(','), dialTimeout: 5000, credentials };
 const client = new Etcd3(options);
 const cases = [];
 
@@ -35,6 +35,15 @@ async function until(what, holds) {
   while (!(await holds())) {
     assert.ok(Date.now() < end, `timed out: ${what}`);
     await later(30);
+  }
+}
+
+// Waits until every member has applied all acknowledged writes.
+async function settle() {
+  for (const hosts of options.hosts) {
+    const member = new Etcd3({ ...options, hosts });
+    await member.get('any');
+    member.close();
   }
 }
 
@@ -91,6 +100,7 @@ add('old-revisions', async c => {
   const put = await c.put('a').value('1');
   await c.put('a').value('2');
   assert.equal(await c.get('a').revision(put.header.revision), '1');
+  await settle();
   assert.equal(await c.get('a').serializable(true), '2');
 });
 
@@ -146,6 +156,7 @@ add('watch-from-history', async c => {
 
 add('watch-options', async c => {
   await c.put('a').value('1');
+  await settle();
   const watcher = await c.watch().key('a').withPreviousKV().only('put').create();
   const got = new Promise(resolve => watcher.on('put', (kv, before) => resolve([kv, before])));
   await c.put('a').value('2');
@@ -172,6 +183,7 @@ add('leases', async c => {
   const lease = client.lease(60);
   const id = await lease.grant();
   await c.put('a').value('1').lease(id);
+  await settle();
   const left = await client.leaseClient.leaseTimeToLive({ ID: id, keys: true });
   assert.equal(left.grantedTTL, '60');
   assert.equal(left.keys.length, 1);
@@ -242,8 +254,8 @@ add('maintenance', async () => {
   assert.match(status.version, /^3\./);
   assert.ok(Number(status.dbSize) > 0 && Number(status.raftIndex) > 0);
   const members = await client.cluster.memberList({});
-  assert.equal(members.members.length, 1);
-  assert.equal(status.leader, members.members[0].ID);
+  assert.equal(members.members.length, options.hosts.length);
+  assert.ok(members.members.some(one => one.ID === status.leader));
   assert.deepEqual((await client.maintenance.alarm({ action: 'Get', memberID: 0, alarm: 'None' })).alarms, []);
   await client.maintenance.hash();
   await client.maintenance.defragment();

@@ -35,7 +35,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import javax.net.ssl.SSLException;
 
-/** Tests every jetcd API that a single member can serve. Argument: URL. */
+/** Tests the APIs of jetcd. Argument: URLs, separated by commas. */
 final class Suite {
     private static final int SECONDS = 30;
 
@@ -43,20 +43,20 @@ final class Suite {
         void run(Suite suite) throws Exception;
     }
 
-    private final String url;
+    private final String[] urls;
     private final Client client;
     private final KV kv;
     private String prefix = "";
 
-    private Suite(String url) throws SSLException {
-        this.url = url;
-        client = builder(url).build();
+    private Suite(String endpoints) throws SSLException {
+        urls = endpoints.split(",");
+        client = builder(urls).build();
         kv = client.getKVClient();
     }
 
     /** Returns a builder that uses the certificates in the ETCDCTL_* variables, if set. */
-    private static ClientBuilder builder(String url) throws SSLException {
-        var builder = Client.builder().endpoints(url);
+    private static ClientBuilder builder(String... urls) throws SSLException {
+        var builder = Client.builder().endpoints(urls);
         var env = System.getenv();
         return !env.containsKey("ETCDCTL_CACERT") ? builder : builder.sslContext(
             tls -> tls.trustManager(new File(env.get("ETCDCTL_CACERT")))
@@ -91,6 +91,15 @@ final class Suite {
             return;
         }
         throw new AssertionError("no error, expected " + text);
+    }
+
+    /** Waits until every member has applied all acknowledged writes. */
+    private void settle() throws Exception {
+        for (String url : urls) {
+            try (Client member = builder(url).build()) {
+                get(member.getKVClient().get(key("")));
+            }
+        }
     }
 
     private long put(String name, String value) throws Exception {
@@ -174,6 +183,7 @@ final class Suite {
             get(kv.get(key(""), below().withCountOnly(true).build())).getCount(), 9L);
         var bare = get(kv.get(key(""), below().withKeysOnly(true).build()));
         equal("keys only", bare.getKvs().get(0).getValue().isEmpty(), true);
+        settle();
         var span = GetOption.builder().withRange(key("5")).withSerializable(true).build();
         equal("range", get(kv.get(key("2"), span)).getCount(), 3L);
         equal("deleted",
@@ -215,7 +225,7 @@ final class Suite {
     }
 
     private void namespace() throws Exception {
-        try (Client inside = builder(url).namespace(key("")).build()) {
+        try (Client inside = builder(urls).namespace(key("")).build()) {
             get(inside.getKVClient().put(bytes("a"), bytes("1")));
             equal("outside", value("a"), "1");
             equal("inside",
@@ -245,6 +255,7 @@ final class Suite {
             equal("live events", watching.events(1), "put a=3");
         }
         get(kv.compact(last));
+        settle();
         try (Watching late = new Watching("a", WatchOption.builder().withRevision(first))) {
             Throwable error = get(late.failed);
             if (!error.getMessage().contains("has been compacted")) {
@@ -255,6 +266,7 @@ final class Suite {
 
     private void watchOptions() throws Exception {
         put("a", "1");
+        settle();
         try (Watching puts = new Watching("a", WatchOption.builder().withNoDelete(true).withPrevKV(true));
             Watching deletes = new Watching("a", WatchOption.builder().withNoPut(true))) {
             put("a", "2");
@@ -283,6 +295,7 @@ final class Suite {
         var leases = client.getLeaseClient();
         long id = get(leases.grant(60)).getID();
         get(kv.put(key("a"), bytes("1"), PutOption.builder().withLeaseId(id).build()));
+        settle();
         var left = get(leases.timeToLive(id, LeaseOption.builder().withAttachedKeys().build()));
         equal("granted", left.getGrantedTTL(), 60L);
         equal("keys", left.getKeys(), List.of(key("a")));
@@ -325,15 +338,15 @@ final class Suite {
 
     private void maintenance() throws Exception {
         var maintenance = client.getMaintenanceClient();
-        var status = get(maintenance.statusMember(url));
+        var status = get(maintenance.statusMember(urls[0]));
         equal("version", status.getVersion().startsWith("3."), true);
         equal("sizes", status.getDbSize() > 0 && status.getRaftIndex() > 0, true);
         var members = get(client.getClusterClient().listMember()).getMembers();
-        equal("members", members.size(), 1);
-        equal("leader", status.getLeader(), members.get(0).getId());
+        equal("members", members.size(), urls.length);
+        equal("leader", members.stream().anyMatch(one -> one.getId() == status.getLeader()), true);
         equal("alarms", get(maintenance.listAlarms()).getAlarms().size(), 0);
-        get(maintenance.hashKV(url, 0));
-        get(maintenance.defragmentMember(url));
+        get(maintenance.hashKV(urls[0], 0));
+        get(maintenance.defragmentMember(urls[0]));
     }
 
     private void refusals() throws Exception {
@@ -343,7 +356,7 @@ final class Suite {
     }
 
     private Client as(String user, String password) throws SSLException {
-        return builder(url).user(bytes(user)).password(bytes(password)).build();
+        return builder(urls).user(bytes(user)).password(bytes(password)).build();
     }
 
     /** Authentication is on only while this case runs. */
