@@ -301,8 +301,8 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     cdef bint flush(self) except? True:
-        """Sends the batches. Returns True if the socket refused one, or if requests are waiting
-        for libzmq to send earlier responses, which it does not report."""
+        """Sends the batches. Returns True if the socket refused one, or if requests or streams
+        are waiting for libzmq to send earlier responses, which it does not report."""
         cdef vector[ClientConnection *] todo
         cdef bint retry = False
         cdef bint is_queued
@@ -316,10 +316,14 @@ cdef class NativeConnections(ResponseWriter):
                 conn.active = False
                 continue
             is_queued = self.charge(conn)
+            if conn.account.starved and conn.account.out_bytes <= self.accounts.one_max // 8:
+                conn.account.starved = False
+                self.caught_up.push_back(key_of(conn))
+                retry = True
             conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
-                if conn.blocked or not conn.account.waiting.empty():
+                if conn.blocked or conn.account.starved or not conn.account.waiting.empty():
                     retry = True
         return retry
 
