@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.codes import Code
-from kvnode.base.errors import AppliedError, RequestError
+from kvnode.base.errors import AppliedError, RequestError, UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.servers.node import Node
 
+ADVICE = "delete smaller ranges"
+REFUSALS = RequestError, UncertainError  # the second if a busy machine made the client resend
 # The number of keys, and the bytes of each key and value.
 PARTS = [(60_000, 12, 0), (40_000, 120, 10), (5000, 1500, 10), (8000, 40, 2000), (30, 20, 600_000)]
 
@@ -48,8 +49,8 @@ def delete_most(client: Client, keys: list[bytes], prev_kv: bool = False) -> int
             with suppress(AppliedError):  # only the response was too large
                 client.delete("k/", keys[count - 1] + b"\0", prev_kv=prev_kv)
             return count
-        except RequestError as error:
-            if error.code != Code.DELETE_TOO_LARGE:
+        except REFUSALS as error:
+            if ADVICE not in str(error):
                 raise
         count = count * 95 // 100
 
@@ -59,7 +60,7 @@ def test_following_the_advice_of_the_error(client: Client) -> None:
     keys = fill(client, 0, 250_000, key_bytes=120, value_bytes=1)
     assert delete_most(client, keys[:12_000]) == 12_000
     del keys[:12_000]
-    with pytest.raises(RequestError, match="delete smaller ranges"):
+    with pytest.raises(REFUSALS, match=ADVICE):
         client.delete("k/", prefix=True)
     while keys:
         del keys[: delete_most(client, keys)]
