@@ -31,6 +31,7 @@ HABITS = {
     "prefix_watches": Habit(3000, "N watches of different prefixes have each missed an event"),
     "json_watches": Habit(250, "N HTTP connections arrive at once, and watch with JSON"),
     "lists": Habit(400, "N lists of 1,000 keys at once share a connection"),
+    "sorts": Habit(10, "N reads at once each ask for the oldest of 70,000 keys"),
     "large_puts": Habit(200, "N puts of 100 KB at once share a connection with their watch"),
     "large_txn": Habit(
         10_000,

@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError, Message
 
 from kvnode._core.http2.python_calls import InProcessStreams, PythonCall
 from kvnode._core.shared import connection_errors
+from kvnode._core.shared.refusals import report_if_limit
 from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Caller, NodeInterface
@@ -127,6 +128,7 @@ class Reply(Caller):
             self.finish()
 
     def refuse(self, refused: Refused) -> None:
+        report_if_limit(refused.code)
         self.finish(refused.status, refused.text)
 
     def send(self, response: Message) -> None:

@@ -202,9 +202,12 @@ class NodeInterface(Protocol):
     def defragment(self, done: Done) -> None:
         """Rebuild the database and call done(code, detail) once the new database is in use."""
 
+    def wait_to_export(self, on_place: Callable[[], None]) -> Callable[[], None]:
+        """Call `on_place` later, when it may call `export`. Return how to stop waiting."""
+
     def export(self, on_chunk: Callable[[], None]) -> Export | None:
         """Start exporting the current state as an etcd database file followed by its checksum.
-        `on_chunk` is called when a chunk may be ready. Return None if no export can start now."""
+        `on_chunk` is called when a chunk may be ready. Return None without a usable database."""
 
-    def hash_keys(self, revision: int, whole: bool, done: HashDone) -> None:
+    def hash_keys(self, revision: int, whole: bool, caller: Caller, done: HashDone) -> None:
         """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""

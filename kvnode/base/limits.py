@@ -78,19 +78,18 @@ HTTP_HEADER_BYTES_MAX = 64 * KIB  # HTTP/1.1: request line and headers
 HTTP_HEADER_LINES_MAX = 500
 HTTP_HEADER_SECONDS = 30.0  # from a request's first byte to its headers' end
 HTTP_BODY_SECONDS = 60.0  # for the whole body of a single call
-HTTP_IDLE_SECONDS = 120  # keep-alive: between requests
 HTTP_STALL_SECONDS = 300.0  # for a client that stops reading its response
 HTTP_LINGER_SECONDS = 2.0  # after responding to a request that is still arriving
-WEBSOCKET_PING_SECONDS = 20.0  # a client that is silent for twice as long is dropped
+WEBSOCKET_PING_SECONDS = 20.0  # keeps proxies from closing a quiet WebSocket
 HTTP_VALUES_MAX = 200_000  # JSON values in one body
+HTTP_VALUES_PER_TXN_OP = 16  # or this many times --max-txn-ops, if that is more
 HTTP_STREAM_BYTES_MAX = 64 * KIB  # one client message in a stream (watch, keep-alive)
 HTTP_AHEAD_BYTES_MAX = 64 * KIB  # input that is read ahead before reading pauses
 HTTP_QUEUE_BYTES = 256 * KIB  # output queued for a stream before the call pauses
 GRPC_OVERHEAD_BYTES = 512 * KIB  # what etcd adds to --max-request-bytes for gRPC
 
 # Watches
-WATCHERS_MAX = 1_000_000  # per gateway
-WATCHED_KEYS_BYTES_MAX = 256 * MIB  # the keys and range ends of those watchers together
+CLIENTS_BYTES_PER_WATCHER = 256  # --max-all-clients-bytes allows one watcher for each of these
 WATCH_SLICE_WORK = 10_000  # about 1 ms of the watch hub, in units of 100 ns
 WATCH_SLICE_BYTES = 256 * KIB  # events per slice; the current revision is completed
 

@@ -15,6 +15,7 @@ Invariants:
 3. A batch is kept until it is answered or given up, and is resent if consensus restarts. That is
    safe because it changes nothing but the expiry times of leases.
 4. At most `open_max` requests are held. A client that does not read its responses loses its stream.
+   Its listings are dropped, and start again when it has read.
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
    listing all leases requires read access to all their keys. This member's database decides.
 6. Users take turns. A user's keep-alives wait, in order, once it has had its share of a turn. Its
@@ -52,6 +53,7 @@ from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport check_memory
 from kvnode._core.shared.codes cimport (
+    CODE_CANCELLED,
     CODE_OK,
     CODE_STOPPED,
     CODE_TOO_MANY_REQUESTS,
@@ -140,10 +142,11 @@ cdef class LeaseCalls(MethodHandler):
         dict replied  # by token: batches that wait for this member's database
         object jobs  # a deque for each user; the first user is next
         ListingJob large  # the one listing that may exceed LARGE_BYTES
+        dict blocked  # by call: requests that wait for their clients to read
         dict callbacks  # (done, is_wanted)
         uint64_t last_callback
         readonly uint64_t next_token
-        readonly uint64_t open_count  # unanswered requests
+        readonly uint64_t open_count  # unanswered requests, without the blocked ones
         readonly uint64_t keep_alives  # received so far
         uint64_t open_max
         RespHeader head
@@ -169,6 +172,7 @@ cdef class LeaseCalls(MethodHandler):
         self.sent = {}
         self.replied = {}
         self.jobs = OrderedDict()
+        self.blocked = {}
         self.callbacks = {}
         self.next_token = 1
 
@@ -237,10 +241,13 @@ cdef class LeaseCalls(MethodHandler):
         cdef int code = decode_lease(p, n, &decoded)
         if code:
             return self.refuse(request, code)
-        if self.open_count >= self.open_max or (is_stream and self.cannot_respond(request)):
+        if self.open_count + len(self.blocked) >= self.open_max or (is_stream and self.cannot_respond(request)):
             return self.refuse(request, CODE_TOO_MANY_REQUESTS)
         request.lease = decoded.id
         request.keys = decoded.keys
+        return self.add_request(request, method)
+
+    cdef int add_request(self, LeaseRequest request, int method) except -1:
         self.queued[method].push_back(request)
         if method == KEEP_ALIVE:
             self.keep_alives += 1
@@ -262,7 +269,12 @@ cdef class LeaseCalls(MethodHandler):
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
         self.streams.erase(key_of(call))
+        self.blocked.pop(key_of(call), None)
         return 0
+
+    cdef int on_space(self, CallHandle call, int method) except -1:
+        request = self.blocked.pop(key_of(call), None)
+        return 0 if request is None else self.add_request(request, method)
 
     # --- frames to and from consensus -----------------------------------------------------------
 
@@ -387,6 +399,8 @@ cdef class LeaseCalls(MethodHandler):
         while self.jobs:
             for job in self.jobs.popitem()[1]:
                 self.end_job(job, code)
+        while self.blocked:
+            self.refuse(self.blocked.popitem()[1], code)
 
     def on_response(self, bytes payload not None) -> None:
         """Handles KEPT, LEASE_TIMES_OK or LEASE_IDS_OK. Raises DecodeError if it is malformed."""
@@ -444,9 +458,13 @@ cdef class LeaseCalls(MethodHandler):
         return 0
 
     cdef bint step_job(self, ListingJob job, RangeReader reader) except -1:
-        """Runs a slice unless it has to wait. Returns whether the request has been answered."""
-        if self.cannot_respond(job.request):
-            self.end_job(job, CODE_TOO_MANY_REQUESTS)
+        """Runs a slice unless it has to wait. Returns whether the job has ended."""
+        if self.is_gone(job.request):
+            self.end_job(job, CODE_CANCELLED)
+            return True
+        if not job.request.callback and self.calls.request_space(job.request.call) <= 0:
+            self.forget_job(job)
+            self.blocked[key_of(job.request.call)] = job.request
             return True
         if job.listing.held_bytes > LARGE_BYTES:
             if self.large is not None and self.large is not job:
@@ -457,11 +475,14 @@ cdef class LeaseCalls(MethodHandler):
         self.end_job(job, job.listing.code)
         return True
 
-    cdef int end_job(self, ListingJob job, int code) except -1:
-        cdef kv_buf *fields = &job.listing.out
+    cdef void forget_job(self, ListingJob job) noexcept:
         self.open_count -= 1
         if self.large is job:
             self.large = None
+
+    cdef int end_job(self, ListingJob job, int code) except -1:
+        cdef kv_buf *fields = &job.listing.out
+        self.forget_job(job)
         if code:
             return self.refuse(job.request, code)
         check_memory(fields.err)
@@ -471,10 +492,9 @@ cdef class LeaseCalls(MethodHandler):
 
     # --- responses ------------------------------------------------------------------------------
 
-    cdef bint cannot_respond(self, LeaseRequest request) noexcept:
-        """Whether the client is gone or is not reading its responses."""
+    cdef bint is_gone(self, LeaseRequest request) noexcept:
         if not request.callback:
-            return self.calls.request_space(request.call) <= 0
+            return not self.calls.alive(request.call)
         is_wanted = self.callbacks[request.callback][1]
         return is_wanted is not None and not is_wanted()
 

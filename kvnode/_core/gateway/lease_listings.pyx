@@ -18,6 +18,7 @@ from kvnode._core.txn.writer cimport next_key, push_key
 from kvnode._core.shared.codes cimport CODE_OK, CODE_REQUEST_TOO_LARGE
 from kvnode._core.shared.work cimport BYTES_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_done
 
+from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.limits import LEASE_KEYS_BYTES_MAX
 
 
@@ -86,7 +87,10 @@ cdef class KeyListing(Listing):
         check_memory(self.keys.err or self.order.err)
         self.at.sub += 1
         self.held_bytes = self.keys.n
-        return CODE_REQUEST_TOO_LARGE if self.held_bytes > LEASE_KEYS_BYTES_MAX else CODE_OK
+        if self.held_bytes > LEASE_KEYS_BYTES_MAX:
+            report_refused_call("its lease has too many keys to list: read them with a Range")
+            return CODE_REQUEST_TOO_LARGE
+        return CODE_OK
 
     cdef bint step(self, Admission admission, RangeReader reader, uint32_t user) except -1:
         cdef void *listing = <void *> self

@@ -112,6 +112,7 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 
+from kvnode._core.shared.refusals import report_dropped_response
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
     GRPC_OVERHEAD_BYTES,
@@ -750,6 +751,7 @@ cdef class Proposer:
         cdef bint too_large = <int64_t> n > self.response_max or self.accounts.above_share(n)
         if too_large and ref.account != NODE_ACCOUNT:
             # The write was executed, but its response is too large to hold.
+            report_dropped_response()
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 

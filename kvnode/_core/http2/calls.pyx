@@ -13,6 +13,7 @@ from libc.stdlib cimport free, malloc
 
 from kvnode._core.shared.codes cimport CODE_COUNT, CODE_MALFORMED, CODE_OK
 
+from kvnode._core.shared.refusals import report_if_limit
 from kvnode.base.codes import STATUS
 
 cdef list statuses = [(int(STATUS[code][0]), STATUS[code][1].encode()) for code in sorted(STATUS)]
@@ -87,6 +88,8 @@ cdef class CallTransport:
     cdef int finish_code(self, CallHandle call, int code, bint streaming=False) except -1:
         if code == CODE_OK:
             return self.finish(call, GRPC_OK, b"")
+        if self.alive(call):
+            report_if_limit(code)
         status, text = status_of(code)
         if code == CODE_MALFORMED:  # grpc-go's texts
             status = GRPC_INTERNAL

@@ -27,6 +27,7 @@ from kvnode._core.http2.stream_state cimport metadata_of, write_prefix
 from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 
 from kvnode._core.shared import connection_errors
+from kvnode._core.shared.refusals import report_refused_call
 
 cdef enum:
     HANDLER_BYTES = 4096  # the Python objects of one call
@@ -316,6 +317,7 @@ cdef class LocalCall(LocalClient):
             too_large = self.left > <size_t> self.streams.accounts.one_max
             if too_large and not stream.route.server_streams:
                 # Python would decode it in one turn, into several times its size.
+                report_refused_call("its JSON response is too large: raise --max-client-bytes")
                 self.cancel()
                 self.run(
                     self.on_end,

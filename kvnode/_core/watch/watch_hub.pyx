@@ -43,7 +43,7 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
-from libc.stdint cimport INT64_MAX, INT64_MIN, UINT64_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, UINT64_MAX, uint8_t
 from libc.string cimport memset
 from libcpp.utility cimport pair
 
@@ -94,12 +94,11 @@ from kvnode._core.watch.watch_structs cimport (
 )
 from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, SharedResponse
 
+from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import (
     WATCH_SLICE_BYTES,
     WATCH_SLICE_WORK,
-    WATCHED_KEYS_BYTES_MAX,
-    WATCHERS_MAX,
 )
 
 cdef enum:
@@ -166,8 +165,8 @@ cdef class WatchHub:
         size_t slice_bytes=WATCH_SLICE_BYTES,
         size_t fragment_bytes=1 << 21,
         uint64_t progress_us=600_000_000,
-        size_t watchers_max=WATCHERS_MAX,
-        size_t interest_bytes_max=WATCHED_KEYS_BYTES_MAX,
+        size_t watchers_max=SIZE_MAX,
+        size_t interest_bytes_max=SIZE_MAX,
     ):
         self.calls = calls
         self.index = InterestIndex(seed)
@@ -278,6 +277,7 @@ cdef class WatchHub:
             return b"mvcc: duplicate watch ID provided on the WatchStream"
         cdef size_t interest_bytes = self.interest_bytes + request.key.n + end.n
         if self.ids >= self.watchers_max or interest_bytes > self.interest_bytes_max:
+            report_refused_call("there are too many watches: raise --max-all-clients-bytes")
             return b"etcdserver: too many requests"
         if request.watch_id == 0:
             while stream.watchers.count(stream.next_id):

@@ -24,8 +24,6 @@ ROOT = "root"
 ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
 CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 """The kinds of requests that go through the log."""
-PASSWORD_KINDS = {Kind.AUTHENTICATE, Kind.USER_ADD, Kind.USER_CHANGE_PASSWORD}
-"""The kinds of requests that wait for bcrypt, which can take minutes in a crowd."""
 
 
 def propose(kind: int, node: NodeInterface, request: Message, reply: Reply) -> None:

@@ -101,7 +101,7 @@ def hash_all(node: NodeInterface, request: Message, reply: Reply) -> None:
     def respond(result: HashOfKeys) -> Message:
         return rpcpb.HashResponse(header=_header_of(node, result), hash=result.crc)
 
-    node.hash_keys(revision=0, whole=True, done=reply.then(respond))
+    node.hash_keys(revision=0, whole=True, caller=reply, done=reply.then(respond))
 
 
 def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> None:
@@ -115,13 +115,17 @@ def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> 
             hash_revision=result.revision,
         )
 
-    node.hash_keys(request.revision, whole=False, done=reply.then(respond))
+    node.hash_keys(request.revision, whole=False, caller=reply, done=reply.then(respond))
 
 
 def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
     """Stream this member's state as an etcd database file, then the file's SHA-256. As in etcd,
     there is no read index, so this works without a leader."""
+    stop_waiting = node.wait_to_export(lambda: reply.run(_send_snapshot, node, reply))
+    reply.when_disconnected(stop_waiting)
 
+
+def _send_snapshot(node: NodeInterface, reply: Reply) -> None:
     def send_chunks() -> None:
         assert export is not None
         while reply.open and reply.call.send_window() > 0:

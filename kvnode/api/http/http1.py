@@ -27,7 +27,7 @@ from typing import Any
 import h11
 
 from kvnode._core.admission.memory_accounts import AccountHolder
-from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared import connection_errors, metrics, refusals
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import (
     App,
@@ -38,7 +38,7 @@ from kvnode.api.http.asgi import (
     request_cost,
     text_response,
 )
-from kvnode.api.http.json_gateway import body_bytes_max, body_too_large
+from kvnode.api.http.json_gateway import body_bytes_max, refuse_large_body
 from kvnode.api.http.site import Site
 from kvnode.base import limits
 from kvnode.base.connections.authors import author_of
@@ -50,6 +50,8 @@ _SEPARATOR_BYTES = len(b": \r\n")  # of a header line
 _BLANK_LINE = re.compile(rb"\n\r?\n")
 _ORIGIN = re.compile(rb"https?://[^/?]*", re.IGNORECASE)
 """The start of an absolute request target, as clients send it to a proxy."""
+
+_LIMIT_REASONS = {408: "its headers did not arrive in time", 431: refusals.LARGE_HEADERS}
 
 REASONS = {status.value: status.phrase.encode() for status in HTTPStatus}
 REASONS[499] = b"Client Closed Request"
@@ -128,7 +130,7 @@ class Http1Connection(asyncio.Protocol):
         self.charge(self.buffered_bytes + len(data))
         self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
-            metrics.CLIENTS_ENDED.add()
+            refusals.report_ended_client(refusals.NO_MEMORY)
             self.transport.abort()
             return
         self._feed(data)
@@ -171,6 +173,7 @@ class Http1Connection(asyncio.Protocol):
         """Close the connection if the client has read nothing since the last check."""
         unsent = self.transport.get_write_buffer_size()
         if unsent_before is not None and unsent >= unsent_before:
+            refusals.report_ended_client(refusals.NOT_READING)
             self.transport.abort()
         else:
             self.stall_timer = self.loop.call_later(
@@ -236,6 +239,7 @@ class Http1Connection(asyncio.Protocol):
 
     def _start_next_request(self) -> bool:
         """Prepare for the next request. Return whether there is more input to parse."""
+        self._cancel_timer()
         self.exchange = None
         pipelined = self._unparsed()
         self.parser = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)
@@ -281,7 +285,7 @@ class Http1Connection(asyncio.Protocol):
                 return
             app = text_response(405, "Method Not Allowed")
         elif length > self.body_bytes_max and not chunked:
-            app = body_too_large(self.body_bytes_max).response
+            app = refuse_large_body(self.body_bytes_max).response
         keep_alive = b"keep-alive" in connection if http10 else b"close" not in connection
         awaits_continue = self.parser.they_are_waiting_for_100_continue and (length > 0 or chunked)
         self.exchange = Http1Exchange(self, scope, http10, keep_alive, awaits_continue)
@@ -314,8 +318,8 @@ class Http1Connection(asyncio.Protocol):
             return
         self.pipelined_bytes = 0
         self.transport.resume_reading()
-        # This timer also limits how long the rest of an unread body may take.
-        self._set_timer(limits.HTTP_IDLE_SECONDS, self._end)
+        if self.exchange.request is RequestState.ARRIVING:  # the rest of an unread body
+            self._set_timer(limits.HTTP_BODY_SECONDS, self._end)
         self._read()
 
     # --- closing --------------------------------------------------------------------------------
@@ -334,6 +338,8 @@ class Http1Connection(asyncio.Protocol):
 
     def refuse(self, status: int) -> None:
         """Send an error for a request that is malformed or can't be completed, and close."""
+        if status in _LIMIT_REASONS:
+            refusals.report_refused_call(_LIMIT_REASONS[status])
         if self.exchange is not None:
             self.exchange.disconnect()
         # Once a response has started, truncating it is the only way to signal an error.

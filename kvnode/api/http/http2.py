@@ -13,7 +13,7 @@ import asyncio
 
 from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.http2.web_calls import WebCall
-from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared import connection_errors, metrics, refusals
 from kvnode.api.http.asgi import (
     App,
     AsgiEvent,
@@ -83,6 +83,7 @@ class Http2Exchange:
             try:
                 await asyncio.wait_for(self.changed.wait(), HTTP_STALL_SECONDS)
             except TimeoutError:
+                refusals.report_refused_call(refusals.NOT_READING)
                 call.abort()
 
 

@@ -39,6 +39,7 @@ from google.protobuf.message import Message
 from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.shared.connection_errors import log
+from kvnode._core.shared.refusals import report_refused_call
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi, json_mapping
 from kvnode.api.http.asgi import JSON, DisconnectedError, HttpResponse, Receive, Scope, Send
@@ -144,7 +145,13 @@ def body_bytes_max(config: Config) -> int:
     return 2 * (config.max_request_bytes + limits.GRPC_OVERHEAD_BYTES)
 
 
-def body_too_large(limit: int) -> BodyError:
+def body_values_max(config: Config) -> int:
+    """Return how many JSON values a body may have. A parsed one takes about 100 bytes."""
+    return max(limits.HTTP_VALUES_MAX, limits.HTTP_VALUES_PER_TXN_OP * config.max_txn_ops)
+
+
+def refuse_large_body(limit: int) -> BodyError:
+    report_refused_call("its body is too large: raise --max-request-bytes")
     return BodyError(413, f"the body exceeds the limit of {limit} bytes", Grpc.RESOURCE_EXHAUSTED)
 
 
@@ -174,8 +181,11 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     return metadata, timeout
 
 
-async def parse(kind: type[Message], body: bytes | bytearray, holder: AccountHolder) -> bytes:
+async def parse(
+    kind: type[Message], body: bytes | bytearray, holder: AccountHolder, config: Config
+) -> bytes:
     """Convert a JSON body to an encoded message. Raises Refused or DisconnectedError."""
+    loop = asyncio.get_running_loop()
 
     def count_values() -> int:
         """Count without parsing: each value follows a comma or an opening bracket."""
@@ -184,13 +194,15 @@ async def parse(kind: type[Message], body: bytes | bytearray, holder: AccountHol
     def convert() -> bytes:
         if len(body) > THREAD_BYTES and holder.evict is None:
             raise DisconnectedError  # the body has waited, and nobody is charged for it any more
-        if count_values() > limits.HTTP_VALUES_MAX:
+        if count_values() > body_values_max(config):
+            reason = "its body has too many values: raise --max-txn-ops"
+            loop.call_soon_threadsafe(report_refused_call, reason)
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the body has too many values")
         return json_mapping.decode(kind, bytes(body)).SerializeToString()
 
     if len(body) <= THREAD_BYTES and count_values() <= THREAD_VALUES:
         return convert()
-    return await asyncio.get_running_loop().run_in_executor(_PARSER, convert)
+    return await loop.run_in_executor(_PARSER, convert)
 
 
 @contextmanager
@@ -203,11 +215,16 @@ def charged_to(holder: AccountHolder, size: int) -> Iterator[None]:
         holder.add(-size)
 
 
-async def wait_for_memory(holder: AccountHolder) -> None:
-    """Wait until the client may go on with a large request."""
+async def wait_for_memory(holder: AccountHolder, timeout: asyncio.Timeout) -> None:
+    """Wait until the client may go on with a large request. Its `timeout` pauses meanwhile."""
     resumed = asyncio.Event()
     if holder.wait_if_congested(resumed.set):
+        now, deadline = asyncio.get_running_loop().time, timeout.when()
+        assert deadline is not None
+        seconds_left = deadline - now()
+        timeout.reschedule(None)
         await resumed.wait()
+        timeout.reschedule(now() + seconds_left)
 
 
 async def in_slices(items: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -236,6 +253,7 @@ async def parse_stream(kind: type[Message], receive: Receive) -> AsyncIterator[b
                     yield message.SerializeToString()
             pending = text[at:].encode("utf-8", "surrogateescape")
         if len(pending) > limits.HTTP_STREAM_BYTES_MAX:
+            report_refused_call("a message in its JSON stream is too large")
             raise Refused(Grpc.RESOURCE_EXHAUSTED, "the message is too large")
 
 
@@ -297,19 +315,20 @@ class JsonGateway:
         body = bytearray()
         size = 0
         try:
-            async with asyncio.timeout(limits.HTTP_BODY_SECONDS):
+            async with asyncio.timeout(limits.HTTP_BODY_SECONDS) as timeout:
                 async for chunk in asgi.body_chunks(call.receive):
                     body += chunk
                     size += len(chunk)
                     holder.add(len(chunk))
                     if size > self.bytes_max:
-                        raise body_too_large(self.bytes_max)
+                        raise refuse_large_body(self.bytes_max)
                     if size > limits.HTTP_AHEAD_BYTES_MAX:
-                        await wait_for_memory(holder)
+                        await wait_for_memory(holder, timeout)
         except TimeoutError:
+            report_refused_call("its body did not arrive in time")
             raise BodyError(408, "the body did not arrive in time") from None
         else:
-            request = await parse(call.rpc.request, body, holder)
+            request = await parse(call.rpc.request, body, holder, self.site.config)
             body.clear()
             await call.serve_unary(request)
         finally:
@@ -492,10 +511,11 @@ class JsonCall:
             else:
                 body = await anext(asgi.body_chunks(self.receive))
                 with charged_to(self.holder, len(body)):
-                    request = await parse(rpc.request, body, self.holder)
+                    request = await parse(rpc.request, body, self.holder, self.site.config)
                 raw = await self.invoke(request)
                 # The response is a single message, and sending it makes six copies.
                 if len(raw) > self.holder.accounts.one_max // 4:
+                    report_refused_call("its JSON response is too large: raise --max-client-bytes")
                     raise Refused(
                         Grpc.RESOURCE_EXHAUSTED,
                         "the response is too large for a WebSocket: use POST, or set a limit",

@@ -8,7 +8,9 @@ Invariants:
   1. Nothing is read until the application has accepted the handshake.
   2. The client is charged for all input that the application has not received, and for all output
      that is unsent.
-  3. A client that neither sends nor reads anything for two ping intervals is disconnected.
+  3. A silent client is disconnected if it leaves output unread for HTTP_STALL_SECONDS, or a closing
+     connection open for two ping intervals. It need not answer pings, because many libraries do
+     that only while their program reads.
 """
 
 from __future__ import annotations
@@ -20,20 +22,21 @@ from collections import deque
 from typing import Any
 
 from websockets.datastructures import Headers
-from websockets.exceptions import InvalidHeader
+from websockets.exceptions import InvalidHeader, PayloadTooBig
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Request, Response
 from websockets.protocol import SEND_EOF, State
 from websockets.server import ServerProtocol
 
 from kvnode._core.admission.memory_accounts import AccountHolder
-from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared import connection_errors, refusals
 from kvnode.api.calls import spawn
 from kvnode.api.http.asgi import App, AsgiEvent, DisconnectedError, Scope
 from kvnode.base import limits
 
 SLICE_BYTES = 2048
 SLICE_SECONDS = 0.001
+STALL_INTERVALS = int(limits.HTTP_STALL_SECONDS / limits.WEBSOCKET_PING_SECONDS)
 FRAMING_BYTES = 14
 """The longest header of a frame."""
 MESSAGE_BYTES = 64
@@ -111,7 +114,7 @@ class WebSocket(asyncio.Protocol):
         self._charge()
         self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
-            metrics.CLIENTS_ENDED.add()
+            refusals.report_ended_client(refusals.NO_MEMORY)
             self.transport.abort()
 
     def pause_writing(self) -> None:
@@ -155,11 +158,14 @@ class WebSocket(asyncio.Protocol):
 
     def _check_silence(self, unsent_before: int) -> None:
         unsent = self.transport.get_write_buffer_size()
-        self.silent_intervals = 0 if unsent < unsent_before else self.silent_intervals + 1
-        if self.silent_intervals > 1:
+        is_open = self.protocol.state is State.OPEN
+        keeps_up = unsent < unsent_before or (is_open and not unsent)
+        self.silent_intervals = 0 if keeps_up else self.silent_intervals + 1
+        if self.silent_intervals > (STALL_INTERVALS if is_open else 1):
+            refusals.report_ended_client(refusals.NOT_READING)
             self.transport.abort()
             return
-        if self.protocol.state is State.OPEN:
+        if is_open:
             self.protocol.send_ping(b"")
             self._flush()
         self.timer = self.loop.call_later(
@@ -182,6 +188,8 @@ class WebSocket(asyncio.Protocol):
             del self.unparsed[:SLICE_BYTES]
             self.parser_bytes += len(data)
             self.protocol.receive_data(data)
+            if isinstance(self.protocol.parser_exc, PayloadTooBig):
+                refusals.report_ended_client("a message in its WebSocket is too large")
             try:
                 for frame in self.protocol.events_received():
                     assert isinstance(frame, Frame)

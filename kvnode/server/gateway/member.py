@@ -18,7 +18,7 @@ from kvnode._core.shared.counters import (
     TERM,
 )
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
-from kvnode.api.node import ChangeDone, Done, HashDone, MemberFacts, describe_stalls
+from kvnode.api.node import Caller, ChangeDone, Done, HashDone, MemberFacts, describe_stalls
 from kvnode.base.codes import Code
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system.clock import random_u64
@@ -177,16 +177,19 @@ class LocalMember:
             silences=silences,
         )
 
+    def wait_to_export(self, on_place: Callable[[], None]) -> Callable[[], None]:
+        return self.exports.wait_for_place(on_place)
+
     def export(self, on_chunk: Callable[[], None]) -> RunningExport | None:
         if self.view.store is None or self.counters.get(QUARANTINE):
             return None
         return self.exports.start(on_chunk)
 
-    def hash_keys(self, revision: int, whole: bool, done: HashDone) -> None:
+    def hash_keys(self, revision: int, whole: bool, caller: Caller, done: HashDone) -> None:
         if self.counters.get(QUARANTINE):
             done(Code.QUARANTINED, None)
         else:
-            self.hashes.add(revision, whole, done)
+            self.hashes.add(revision, whole, caller, done)
 
     # --- requests to the node's other processes -------------------------------------------------
 

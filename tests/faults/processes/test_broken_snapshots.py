@@ -10,7 +10,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -112,23 +111,21 @@ def test_a_full_disk(
         assert not list(disk.iterdir())
 
 
-def test_cancelled_snapshots_release_their_slots(world: World) -> None:
+def test_further_snapshots_wait_for_a_place(world: World) -> None:
     with grpc.insecure_channel(world.node.address) as channel:
         call = channel.unary_stream("/etcdserverpb.Maintenance/Snapshot")
         streams = [call(b"") for _ in range(EXPORTS_MAX)]
         for stream in streams:
             next(stream)
-        with pytest.raises(grpc.RpcError):
-            next(call(b""))
-        for stream in streams:
+        impatient, *waiting = [call(b"", timeout=SECONDS) for _ in range(2 + EXPORTS_MAX)]
+        with pytest.raises(grpc.RpcError) as late:
+            next(call(b"", timeout=0.2))
+        assert late.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
+        for stream in (impatient, *streams):
             stream.cancel()
-        until = time.monotonic() + SECONDS
-        while True:
-            try:
-                assert next(call(b""))
-                return
-            except grpc.RpcError:
-                assert time.monotonic() < until, "the cancelled snapshots are still running"
+        for stream in waiting:
+            assert next(stream)
+            stream.cancel()
 
 
 def test_a_killed_gateway(world: World, tmp_path: Path) -> None:

@@ -254,14 +254,7 @@ def test_unread_bytes_are_on_disk_until_the_client_leaves(tmp_path: Path) -> Non
 @SLOW
 def test_a_stalled_save_gives_way_only_to_a_new_one(tmp_path: Path) -> None:
     with loaded(tmp_path, SHORT_STALL) as (node, _):
-        downloads = [Save(node) for _ in range(EXPORTS_MAX)]
-
-        def starts() -> bool:
-            with contextlib.suppress(FailedError):
-                downloads.append(Save(node))
-            return len(downloads) > EXPORTS_MAX
-
-        wait_until(starts, "another save starts")
+        downloads = [Save(node) for _ in range(EXPORTS_MAX + 1)]
         files, errors = set(), []
         for number, download in enumerate(downloads):
             try:

@@ -26,6 +26,7 @@ var habits = map[string]func(*crowd){
 	"prefix_watches":  prefixWatches,
 	"json_watches":    jsonWatches,
 	"lists":           lists,
+	"sorts":           sorts,
 	"large_puts":      largePuts,
 	"large_txn":       largeTxn,
 	"large_delete":    largeDelete,

@@ -148,3 +148,13 @@ func backups(c *crowd) {
 		}
 	})
 }
+
+// sorts reads the head of a long queue, as etcd's recipes do.
+func sorts(c *crowd) {
+	c.fill(70_000, 8)
+	c.onOneConnection(func(client *clientv3.Client) {
+		atOnce(c.size, func(int) {
+			c.ok("sort", errorOf(client.Get(c.ctx, allKeys, clientv3.WithFirstRev()...)))
+		})
+	})
+}

@@ -113,10 +113,14 @@ class FakeNode:
     def defragment(self, done: Done) -> None:
         done(*self.outcome)
 
+    def wait_to_export(self, on_place):
+        on_place()
+        return lambda: None
+
     def export(self, news) -> None:
         """Does nothing, because this node has no database."""
 
-    def hash_keys(self, revision: int, whole: bool, done) -> None:
+    def hash_keys(self, revision: int, whole: bool, caller, done) -> None:
         self.hashed.append((revision, whole))
         done(*self.found)
 

@@ -2,23 +2,25 @@
 
 Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash as
 it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
+
+Any number may wait, because each is charged to its connection, and leaves with it.
 """
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import NamedTuple
 
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
-from kvnode.api.node import HashDone, HashOfKeys
+from kvnode.api.node import Caller, HashDone, HashOfKeys
 from kvnode.base.codes import Code
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.turns import TurnScheduler
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take
-HASHES_MAX = 64
 
 
 class _QueuedHash(NamedTuple):
@@ -32,33 +34,38 @@ class HashQueue:
     def __init__(self, view: DatabaseView, turns: TurnScheduler) -> None:
         self.view = view
         self.turns = turns
-        self.queue: list[_QueuedHash] = []
+        self.queue: OrderedDict[Caller, _QueuedHash] = OrderedDict()
         self.wants_turn = False
         self.job: HistoryHash | None = None
         """The computation for the first request. It reads through `reader`."""
         self.reader: RangeReader | None = None
         view.add_long_reader(lambda: self.job.lowest if self.job else 0)
 
-    def add(self, revision: int, whole: bool, done: HashDone) -> None:
+    def add(self, revision: int, whole: bool, caller: Caller, done: HashDone) -> None:
         """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
-        if len(self.queue) >= HASHES_MAX:
-            done(Code.TOO_MANY_REQUESTS, None)
-        else:
-            self.queue.append(_QueuedHash(revision, whole, done, monotonic_us()))
-            self.wants_turn = True
-            self.turns.soon()
+        self.queue[caller] = _QueuedHash(revision, whole, done, monotonic_us())
+        caller.when_disconnected(lambda: self._cancel(caller))
+        self.wants_turn = True
+        self.turns.soon()
+
+    def _cancel(self, caller: Caller) -> None:
+        if caller is next(iter(self.queue), None):
+            self.job = self.reader = None
+            self.view.publish_reading()
+        self.queue.pop(caller, None)
+        self.wants_turn = bool(self.queue)
 
     def refuse_all(self, code: Code) -> None:
         """Fail all requests, including the one in progress."""
         self.job = self.reader = None
-        queue, self.queue = self.queue, []
+        queue, self.queue = self.queue, OrderedDict()
         self.wants_turn = False
-        for request in queue:
+        for request in queue.values():
             request.done(code, None)
 
     def turn(self) -> None:
         """Compute one slice of the first request. The queue must not be empty."""
-        revision, whole, done, added_us = self.queue[0]
+        revision, whole, done, added_us = next(iter(self.queue.values()))
         reader = self.view.snapshot()
         first_slice = self.job is None
         if self.job is None or self.reader is not reader:  # a new generation has a new reader
@@ -72,7 +79,7 @@ class HashQueue:
                 histogram.observe((monotonic_us() - added_us) * 1000)
             was_overtaken = job.code == Code.COMPACTED and not first_slice
             if not was_overtaken:
-                del self.queue[0]
+                self.queue.popitem(last=False)
                 self.wants_turn = bool(self.queue)
                 revisions = job.revision, job.compact_revision, job.current_revision
                 done(job.code, HashOfKeys(job.crc, *revisions) if job.code == Code.OK else None)
@@ -84,6 +91,5 @@ class HashQueue:
     def check(self) -> None:
         """Assert the invariants. For tests."""
         assert self.wants_turn == bool(self.queue), "wants_turn disagrees with the queue of hashes"
-        assert len(self.queue) <= HASHES_MAX
         assert self.queue or self.job is None, "a hash is running without a request"
         assert (self.job is None) == (self.reader is None)

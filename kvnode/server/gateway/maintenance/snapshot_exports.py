@@ -22,6 +22,7 @@ Invariants, each with a test in tests/node/operations/test_slow_saves.py:
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import logging
 import threading
@@ -31,6 +32,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from kvnode._core.etcd_files.exporter import Exporter
+from kvnode._core.shared.refusals import NOT_READING, report_refused_call
 from kvnode.api.node import ExportChunk
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError, KvnodeError
@@ -53,7 +55,7 @@ THREADS_MAX = 2 * EXPORTS_MAX  # the thread of a stopped export may still be wai
 # link is faster, and a cloud disk of 125 MB/s keeps half of its rate for the log.
 BYTES_PER_SECOND = 64 * MIB
 GRACE_SECONDS = 0.5  # a client that is ahead of that rate may pause this long without a spool
-POLL_SECONDS = 0.1  # between checks of the disk's free space
+POLL_SECONDS = 0.1  # between checks of the disk's free space, or for a free place
 
 
 class _StoppedError(Exception):
@@ -223,27 +225,49 @@ class RunningExport:
 
 
 class SnapshotExports:
-    """The running exports of a gateway."""
+    """The exports of a gateway. EXPORTS_MAX run at once, and further ones wait."""
 
     def __init__(self, view: DatabaseView, founders: list[Member], turns: TurnScheduler) -> None:
         self.view = view
         self.founders = founders
         self.turns = turns
         self.running: list[RunningExport] = []
+        self.waiting: dict[Callable[[], None], None] = {}
+        """The callbacks of `wait_for_place`, oldest first."""
+        self.timer: asyncio.Handle | None = None
 
-    def start(self, on_chunk: Callable[[], None]) -> RunningExport | None:
-        """Return None if EXPORTS_MAX are running. A stalled export gives way to a new one."""
-        self.running = [export for export in self.running if export.thread.is_alive()]
-        wanted = [export for export in self.running if not export.stopped]
-        if len(wanted) >= EXPORTS_MAX:
-            stalled = next((export for export in wanted if export.is_stalled()), None)
-            if stalled is None:
-                return None
-            stalled.stop(Code.TIMEOUT, "the client stopped reading")
-        elif len(self.running) >= THREADS_MAX:
-            return None
+    def wait_for_place(self, on_place: Callable[[], None]) -> Callable[[], None]:
+        """Call `on_place` later, when it may `start` an export. Return how to stop waiting."""
+        self.waiting[on_place] = None
+        if self.timer is None:
+            self.timer = self.turns.loop.call_soon(self._serve_waiting)
+        return lambda: self.waiting.pop(on_place, None)
+
+    def start(self, on_chunk: Callable[[], None]) -> RunningExport:
         self.running.append(RunningExport(self.view, self.founders, self.turns, on_chunk))
         return self.running[-1]
+
+    def _serve_waiting(self) -> None:
+        while self.waiting and self._make_place():
+            on_place = next(iter(self.waiting))
+            del self.waiting[on_place]
+            on_place()
+            self.turns.soon()
+        self.timer = None
+        if self.waiting:
+            self.timer = self.turns.loop.call_later(POLL_SECONDS, self._serve_waiting)
+
+    def _make_place(self) -> bool:
+        """Return whether another export may start. A stalled export gives way to it."""
+        self.running = [export for export in self.running if export.thread.is_alive()]
+        wanted = [export for export in self.running if not export.stopped]
+        if len(wanted) < EXPORTS_MAX:
+            return len(self.running) < THREADS_MAX
+        stalled = next((export for export in wanted if export.is_stalled()), None)
+        if stalled is not None:
+            report_refused_call(NOT_READING)
+            stalled.stop(Code.TIMEOUT, "the client stopped reading")
+        return stalled is not None
 
     def check(self) -> None:
         """Assert the invariants. For tests."""

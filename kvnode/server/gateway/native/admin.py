@@ -15,12 +15,15 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
-from kvnode.api.handlers.auth import PASSWORD_KINDS
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.native.hello import HelloExchange, guard_connection, peer_of
-from kvnode.server.gateway.native.password_requests import ConnectionKey, PasswordRequests
+from kvnode.server.gateway.native.waiting_requests import (
+    WAITING_KINDS,
+    ConnectionKey,
+    WaitingRequests,
+)
 from kvnode.server.gateway.requests.lease_service import FRAME_OF
 from kvnode.server.gateway.requests.slow_log import ClientIdentity, SlowLog
 
@@ -43,7 +46,7 @@ class NativeAdmin:
     wants_turn: bool = False
 
     def __post_init__(self) -> None:
-        self.passwords = PasswordRequests(self.conns)
+        self.charges = WaitingRequests(self.conns)
 
     def turn(self) -> None:
         """Take the new events from `conns`, and start some of the waiting requests."""
@@ -63,14 +66,14 @@ class NativeAdmin:
         for name, conn, generation, *arguments in events:
             if name == "hello":
                 hello = HelloExchange(
-                    self.conns, conn, generation, self.member, self.passwords, self.batch_bytes_max
+                    self.conns, conn, generation, self.member, self.charges, self.batch_bytes_max
                 )
                 hello.guarded(hello.start)(*arguments)
                 self.accounts.maybe_measure()
             elif name == "request":
                 self.waiting.setdefault((conn, generation), deque()).append(arguments)
             elif name == "closed":
-                self.passwords.on_closed((conn, generation))
+                self.charges.on_closed((conn, generation))
 
     def _start_requests(self) -> None:
         """Start a few requests of each connection in turn."""
@@ -106,7 +109,7 @@ class NativeAdmin:
         request = object()  # a client may give several requests the same id
 
         def respond(code: int, response: bytes) -> None:
-            self.passwords.remove((conn, generation), request)
+            self.charges.remove((conn, generation), request)
             self.slow_log.on_native_call(kind, len(body), client, arrived_us, code, len(response))
             self.conns.respond_to_request(conn, generation, request_id, size, code, response)
 
@@ -121,10 +124,8 @@ class NativeAdmin:
             elif kind in NATIVE_HANDLERS:
                 peer = partial(peer_of, self.conns, conn, generation)
                 reply = serve_native(self.member, kind, body, respond, user, peer, author)
-                if kind in PASSWORD_KINDS and reply.open:
-                    self.passwords.add(
-                        (conn, generation), request, len(body), reply.on_disconnected
-                    )
+                if kind in WAITING_KINDS and reply.open:
+                    self.charges.add((conn, generation), request, len(body), reply.on_disconnected)
             elif kind == Kind.SESSION_CLOSE:
                 self.member.requests.propose(kind, body, respond, user)
             else:

@@ -23,7 +23,7 @@ from kvnode.base.wire.protocol import VERSION, Limit
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.member import LocalMember
-from kvnode.server.gateway.native.password_requests import PasswordRequests
+from kvnode.server.gateway.native.waiting_requests import WaitingRequests
 
 CLIENT_NAME_CHARS_MAX = 64
 NO_SESSION = 0
@@ -67,7 +67,7 @@ class HelloExchange(Caller):
     conn: int
     generation: int
     member: LocalMember
-    passwords: PasswordRequests
+    charges: WaitingRequests
     batch_bytes_max: int
     login: Login | None = None
     """Set if the client has shown a token, which may expire."""
@@ -102,7 +102,7 @@ class HelloExchange(Caller):
             # The client can request the status. For anything else it must log in again later.
             self.find_session(USER_INVALID)
         else:
-            self.passwords.add((self.conn, self.generation), self, len(body), self.on_disconnected)
+            self.charges.add((self.conn, self.generation), self, len(body), self.on_disconnected)
             self.member.wait_read_index(self.guarded(self.log_in))
 
     def log_in(self, code: int) -> None:
@@ -175,7 +175,7 @@ class HelloExchange(Caller):
         )
 
     def accept(self, session: int) -> None:
-        self.passwords.remove((self.conn, self.generation), self)
+        self.charges.remove((self.conn, self.generation), self)
         config = self.member.context.config
         cluster = self.member.cluster
         credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)

@@ -16,7 +16,12 @@ from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import TERM
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import STATUS, Code
-from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLICE_WORK
+from kvnode.base.limits import (
+    CLIENTS_BYTES_PER_WATCHER,
+    GRPC_OVERHEAD_BYTES,
+    WATCH_SLICE_BYTES,
+    WATCH_SLICE_WORK,
+)
 from kvnode.base.system.clock import monotonic_us, random_u64
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.cluster_view import ClusterView
@@ -54,10 +59,12 @@ class WatchService:
             slice_work=WATCH_SLICE_WORK,
             slice_bytes=WATCH_SLICE_BYTES,
             fragment_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
+            watchers_max=config.gateway_clients_bytes // CLIENTS_BYTES_PER_WATCHER,
+            interest_bytes_max=config.gateway_clients_bytes // 2,
             progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
         )
         self.hub.identify(cluster.id, cluster.member)
-        self.calls = WatchCalls(self.hub, admission)
+        self.calls = WatchCalls(self.hub, admission, inbox_max=config.one_client_bytes // 2)
         self.hub_has_work = False
         self.timer_due_us: int | None = None
         http2.route(WATCH, self.calls, number=0, client_streams=True, server_streams=True)

@@ -340,15 +340,28 @@ def test_slow_headers_and_bodies_time_out(monkeypatch: pytest.MonkeyPatch) -> No
     serve(case)
 
 
-def test_idle_connections_end_and_pipelined_requests_keep_their_order(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(limits, "HTTP_IDLE_SECONDS", 0.05)
+@pytest.mark.parametrize("unread", [b"", b"body"])
+def test_an_idle_connection_has_no_deadline(unread: bytes) -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        reader, writer = await served.open()
+        writer.write(
+            b"GET /version HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(unread)
+        )
+        await reader.readuntil(b"}")
+        (connection,) = served.http.connections
+        assert (connection.timer is not None) == bool(unread)
+        writer.write(unread)
+        await async_wait_until(lambda: connection.timer is None)
+        writer.close()
 
+    serve(case)
+
+
+def test_pipelined_requests_keep_their_order() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         one = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"
         two = b"GET /nope HTTP/1.1\r\nHost: x\r\n\r\n"
-        raw = await served.raw(one + two + one)
+        raw = await served.raw(one + two + one.replace(b"Host", b"Connection: close\r\nHost"))
         assert [line[9:12] for line in raw.split(b"HTTP/1.1")[1:]] != []
         statuses = [part.split()[0] for part in raw.split(b"HTTP/1.1 ")[1:]]
         assert statuses == [b"200", b"404", b"200"]
@@ -626,4 +639,4 @@ def test_the_large_body_of_a_closed_connection_is_not_parsed() -> None:
     holder = AccountHolder(MemoryAccounts(), lambda: None)
     holder.close()
     with pytest.raises(DisconnectedError):
-        asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder))
+        asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder, FakeSite().config))

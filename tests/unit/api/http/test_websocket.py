@@ -16,6 +16,7 @@ from websockets.frames import Opcode
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.shared import metrics
 from kvnode.api.http import json_gateway, json_mapping
+from kvnode.api.http.websocket import STALL_INTERVALS
 from kvnode.base import limits
 from kvnode.proto import rpc_pb2
 from tests.support.clients.websocket import frame, upgrade
@@ -111,7 +112,9 @@ def test_the_close_frame_says_why(data: bytes | None, code: int) -> None:
     serve(case)
 
 
-def test_a_silent_client_is_pinged_and_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_silent_client_is_dropped_only_if_its_output_stalls(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def case(served: Served) -> None:
         loop, timers = asyncio.get_running_loop(), []
 
@@ -122,14 +125,15 @@ def test_a_silent_client_is_pinged_and_dropped(monkeypatch: pytest.MonkeyPatch) 
 
         real = loop.call_later
         monkeypatch.setattr(loop, "call_later", call_later)
-        reader, writer = await opened(served)
-        for _ in range(3):
+        reader, _writer = await opened(served)
+        for _ in range(2 * STALL_INTERVALS):
             timers.pop()()
             assert await read_frame(reader) == (Opcode.PING, b"")
-            writer.write(frame(b"", Opcode.PONG) + frame(b"", Opcode.PING))
-            assert await read_frame(reader) == (Opcode.PONG, b"")
-        timers.pop()()
-        assert await read_frame(reader) == (Opcode.PING, b"")
+        (connection,) = served.http.connections
+        connection.transport = Mock(wraps=connection.transport, get_write_buffer_size=lambda: 1)
+        for _ in range(STALL_INTERVALS):
+            timers.pop()()
+            assert await read_frame(reader) == (Opcode.PING, b"")
         timers.pop()()
         assert await reader.read() == b""
         await async_wait_until(lambda: served.site.calls[0].cancelled)

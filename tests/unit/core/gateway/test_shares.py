@@ -8,13 +8,13 @@ from collections.abc import Callable
 import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.gateway.lease_calls import LeaseCalls
-from kvnode._core.http2.calls import CallTransport
+from kvnode._core.gateway.lease_calls import METHODS, LeaseCalls
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import rpc_pb2 as pb
+from tests.ext.local_calls import LocalCalls
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import LeaseGrant, Put, PutBatch, Range, Request, UserChange
 from tests.support.clients.h2_client import Pair, message
@@ -52,13 +52,19 @@ def test_a_sort_pauses(store: MemStore) -> None:
     assert len(values) == 5000 and values == sorted(values)
 
 
-def test_sorts_stay_within_the_memory_for_clients(store: MemStore) -> None:
-    """Each sort takes 1 MB. Those that don't fit are refused, and the others finish."""
-    member = OneMember(store, accounts=MemoryAccounts(all_max=4 << 20))
+@pytest.mark.parametrize("method", ["Range", "Txn"])
+@pytest.mark.parametrize(("mib", "error"), [(6, ""), (0.9, "etcdserver: too many requests")])
+def test_sorts_wait_for_memory_unless_they_can_never_fit(
+    store: MemStore, method: str, mib: float, error: str
+) -> None:
+    """Each sort takes 1 MB."""
+    member = OneMember(store, accounts=MemoryAccounts(all_max=int(mib * 2**20)))
     read = pb.RangeRequest(key=b"a/", range_end=b"a0", limit=1, sort_order="DESCEND")
-    calls = [member.start("KV/Range", read.SerializeToString()) for _ in range(8)]
+    request = read if method == "Range" else pb.TxnRequest(success=[{"request_range": read}])
+    calls = [member.start(f"KV/{method}", request.SerializeToString()) for _ in range(12)]
     member.run()
-    assert {call.text for call in calls} == {"", "etcdserver: too many requests"}
+    assert all(call.status is not None for call in calls)
+    assert {call.text for call in calls} == {error}
 
 
 def test_many_clients_share_a_turn(store: MemStore) -> None:
@@ -86,7 +92,8 @@ class Leases:
 
     def __init__(self, store: MemStore) -> None:
         self.machine, self.reader = Machine(store, 1, CLUSTER), RangeReader(store)
-        self.calls = LeaseCalls(CallTransport(), lambda: None, cluster=1, member=2)
+        self.streams = LocalCalls()
+        self.calls = LeaseCalls(self.streams, lambda: None, cluster=1, member=2)
         self.responses: list[tuple[int, int, int, bytes]] = []
         right = {"permType": "READWRITE", "key": b"a/", "range_end": b"a0"}
         for name in ("al", "bo", "root"):
@@ -167,3 +174,23 @@ def test_a_listing_ends_at_a_forbidden_key_or_in_quarantine(store: MemStore) -> 
     leases.turn()
     leases.calls.refuse_all(Code.QUARANTINED)
     assert leases.finish()[-1] == (BO, LARGE, Code.QUARANTINED)
+
+
+def test_a_listing_waits_until_its_client_reads(store: MemStore) -> None:
+    leases = Leases(store)
+    streams = leases.streams
+    streams.caller, streams.limit = AL, 0
+    method = next(number for path, number, _ in METHODS if path.endswith(b"TimeToLive"))
+    patient, gone, stopped = calls = [streams.open(leases.calls, method) for _ in range(3)]
+    for call in calls:
+        streams.message(call, pb.LeaseTimeToLiveRequest(ID=LARGE, keys=True).SerializeToString())
+    leases.finish()
+    streams.reset(gone)
+    streams.limit = 1
+    assert streams.take(patient) == []
+    leases.finish()
+    (response,) = streams.take(patient)
+    assert len(pb.LeaseTimeToLiveResponse.FromString(response).keys) == len(KEYS)
+    assert streams.status(stopped) is None
+    leases.calls.refuse_all(Code.STOPPED)
+    assert streams.status(stopped) == Code.STOPPED.status

@@ -1,4 +1,4 @@
-"""Charges the native requests that may wait for bcrypt to their connections.
+"""Charges the native requests that may wait for minutes to their connections.
 
 Callers: server/gateway/native/admin and hello. On the etcd port, a call's stream does the same.
 """
@@ -8,17 +8,18 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 
 from kvnode._core.gateway.native_connections import NativeConnections
-from kvnode._core.shared import metrics
-from kvnode._core.shared.connection_errors import log
-from kvnode.base.codes import Code
+from kvnode._core.shared.refusals import NO_MEMORY, report_ended_client
+from kvnode.base.codes import Code, Kind
 
+WAITING_KINDS = {Kind.AUTHENTICATE, Kind.USER_ADD, Kind.USER_CHANGE_PASSWORD, Kind.HASH_KV}
+"""These wait for bcrypt, or for the hashes before them."""
 WAITING_BYTES = 6144  # the Python objects of one request, besides its message
 
 ConnectionKey = tuple[int, int]
 """A connection's number and generation."""
 
 
-class PasswordRequests:
+class WaitingRequests:
     def __init__(self, conns: NativeConnections) -> None:
         self.conns = conns
         self.open: dict[ConnectionKey, dict[Hashable, tuple[int, Callable[[], None]]]] = {}
@@ -34,9 +35,8 @@ class PasswordRequests:
         size = WAITING_BYTES + 2 * body_bytes
         self.open.setdefault(client, {})[request] = size, cancel
         if not self.conns.add_charge(*client, size):
-            metrics.CLIENTS_ENDED.add()
-            log.warning("a client was disconnected, because its logins exceed --max-client-bytes")
-            self.conns.reject(*client, Code.TOO_MANY_REQUESTS, b"too many logins at once")
+            report_ended_client(NO_MEMORY)
+            self.conns.reject(*client, Code.TOO_MANY_REQUESTS, b"too many requests at once")
 
     def remove(self, client: ConnectionKey, request: Hashable) -> None:
         """Refund a request that was answered, if it is charged."""

@@ -1,0 +1,37 @@
+"""Hashes wait for their turn, however many there are."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.state.machine import Machine
+from kvnode.api.routes import NativeReply
+from kvnode.base.codes import Code
+from kvnode.server.gateway.maintenance.hash_queue import HashQueue
+from tests.ext.memory_store import MemStore
+from tests.oracle.requests import Put, PutBatch
+from tests.support.in_memory.state_machine import run
+
+
+def test_hashes_wait_and_leave_with_their_callers() -> None:
+    store = MemStore()
+    machine = Machine(store, 1, 1)
+    run(machine, Put(b"first"))
+    run(machine, PutBatch(tuple(Put(b"%d" % n, bytes(500)) for n in range(5000))))
+    reader = RangeReader(store)
+    reader.refresh()
+    hashes, done = HashQueue(Mock(snapshot=lambda: reader), Mock()), Mock()
+    callers = [NativeReply(Mock(), 0, Mock(), b"") for _ in range(102)]
+    for caller in callers:
+        hashes.add(3 if caller is callers[0] else 2, False, caller, done)
+    hashes.turn()
+    assert hashes.job is not None
+    callers[50].on_disconnected()
+    callers[0].on_disconnected()
+    while hashes.wants_turn:
+        hashes.check()
+        hashes.turn()
+    reader.close()
+    results = [call.args for call in done.call_args_list]
+    assert [(code, result.revision) for code, result in results] == [(Code.OK, 2)] * 100
