@@ -53,7 +53,7 @@ def run_habit(name: str, args: argparse.Namespace) -> Iterator[str]:
     for (product, size), outcome in outcomes.items():
         if product == "etcd":
             continue
-        faults = errors_beyond(outcomes.get(("etcd", size), Outcome()), outcome, habit)
+        faults = errors_beyond(outcomes.get(("etcd", size), Outcome()), outcome, habit, size)
         if grows_too_fast(outcomes[product, sizes[0]], outcome, size / sizes[0]):
             faults.append("the CPU time grows faster than the size")
         yield from (f"{name} at {size:,} on {product}: {fault}" for fault in faults)

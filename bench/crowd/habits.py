@@ -1,7 +1,11 @@
-"""The habits and their sizes. tests/peers/crowd plays them."""
+"""The habits and their sizes. tests/peers/crowd plays them.
+
+docs/design/crowds.md has the sources of the sizes.
+"""
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple
 
 
@@ -13,10 +17,12 @@ class Habit(NamedTuple):
     races: tuple[str, ...] = ()
     """Errors that etcd also has now and then, although a single run may show none."""
     flags: tuple[str, ...] = ()
+    refused_above: float = math.inf
+    """Above this size, "too many requests" is a difference that docs/reference/etcd.md lists."""
 
 
 HABITS = {
-    "one_password": Habit(500, "N clients with one password each watch a key"),
+    "one_password": Habit(1000, "N clients with one password each watch a key"),
     "own_passwords": Habit(40, "N users each watch a key"),
     "connections": Habit(1000, "N connections each list 1 MB, and then watch"),
     "keep_alive_once": Habit(600, "N KeepAliveOnce a second share a connection"),
@@ -25,11 +31,11 @@ HABITS = {
     "stm": Habit(
         100, "N STM transactions use three endpoints", races=("future revision", "misses the put")
     ),
-    "idle": Habit(500, "N clients watch a quiet key, and only ping"),
+    "idle": Habit(1000, "N clients watch a quiet key, and only ping"),
     "watches": Habit(120_000, "N watches share streams of 1,000"),
-    "watch_streams": Habit(3000, "N watch streams share a connection"),
+    "watch_streams": Habit(3000, "N watch streams share a connection", refused_above=25_000),
     "prefix_watches": Habit(3000, "N watches of different prefixes have each missed an event"),
-    "json_watches": Habit(250, "N HTTP connections arrive at once, and watch with JSON"),
+    "json_watches": Habit(780, "N HTTP connections arrive at once, and watch with JSON"),
     "lists": Habit(400, "N lists of 1,000 keys at once share a connection"),
     "sorts": Habit(10, "N reads at once each ask for the oldest of 70,000 keys"),
     "large_puts": Habit(200, "N puts of 100 KB at once share a connection with their watch"),

@@ -10,7 +10,7 @@ RACE_PART = 0.1
 CPU_SECONDS_MIN = 0.1  # a shorter time is mostly rounding
 
 
-def errors_beyond(etcd: Outcome, kvnode: Outcome, habit: Habit) -> list[str]:
+def errors_beyond(etcd: Outcome, kvnode: Outcome, habit: Habit, size: int) -> list[str]:
     """Lists the errors and hangs that etcd doesn't have in that step, or has much less often."""
     faults = []
     for step, errors in kvnode.errors.items():
@@ -18,7 +18,8 @@ def errors_beyond(etcd: Outcome, kvnode: Outcome, habit: Habit) -> list[str]:
             allowed: float = CHANCE_FACTOR * etcd.errors.get(step, {}).get(text, 0)
             if any(race in text for race in habit.races):
                 allowed += RACE_PART * kvnode.attempts[step]
-            if count > allowed:
+            is_listed = size > habit.refused_above and "too many requests" in text
+            if count > allowed and not is_listed:
                 faults.append(f"{step}: {text}")
     return faults
 

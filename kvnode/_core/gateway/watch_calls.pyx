@@ -40,6 +40,9 @@ from kvnode.base.codes import STATUS
 
 cdef enum:
     TURN_REQUESTS = 2048  # per turn, over all streams: about 1.5 ms
+    RESUMING_US = 1000  # the next watch of a client that resumes many arrives within this time
+    SHORT_TURN_PART = 16  # of a slice
+    FULL_TURN_US = 4000  # the longest time with only short turns
     LENGTH_BYTES = 4  # before each request in an inbox
     INBOX_KEEP_BYTES = 1 << 14
 
@@ -61,6 +64,9 @@ cdef class WatchCalls(MethodHandler):
     cdef linked_list[WatchStream *] ready  # streams that need the next turn
     cdef set progress_requests  # the call numbers of streams with an unanswered one
     cdef size_t inbox_max
+    cdef uint64_t now_us
+    cdef uint64_t resuming_until_us
+    cdef uint64_t full_turn_due_us
 
     def __cinit__(
         self, WatchHub hub not None, Admission admission=None, *, size_t inbox_max=1 << 22
@@ -92,6 +98,7 @@ cdef class WatchCalls(MethodHandler):
         cdef WatchStream *stream
         cdef int budget = TURN_REQUESTS
         cdef uint32_t number
+        self.now_us = now_us
         self.hub.use_snapshot(reader, now_us)
         self.admission.use_snapshot(reader)
         if self.epoch != self.admission.grants.epoch:
@@ -103,12 +110,23 @@ cdef class WatchCalls(MethodHandler):
             self.ready.pop_front()
             stream.ready = False
             budget = self.serve_inbox(stream, budget)
-        cdef bint more = self.hub.run()
+        cdef bint more = self.hub.run(self.allot_work())
         if self.progress_requests:
             for number in list(self.progress_requests):
                 if self.hub.answer_progress(self.hub.streams[number]):
                     self.progress_requests.remove(number)
         return more or not self.ready.empty()
+
+    cdef uint64_t allot_work(self) noexcept:
+        """Returns the hub's work for this turn, which is short while watches are being resumed.
+
+        Go's client resumes each watch when the one before is confirmed. With full turns, each
+        would wait for two slices of the history that the earlier ones read.
+        """
+        if self.now_us < min(self.resuming_until_us, self.full_turn_due_us):
+            return self.hub.slice_work // SHORT_TURN_PART + 1
+        self.full_turn_due_us = self.now_us + FULL_TURN_US
+        return self.hub.slice_work
 
     def check(self) -> None:
         """Asserts that the queues match the streams, and checks the hub. For tests."""
@@ -256,4 +274,6 @@ cdef class WatchCalls(MethodHandler):
             error = reason_of(code) if code else hub.create(stream, request)
         if error is not None:
             return hub.send_refusal(stream, error)
+        if 0 < request.start_revision <= hub.revision:
+            self.resuming_until_us = self.now_us + RESUMING_US
         return hub.send_created(stream, request.watch_id)

@@ -87,7 +87,7 @@ cdef class WatchHub:
     cdef int send_refusal(self, WatchStream *stream, bytes reason) except -1
     cdef int send_canceled(self, WatchStream *stream, int64_t id, bytes reason) except -1
     cdef bint answer_progress(self, WatchStream *stream) except -1
-    cdef bint run(self) except -1
+    cdef bint run(self, uint64_t work) except -1
 
     # Groups.
     cdef void join(self, Watcher *watcher, WatcherGroup *group) noexcept

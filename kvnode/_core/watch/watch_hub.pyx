@@ -712,11 +712,11 @@ cdef class WatchHub:
 
     # --- a turn ---------------------------------------------------------------------------------
 
-    cdef bint run(self) except -1:
-        """Does about `slice_work` of work on this turn's snapshot. Returns True if more is left."""
+    cdef bint run(self, uint64_t work) except -1:
+        """Does about this much work on this turn's snapshot. Returns True if more is left."""
         cdef uint64_t spent = 0, part
         cdef int rc
-        while spent < self.slice_work:
+        while spent < work:
             part = 0
             if self.phase == IDLE:
                 if not self.start_slice():
@@ -726,7 +726,7 @@ cdef class WatchHub:
                 continue
             if self.phase == SCAN:
                 with nogil:
-                    rc = self.scan(self.slice_work - spent, &part)
+                    rc = self.scan(work - spent, &part)
                 spent += part
                 if rc == REC_CORRUPT:
                     self.fail_slice()
@@ -737,7 +737,7 @@ cdef class WatchHub:
                 elif rc == REC_OK:
                     self.end_scan()
             else:
-                if self.deliver(self.slice_work - spent, &part):
+                if self.deliver(work - spent, &part):
                     self.end_slice()
                 spent += part + 1
         self.tick()

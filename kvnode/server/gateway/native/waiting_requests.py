@@ -11,7 +11,13 @@ from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.shared.refusals import NO_MEMORY, report_ended_client
 from kvnode.base.codes import Code, Kind
 
-WAITING_KINDS = {Kind.AUTHENTICATE, Kind.USER_ADD, Kind.USER_CHANGE_PASSWORD, Kind.HASH_KV}
+WAITING_KINDS = {
+    Kind.AUTHENTICATE,
+    Kind.USER_ADD,
+    Kind.USER_CHANGE_PASSWORD,
+    Kind.HASH,
+    Kind.HASH_KV,
+}
 """These wait for bcrypt, or for the hashes before them."""
 WAITING_BYTES = 6144  # the Python objects of one request, besides its message
 

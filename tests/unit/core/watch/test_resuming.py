@@ -1,0 +1,27 @@
+"""A client that resumes its watches one by one does not wait for a full slice each time."""
+
+from __future__ import annotations
+
+from kvnode._core.shared.work import work_done
+from tests.support.in_memory.watching import Client, Site
+from tests.oracle.watch import WatchSpec
+
+
+def test_most_turns_are_short_while_watches_are_resumed() -> None:
+    site = Site(slice_work=500)
+    for _ in range(3000):
+        site.writer.write((b"other", b""))
+    site.commit()
+    client = Client(site)
+
+    def work_of_turn(after_us: int, resumes: bool) -> int:
+        if resumes:
+            client.watch(WatchSpec(b"key", start=2))
+        site.now += after_us
+        before = work_done()
+        assert site.turn()
+        return work_done() - before
+
+    half = work_of_turn(0, resumes=True) / 2
+    assert [work_of_turn(500, resumes=True) > half for _ in range(16)] == ([False] * 7 + [True]) * 2
+    assert work_of_turn(1000, resumes=False) > half
