@@ -54,6 +54,7 @@ cdef class LongReads:
         ResponseWriters writers
         deque[LongRead *] reads
         LongRead *large  # the one buffered read that may exceed its client's limit
+        LongRead *sorter  # the one read that may go on sorting while their memory is short
         size_t sort_bytes  # the items of all `reads`
         int64_t stream_bytes
         uint64_t message_bytes_max
@@ -73,6 +74,11 @@ cdef class LongReads:
     cdef int insert(self, size_t index, LongRead *read) except -1
     cdef LongRead *pop(self, size_t index) noexcept
     cdef LongRead *new_read(self, ReadStart start) except NULL
+    cdef size_t sort_bytes_max(self) noexcept nogil
+    cdef bint sorts_take_turns(self) noexcept
+    cdef uint64_t first_work(self, bint may_sort) noexcept
+    cdef bint claim_sort(self, LongRead *read) noexcept
+    cdef void release_sort(self, LongRead *read) noexcept
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef void charge(self, LongRead *read) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
@@ -86,5 +92,7 @@ cdef class LongReads:
     cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1
     cdef int drop(self, LongRead *read) except -1
 
-cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil
+cdef int read_slice(
+    RangeReader reader, RangeState *state, kv_buf *out, uint64_t work
+) noexcept nogil
 cdef int read_code(int rc) noexcept nogil

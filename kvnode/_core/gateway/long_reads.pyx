@@ -23,6 +23,7 @@ Invariants:
      would all finish at the very end, or all time out.
   5. Buffered output is charged to its client. Of all buffered reads whose clients are full, only
      one continues at a time.
+  6. Above a part of their memory, sorts run one at a time. That one never waits for its client.
 """
 
 from collections import Counter
@@ -46,6 +47,8 @@ from kvnode._core.admission.memory_accounts cimport MemoryAccounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
+    PHASE_COLLECT,
+    PHASE_SORT,
     RANGE_MORE,
     range_back,
     range_free,
@@ -71,6 +74,8 @@ from kvnode.base.limits import RESPONSE_BYTES_MAX
 cdef enum:
     SLICE_BYTES = 262144
     SORT_BYTES_MAX = 268435456  # the memory for the items of all sorted reads together
+    SHARED_SORT_PART = 8  # of that memory, for sorts that run side by side
+    SHORT_SLICE_WORK = 256
     TURN_SLICES = 2
     READS_PER_SLICE = 256  # a turn visits all reads, so it takes more slices if there are many
     SLICES_MAX = 16
@@ -83,13 +88,15 @@ cdef enum:
     LARGE_HELD_BYTES = 65536  # a read that holds less is never refused for its memory
 
 
-cdef int read_slice(RangeReader reader, RangeState *state, kv_buf *out) noexcept nogil:
+cdef int read_slice(
+    RangeReader reader, RangeState *state, kv_buf *out, uint64_t work
+) noexcept nogil:
     return range_step(
         state,
         &reader.store.ops,
         reader.txn,
         <int64_t> reader.heads.freed,
-        SLICE_WORK,
+        work,
         SLICE_BYTES,
         out,
     )
@@ -118,13 +125,18 @@ cdef size_t items_bytes(const LongRead *read) noexcept:
     return (read.state.items_cap + read.txn.range.items_cap) * sizeof(read.state.items[0])
 
 
+cdef bint is_sorting(const LongRead *read) noexcept:
+    cdef int phase = read.txn.range.phase if read.is_txn else read.state.phase
+    return phase == PHASE_COLLECT or phase == PHASE_SORT
+
+
 cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *read) noexcept:
     return read.held > LARGE_HELD_BYTES and accounts.over_limit(accounts.of(&read.ref))
 
 
 cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
     """Runs a slice of the first pass. Returns REC_OK when the message's size is known."""
-    cdef int rc = read_slice(reader, &read.state, &read.out)
+    cdef int rc = read_slice(reader, &read.state, &read.out, SLICE_WORK)
     read.last = rc == REC_OK
     read.more = read.state.more
     read.count = read.state.count
@@ -133,7 +145,7 @@ cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
 
 cdef int send_slice(CallTransport calls, RangeReader reader, LongRead *read) except RAISED:
     """Runs a slice of the second pass. Returns REC_OK when the message is complete."""
-    cdef int rc = read_slice(reader, &read.state, &read.out)
+    cdef int rc = read_slice(reader, &read.state, &read.out, SLICE_WORK)
     if rc == RANGE_MORE and read.state.stopped:
         if read.last:
             range_finish(&read.out, &read.req, read.more, read.count)
@@ -229,9 +241,12 @@ cdef class LongReads:
             lowest = min(lowest, revision) if lowest else revision
         return lowest
 
+    cdef size_t sort_bytes_max(self) noexcept nogil:
+        return min(<int64_t> SORT_BYTES_MAX, self.writers.accounts.all_max)
+
     cdef size_t sort_space(self) noexcept nogil:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
-        cdef size_t allowed = min(<int64_t> SORT_BYTES_MAX, self.writers.accounts.all_max)
+        cdef size_t allowed = self.sort_bytes_max()
         return allowed - self.sort_bytes if self.sort_bytes < allowed else 1
 
     cdef int insert(self, size_t index, LongRead *read) except -1:
@@ -319,6 +334,7 @@ cdef class LongReads:
         cdef int slices = min(TURN_SLICES + extra_slices, <int> SLICES_MAX)
         cdef LongRead *read
         cdef ResponseWriter writer
+        cdef bint sorts_wait = False
         cdef size_t at = 0  # the reads before this have no space, and keep their positions
         for _ in range(self.reads.size()):
             if slices == 0:
@@ -328,14 +344,38 @@ cdef class LongReads:
             if not writer.alive(&read.ref):
                 self.note_slow(read, CODE_CANCELLED, meter_now_ns())
                 self.drop(self.pop(at))
-            elif self.claim_space(writer, read):
+            elif not self.claim_space(writer, read):
+                self.release_sort(read)
+                at += 1
+            elif not self.claim_sort(read):
+                sorts_wait = True
+                at += 1
+            else:
                 slices -= 1
                 if not self.step_one(reader, self.pop(at)):
                     read.slices += 1
                     self.insert(at + ACTIVE_READS if read.slices % ROUND_SLICES else SIZE_MAX, read)
-            else:
-                at += 1
-        return at < self.reads.size()
+        return sorts_wait or at < self.reads.size()
+
+    cdef bint sorts_take_turns(self) noexcept:
+        return self.sort_bytes > self.sort_bytes_max() // SHARED_SORT_PART
+
+    cdef uint64_t first_work(self, bint may_sort) noexcept:
+        """Returns the work of a read's first slice. A sort keeps those items while it waits."""
+        return SHORT_SLICE_WORK if may_sort and self.sorts_take_turns() else <int> SLICE_WORK
+
+    cdef bint claim_sort(self, LongRead *read) noexcept:
+        """Returns False if the read must wait for another sort. It may become the `sorter`."""
+        if not is_sorting(read):
+            self.release_sort(read)
+            return True
+        if self.sorter == NULL:
+            self.sorter = read
+        return self.sorter == read or not self.sorts_take_turns()
+
+    cdef void release_sort(self, LongRead *read) noexcept:
+        if self.sorter == read:
+            self.sorter = NULL
 
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept:
         """Returns whether there is space for another slice. The read may become the `large` one."""
@@ -400,7 +440,7 @@ cdef class LongReads:
         return False
 
     cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1:
-        cdef int rc = read_slice(reader, &read.state, &read.out)
+        cdef int rc = read_slice(reader, &read.state, &read.out, SLICE_WORK)
         self.charge(read)
         return self.refuse_large(read, read.out.n) or self.end_slice(read, rc)
 
@@ -431,7 +471,8 @@ cdef class LongReads:
 
     cdef int txn_slice(self, RangeReader reader, LongRead *read) noexcept:
         read.txn.sort_bytes_max = self.sort_space()
-        return read_txn_step(&read.txn, reader, SLICE_WORK, SLICE_BYTES, &read.out)
+        cdef uint64_t work = <int> SLICE_WORK if read.slices else self.first_work(may_sort=True)
+        return read_txn_step(&read.txn, reader, work, SLICE_BYTES, &read.out)
 
     cdef bint end_slice(self, LongRead *read, int rc) except -1:
         """Ends the read unless `rc` is RANGE_MORE. Returns whether it has ended."""
@@ -547,6 +588,7 @@ cdef class LongReads:
         self.writers.accounts.count_in(self.writers.accounts.of(&read.ref), -read.held)
         if self.large == read:
             self.large = NULL
+        self.release_sort(read)
         self.writers.accounts.end_long_read(&read.ref)
         long_free(read)
         return 0

@@ -24,7 +24,7 @@ from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, Account, WaitingRequest
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.range_reader cimport reader_serve
-from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, range_free, range_init
+from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, needs_sorting, range_free, range_init
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response
@@ -313,7 +313,7 @@ cdef class ReadQueue:
         if code == CODE_OK:
             phase = state.phase
             state.items_bytes_max = self.longs.sort_space()
-            rc = read_slice(reader, &state, out)
+            rc = read_slice(reader, &state, out, self.longs.first_work(needs_sorting(req)))
             if rc == RANGE_MORE:
                 done = kv_slice(out.p + base, out.n - base)
                 self.longs.take(self.start_of(item, body), &state, phase, done)

@@ -73,7 +73,7 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 
-from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared import connection_errors, refusals
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef extern from *:
@@ -144,6 +144,7 @@ cdef int cb_header(
         if conn.headers.add(kv_slice(name, name_bytes), kv_slice(value, value_bytes)):
             return 0
         if stream_of(session, frame.hd.stream_id) != NULL:
+            refusals.report_refused_call(refusals.LARGE_HEADERS)
             conn.reset_stream(frame.hd.stream_id, NGHTTP2_FRAME_SIZE_ERROR)
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE  # nghttp2 skips the rest of the block
     except BaseException as error:
@@ -736,7 +737,8 @@ cdef class Connection:
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
             if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
                 count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
-            if self.flood_guard.count_useless_frame():
+            if self.flood_guard.count_useless_frame() and not self.closing:
+                refusals.report_ended_client("it sent too many frames that carry no request")
                 self.disconnect(b"too many frames that carry no request")
         elif kind == NGHTTP2_PING and not frame.hd.flags & NGHTTP2_FLAG_ACK:
             if self.flood_guard.count_ping(self.http2.now(), has_calls=self.streams != NULL):
@@ -798,7 +800,7 @@ cdef class Connection:
             return False
         cdef bint is_not_reading = self.write_paused or self.http2.accounts.full(self.account)
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
-            metrics.CLIENTS_ENDED.add()
+            refusals.report_ended_client(refusals.NO_MEMORY)
             self.disconnect(b"too many unread responses")
         self.http2.refuse_for_memory(stream)
         return True

@@ -59,7 +59,7 @@ from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.connection_errors import log
+from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.codes import NEEDS, Need
 
 cdef enum:
@@ -775,9 +775,8 @@ cdef class Streams(CallTransport):
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:
         count_work(WORK_PYTHON)
-        metrics.CALLS_REFUSED.add()
         flag = "--max-all-clients-bytes" if self.accounts.crowded(parts=1) else "--max-client-bytes"
-        log.warning("a call was refused, because its client has no memory left: raise %s", flag)
+        report_refused_call("its client has no memory left: raise " + flag)
         return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
 
     cdef int refuse_unknown(self, Stream *stream, bytes path) except -1:

@@ -407,12 +407,12 @@ ACCEPTS_DELAYED = Counter(
     "kvnode_accepts_delayed_total", "Times that a new connection found no memory or descriptor."
 )
 CALLS_REFUSED = Counter(
-    "kvnode_calls_refused_total", "gRPC and JSON calls refused for lack of memory."
+    "kvnode_calls_refused_total", "Calls refused at a limit that etcd lacks. The log names it."
 )
 HTTP_REQUESTS = Counter("kvnode_http_requests_total", "HTTP requests other than gRPC calls.")
 CLIENTS_ENDED = Counter(
     "kvnode_clients_ended_total",
-    "Clients disconnected for holding too much memory or ignoring errors.",
+    "Clients disconnected for holding too much memory, stalling, flooding or ignoring errors.",
 )
 LOGINS_REFUSED = Counter(
     "kvnode_logins_refused_total", "Logins refused for a wrong user name or password."

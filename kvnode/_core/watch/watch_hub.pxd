@@ -49,6 +49,7 @@ cdef class WatchHub:
     cdef map[uint32_t, WatchStream *] streams  # by call number
     cdef readonly size_t watchers  # not counting dead ones
     cdef size_t ids  # watchers including dead ones
+    cdef uint64_t turn_work  # `slice_work`, or less in a short turn
     cdef size_t watchers_max
     cdef size_t interest_bytes
     cdef size_t interest_bytes_max

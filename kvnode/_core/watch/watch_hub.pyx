@@ -96,10 +96,7 @@ from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, SharedResponse
 
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.limits import (
-    WATCH_SLICE_BYTES,
-    WATCH_SLICE_WORK,
-)
+from kvnode.base.limits import WATCH_SLICE_BYTES, WATCH_SLICE_WORK
 
 cdef enum:
     FIRST_WRITE = 2  # an empty store is at revision 1
@@ -544,7 +541,7 @@ cdef class WatchHub:
                 break
             if chunk == 0:
                 full = (
-                    self.slice_spent + spent[0] >= self.slice_work
+                    self.slice_spent + spent[0] >= self.turn_work
                     or self.slice.bytes.n >= self.slice_bytes
                 )
                 if <int64_t> main != reading:
@@ -716,6 +713,7 @@ cdef class WatchHub:
         """Does about this much work on this turn's snapshot. Returns True if more is left."""
         cdef uint64_t spent = 0, part
         cdef int rc
+        self.turn_work = work
         while spent < work:
             part = 0
             if self.phase == IDLE:

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from kvnode._core.admission.memory_accounts import AccountHolder
 from kvnode._core.http2.connection import Connection, Http2
 from kvnode._core.shared.connection_errors import log
+from kvnode._core.shared.refusals import report_ended_client
 from kvnode.api.calls import spawn
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
@@ -137,6 +138,9 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         try:
             await handshake.run(self.sock, self.listener.handshake_threads, self._check_memory)
             certificates.check_allowed(handshake)
+        except TimeoutError:
+            report_ended_client("its TLS handshake took too long")
+            raise
         except transport.TlsError as error:
             if isinstance(error, transport.CertificateError):
                 self.listener.log_refusal(str(error), self.sock)
@@ -152,6 +156,9 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.holder.accounts.maybe_measure()
         is_reserved = self.sock in self.listener.reserve.accepted_at
         if self.holder.accounts.exhausted and not is_reserved:  # a message can take 128 KiB
+            report_ended_client(
+                "there is no memory for its handshake: raise --max-all-clients-bytes"
+            )
             raise ConnectionAbortedError
 
     def abort(self) -> None:
@@ -159,7 +166,11 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
-        self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, self.abort)
+        self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, self._on_silence)
+
+    def _on_silence(self) -> None:
+        report_ended_client("it sent no request after it had connected")
+        self.abort()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self.listener.http2.short_buffer

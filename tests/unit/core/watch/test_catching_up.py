@@ -26,6 +26,7 @@ def turns_until_the_event(client: Client, behind: int, newcomers: list[WatchSpec
         if turn % 5 == 0:
             for spec in newcomers:
                 client.watch(spec)
+        client.site.now += 4000  # so that each turn is a full one; test_resuming.py has the others
         client.site.turn()
         if any(event.kv.key == b"last" for one in client.read() for event in one.events):
             return turn + 1

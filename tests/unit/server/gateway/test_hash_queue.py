@@ -24,7 +24,7 @@ def test_hashes_wait_and_leave_with_their_callers() -> None:
     hashes, done = HashQueue(Mock(snapshot=lambda: reader), Mock()), Mock()
     callers = [NativeReply(Mock(), 0, Mock(), b"") for _ in range(102)]
     for caller in callers:
-        hashes.add(3 if caller is callers[0] else 2, False, caller, done)
+        hashes.add(0 if caller is callers[0] else 2, False, caller, done)
     hashes.turn()
     assert hashes.job is not None
     callers[50].on_disconnected()
