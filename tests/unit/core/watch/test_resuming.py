@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from kvnode._core.shared.work import work_done
-from tests.support.in_memory.watching import Client, Site
 from tests.oracle.watch import WatchSpec
+from tests.support.in_memory.watching import Client, Site
 
 
 def test_most_turns_are_short_while_watches_are_resumed() -> None:
