@@ -49,7 +49,7 @@ cdef enum:
     QUIET_PART = 32  # of the memory; while clients hold less, it is measured rarely
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
     STALLED_TICKS = 10  # after these, the ceiling for large responses rises
-    UNSENT_PART = 3  # of the memory for messages; above it, large responses wait
+    UNSENT_PART = 4  # of the memory for messages; above it, large responses wait
     CEILING_STEP_PART = 128  # of the same
 
 cdef WaitingRequest EMPTY
@@ -211,7 +211,9 @@ cdef class MemoryAccounts:
         return self.out_bytes + self.buffered_bytes
 
     cdef bint has_room_for_response(self) noexcept nogil:
-        return self.unsent_bytes() < max(self.message_room() // UNSENT_PART, self.ceiling)
+        # Requests reduce the room by half at most, because they may be waiting for it.
+        cdef int64_t room = max(self.message_room() - self.in_bytes, self.message_room() // 2)
+        return self.unsent_bytes() < max(room // UNSENT_PART, self.ceiling)
 
     cdef bint admit_response(self, uint64_t size) noexcept nogil:
         if size <= MODEST_BYTES:
@@ -228,7 +230,7 @@ cdef class MemoryAccounts:
         """
         cdef int64_t step = self.message_room() // CEILING_STEP_PART
         if self.stalled_ticks == 0:
-            self.ceiling = max(0, self.ceiling - step // 2)
+            self.ceiling = max(0, self.ceiling - step // STALLED_TICKS)
         self.stalled_ticks += 1
         if self.stalled_ticks >= STALLED_TICKS:
             self.stalled_ticks = 0
