@@ -339,7 +339,10 @@ cdef class MemoryAccounts:
             return False
         if reads and account.number != NODE_ACCOUNT:
             response_bytes = account.out_bytes + account.expected + account.estimate
-            if account.expected and response_bytes > self.responses_max:
+            # The client's further requests need room too, or they would be refused.
+            if account.out_bytes > self.responses_max // 2:
+                return False
+            if account.expected and account.in_bytes + response_bytes > self.responses_max:
                 return False
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected

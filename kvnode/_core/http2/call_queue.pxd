@@ -35,6 +35,7 @@ cdef class CallQueue:
     cdef uint8_t header[FRAME_HEADER_BYTES]
     cdef size_t header_bytes
     cdef size_t payload_left
+    cdef bint is_behind
     cdef bint in_header_block  # a CONTINUATION must follow
     cdef QueuedCall *target  # NULL if the frame goes to nghttp2
     cdef uint32_t newest_id
@@ -56,3 +57,4 @@ cdef class CallQueue:
     cdef QueuedCall *find_call(self, uint32_t id) noexcept
     cdef void start_oldest(self) noexcept
     cdef kv_slice continue_start(self) except *
+    cdef void on_behind(self) noexcept

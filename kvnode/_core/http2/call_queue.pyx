@@ -64,6 +64,10 @@ cdef class CallQueue:
             return self.read_piece(unread)
         return self.continue_start()
 
+    cdef void on_behind(self) noexcept:
+        """Queues the next call even if a place is free, because calls are slow to start."""
+        self.is_behind = True
+
     cdef int close(self) except -1:
         if self.holder is not None:
             self.holder.close()
@@ -164,7 +168,9 @@ cdef class CallQueue:
                 self.urgent_id = self.newest_id
             self.early_data_bytes = 0
             self.target = NULL
-            if not self.calls.empty() or (is_new_call and not self.has_free_place()):
+            must_wait = self.is_behind or not self.has_free_place()
+            if not self.calls.empty() or (is_new_call and must_wait):
+                self.is_behind = False
                 self.target = self.add_call()
         else:
             self.target = self.find_call(id)

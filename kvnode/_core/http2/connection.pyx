@@ -61,6 +61,7 @@ from kvnode._core.http2.stream_state cimport (
     NO_PLACE,
     NOT_SUBMITTED,
     RECEIVING,
+    Route,
     Stream,
     is_open,
 )
@@ -174,6 +175,10 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         return (<Connection> user).on_frame(frame)
     except BaseException as error:
         return (<Connection> user).defer_error(error)
+
+
+cdef inline bint waits_for_another_call(const Route *route) noexcept:
+    return not (route.ends_soon or route.client_streams or route.server_streams)
 
 
 cdef int cb_data(
@@ -717,6 +722,8 @@ cdef class Connection:
             self.queue.move(stream, RECEIVING)
         elif self.uses_half_of_limit():
             self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
+        if stream.route != NULL and waits_for_another_call(stream.route):
+            self.queue.on_behind()  # a turn starts 16 Locks, so a burst would hold up keep-alives
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route
             return http2.open_call(stream)

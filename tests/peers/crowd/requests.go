@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"io"
 	"math/rand"
 	"strings"
@@ -23,13 +24,14 @@ func (c *crowd) onOneConnection(burst func(*clientv3.Client)) {
 	session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
 	c.must("session", err)
 	stop := repeat(20*time.Millisecond, func() {
+		defer c.longest("put beside", time.Now())
 		c.ok("put beside", errorOf(client.Put(c.ctx, prefix+"beside", "")))
 	})
 	start := time.Now()
 	burst(client)
 	c.longest("burst", start)
 	stop()
-	c.ok("session", expect(session.Ctx().Err() == nil, "its lease was lost"))
+	c.ok("session", cmp.Or(c.ctx.Err(), expect(session.Ctx().Err() == nil, "its lease was lost")))
 }
 
 func gets(c *crowd) {

@@ -7,7 +7,8 @@ import random
 import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.shared.work import work_done
+from kvnode._core.http2.python_calls import PythonCall
+from kvnode._core.shared.work import count_python_task, work_done
 from kvnode.base.limits import KIB, MIB
 from tests.ext.echo_calls import ECHO, EchoMethods
 from tests.faults.memory.hoarder import data, h2_frame, head, literal
@@ -201,3 +202,24 @@ def test_floods_of_compressed_headers_delay_a_call_by_few_turns(repeats: int) ->
     assert bystander.answers[stream].status == 0
     assert not any(pair.transport.reading for pair in floods)
     assert server.http2.accounts.in_bytes < 20 * MIB
+
+
+def test_open_calls_overtake_calls_that_are_slow_to_start() -> None:
+    server = Server()
+    started: list[None] = []
+    started_before: list[int] = []
+
+    def on_chat(call: PythonCall) -> None:
+        call.on_message = lambda _: started_before.append(len(started))
+
+    server.http2.route_python("/t.S/Chat", on_chat, True, True)
+    lock = "/v3lockpb.Lock/Lock"
+    server.http2.route_python(lock, lambda _: started.append(count_python_task()), False, False)
+    pair = Pair(server.http2)
+    chat = pair.open("/t.S/Chat")
+    for _ in range(200):
+        pair.open(lock)
+    pair.client.send_data(chat, message(b"alive"))
+    for _ in range(20):
+        pair.run()
+    assert started_before[0] < 50 and len(started) == 200
