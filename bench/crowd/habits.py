@@ -22,7 +22,7 @@ class Habit(NamedTuple):
 
 
 HABITS = {
-    "one_password": Habit(1000, "N clients with one password each watch a key"),
+    "one_password": Habit(500, "N clients with one password each watch a key"),
     "own_passwords": Habit(40, "N users each watch a key"),
     "connections": Habit(1000, "N connections each list 1 MB, and then watch"),
     "keep_alive_once": Habit(600, "N KeepAliveOnce a second share a connection"),
@@ -31,7 +31,7 @@ HABITS = {
     "stm": Habit(
         100, "N STM transactions use three endpoints", races=("future revision", "misses the put")
     ),
-    "idle": Habit(1000, "N clients watch a quiet key, and only ping"),
+    "idle": Habit(500, "N clients watch a quiet key, and only ping"),
     "watches": Habit(120_000, "N watches share streams of 1,000"),
     "watch_streams": Habit(3000, "N watch streams share a connection", refused_above=25_000),
     "prefix_watches": Habit(3000, "N watches of different prefixes have each missed an event"),
