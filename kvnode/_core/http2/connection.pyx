@@ -61,6 +61,7 @@ from kvnode._core.http2.stream_state cimport (
     NO_PLACE,
     NOT_SUBMITTED,
     RECEIVING,
+    Route,
     Stream,
     is_open,
 )
@@ -74,7 +75,7 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 
-from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared import connection_errors, refusals
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef extern from *:
@@ -145,6 +146,7 @@ cdef int cb_header(
         if conn.headers.add(kv_slice(name, name_bytes), kv_slice(value, value_bytes)):
             return 0
         if stream_of(session, frame.hd.stream_id) != NULL:
+            refusals.report_refused_call(refusals.LARGE_HEADERS)
             conn.reset_stream(frame.hd.stream_id, NGHTTP2_FRAME_SIZE_ERROR)
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE  # nghttp2 skips the rest of the block
     except BaseException as error:
@@ -173,6 +175,10 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         return (<Connection> user).on_frame(frame)
     except BaseException as error:
         return (<Connection> user).defer_error(error)
+
+
+cdef inline bint waits_for_another_call(const Route *route) noexcept:
+    return not (route.ends_soon or route.client_streams or route.server_streams)
 
 
 cdef int cb_data(
@@ -716,6 +722,8 @@ cdef class Connection:
             self.queue.move(stream, RECEIVING)
         elif self.uses_half_of_limit():
             self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
+        if stream.route != NULL and waits_for_another_call(stream.route):
+            self.queue.on_behind()  # a turn starts 16 Locks, so a burst would hold up keep-alives
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route
             return http2.open_call(stream)
@@ -738,7 +746,8 @@ cdef class Connection:
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
             if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
                 count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
-            if self.flood_guard.count_useless_frame():
+            if self.flood_guard.count_useless_frame() and not self.closing:
+                refusals.report_ended_client("it sent too many frames that carry no request")
                 self.disconnect(b"too many frames that carry no request")
         elif kind == NGHTTP2_PING and not frame.hd.flags & NGHTTP2_FLAG_ACK:
             if self.flood_guard.count_ping(self.http2.now(), has_calls=self.streams != NULL):
@@ -800,7 +809,7 @@ cdef class Connection:
             return False
         cdef bint is_not_reading = self.write_paused or self.http2.accounts.full(self.account)
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
-            metrics.CLIENTS_ENDED.add()
+            refusals.report_ended_client(refusals.NO_MEMORY)
             self.disconnect(b"too many unread responses")
         self.http2.refuse_for_memory(stream)
         return True

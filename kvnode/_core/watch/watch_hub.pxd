@@ -49,6 +49,7 @@ cdef class WatchHub:
     cdef map[uint32_t, WatchStream *] streams  # by call number
     cdef readonly size_t watchers  # not counting dead ones
     cdef size_t ids  # watchers including dead ones
+    cdef uint64_t turn_work  # `slice_work`, or less in a short turn
     cdef size_t watchers_max
     cdef size_t interest_bytes
     cdef size_t interest_bytes_max
@@ -87,7 +88,7 @@ cdef class WatchHub:
     cdef int send_refusal(self, WatchStream *stream, bytes reason) except -1
     cdef int send_canceled(self, WatchStream *stream, int64_t id, bytes reason) except -1
     cdef bint answer_progress(self, WatchStream *stream) except -1
-    cdef bint run(self) except -1
+    cdef bint run(self, uint64_t work) except -1
 
     # Groups.
     cdef void join(self, Watcher *watcher, WatcherGroup *group) noexcept

@@ -43,7 +43,7 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
-from libc.stdint cimport INT64_MAX, INT64_MIN, UINT64_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, UINT64_MAX, uint8_t
 from libc.string cimport memset
 from libcpp.utility cimport pair
 
@@ -94,13 +94,9 @@ from kvnode._core.watch.watch_structs cimport (
 )
 from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, SharedResponse
 
+from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.limits import (
-    WATCH_SLICE_BYTES,
-    WATCH_SLICE_WORK,
-    WATCHED_KEYS_BYTES_MAX,
-    WATCHERS_MAX,
-)
+from kvnode.base.limits import WATCH_SLICE_BYTES, WATCH_SLICE_WORK
 
 cdef enum:
     FIRST_WRITE = 2  # an empty store is at revision 1
@@ -166,8 +162,8 @@ cdef class WatchHub:
         size_t slice_bytes=WATCH_SLICE_BYTES,
         size_t fragment_bytes=1 << 21,
         uint64_t progress_us=600_000_000,
-        size_t watchers_max=WATCHERS_MAX,
-        size_t interest_bytes_max=WATCHED_KEYS_BYTES_MAX,
+        size_t watchers_max=SIZE_MAX,
+        size_t interest_bytes_max=SIZE_MAX,
     ):
         self.calls = calls
         self.index = InterestIndex(seed)
@@ -278,6 +274,7 @@ cdef class WatchHub:
             return b"mvcc: duplicate watch ID provided on the WatchStream"
         cdef size_t interest_bytes = self.interest_bytes + request.key.n + end.n
         if self.ids >= self.watchers_max or interest_bytes > self.interest_bytes_max:
+            report_refused_call("there are too many watches: raise --max-all-clients-bytes")
             return b"etcdserver: too many requests"
         if request.watch_id == 0:
             while stream.watchers.count(stream.next_id):
@@ -544,7 +541,7 @@ cdef class WatchHub:
                 break
             if chunk == 0:
                 full = (
-                    self.slice_spent + spent[0] >= self.slice_work
+                    self.slice_spent + spent[0] >= self.turn_work
                     or self.slice.bytes.n >= self.slice_bytes
                 )
                 if <int64_t> main != reading:
@@ -712,11 +709,12 @@ cdef class WatchHub:
 
     # --- a turn ---------------------------------------------------------------------------------
 
-    cdef bint run(self) except -1:
-        """Does about `slice_work` of work on this turn's snapshot. Returns True if more is left."""
+    cdef bint run(self, uint64_t work) except -1:
+        """Does about this much work on this turn's snapshot. Returns True if more is left."""
         cdef uint64_t spent = 0, part
         cdef int rc
-        while spent < self.slice_work:
+        self.turn_work = work
+        while spent < work:
             part = 0
             if self.phase == IDLE:
                 if not self.start_slice():
@@ -726,7 +724,7 @@ cdef class WatchHub:
                 continue
             if self.phase == SCAN:
                 with nogil:
-                    rc = self.scan(self.slice_work - spent, &part)
+                    rc = self.scan(work - spent, &part)
                 spent += part
                 if rc == REC_CORRUPT:
                     self.fail_slice()
@@ -737,7 +735,7 @@ cdef class WatchHub:
                 elif rc == REC_OK:
                     self.end_scan()
             else:
-                if self.deliver(self.slice_work - spent, &part):
+                if self.deliver(work - spent, &part):
                     self.end_slice()
                 spent += part + 1
         self.tick()
