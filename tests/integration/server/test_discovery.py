@@ -78,7 +78,8 @@ def cluster(domain: str, url: str, **more: str) -> tuple[int, int, tuple[tuple[s
                 "discovery-srv": domain,
                 "initial-advertise-peer-urls": (url,),
                 **more,
-            }
+            },
+            machine_bytes=1 << 40,
         )
     )
     assert {founder.name for founder in found.founders} == {""}
@@ -147,7 +148,8 @@ def find_members(registry: Registry, name: str) -> list[DiscoveredMember]:
             "discovery-endpoints": ("http://d:1",),
             "discovery-token": "t",
             "initial-advertise-peer-urls": (f"http://{name}:2", f"http://{name}:1"),
-        }
+        },
+        machine_bytes=1 << 40,
     )
     register(registry, config)  # type: ignore[arg-type]
     return register(registry, config)  # type: ignore[arg-type]
