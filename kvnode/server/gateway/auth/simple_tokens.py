@@ -38,6 +38,8 @@ ENTRY_TOKENS_MAX = 10_000
 _RECORD = struct.Struct("<IQI")
 """A token's user, stamp and idle time in milliseconds (`_core/auth/records`)."""
 
+OnIssued = Callable[[int, str], None]
+
 
 def digest(token: bytes) -> bytes:
     return hashlib.sha256(token).digest()
@@ -64,7 +66,9 @@ class SimpleTokens:
         self.expires = expires
         self.generate: Callable[[], str] = lambda: secrets.token_urlsafe(32)
         self.issued: dict[int, list[str]] = {}
-        """The tokens that this gateway has stored for each user since the last tick."""
+        """The tokens that this gateway has made for each user since the last tick."""
+        self.storing: dict[str, list[OnIssued]] = {}
+        """The logins that wait for each token to pass through the log."""
         self.used: dict[bytes, float] = {}
         """The last tick at which each token had been used at this gateway."""
         self.reported: dict[bytes, float] = {}
@@ -80,27 +84,35 @@ class SimpleTokens:
         user, _, _ = _RECORD.unpack_from(found)
         return Login(user)
 
-    def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
+    def issue(self, user: int, name: str, done: OnIssued) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""
-        issued = self.issued.get(user, [])
-        if len(issued) >= TICK_TOKENS_MAX:
-            shared = issued[-1]
-            login = self.login_of(shared.encode())
-            if login.user == user:  # it is still valid
-                self.admission.logins[shared.encode()] = login  # this counts as a use
-                done(Code.OK, shared)
-                return
+        issued = self.issued.setdefault(user, [])
+        if len(issued) >= TICK_TOKENS_MAX and self._share(issued[-1], user, done):
+            return
 
         def on_stored(code: int, _: bytes) -> None:
-            if code == Code.OK:
-                self.issued.setdefault(user, []).append(token)
-            done(code, token)
+            for waiting in self.storing.pop(token):
+                waiting(code, token)
 
         token = self.generate()
+        issued.append(token)
+        self.storing[token] = [done]
         given = kvnodepb.Token(sha256=digest(token.encode()), user=user)
         self.requests.propose(
             Kind.TOKENS, kvnodepb.TokenChanges(given=[given]).SerializeToString(), on_stored
         )
+
+    def _share(self, token: str, user: int, done: OnIssued) -> bool:
+        """Give a token to another login of its user. Return False if it is not valid."""
+        if token in self.storing:
+            self.storing[token].append(done)
+            return True
+        login = self.login_of(token.encode())
+        if login.user != user:
+            return False
+        self.admission.logins[token.encode()] = login  # this counts as a use
+        done(Code.OK, token)
+        return True
 
     def tick(self, now: float) -> None:
         """Report the tokens that are in use. On the leader, expire the unused ones."""
@@ -142,7 +154,8 @@ class SimpleTokens:
             _, stamp, idle_ms = _RECORD.unpack_from(value)
             known_stamp, deadline = self.deadlines.get(key, (0, 0.0))
             if stamp != known_stamp:
-                deadline = now + self.ttl - idle_ms / 1000
+                # Another gateway may have reported a later use already.
+                deadline = max(deadline, now + self.ttl - idle_ms / 1000)
             deadlines[key] = stamp, deadline
             if deadline < now:
                 tokens.append(kvnodepb.Token(sha256=key[len(TOKEN) :], stamp=stamp))

@@ -7,10 +7,12 @@ import base64
 import datetime
 import hmac
 import re
+import struct
 import time
 from functools import cache
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import jwt
 import pytest
@@ -248,6 +250,32 @@ def test_a_storm_of_logins_shares_tokens(monkeypatch: pytest.MonkeyPatch) -> Non
     assert count_new(1, 100) == 1, "a token that has ended must not be shared"
     made.tick(0.0)
     assert count_new(1, 100) == TICK_TOKENS_MAX
+
+
+@pytest.mark.parametrize("code", [Code.OK, Code.TIMEOUT])
+def test_logins_share_a_token_that_a_slow_log_has_not_stored_yet(code: Code) -> None:
+    log, answered = Mock(), Mock()
+    made = SimpleTokens(Admission(), Mock(), Mock(), log, 100.0, True)
+    for _ in range(100):
+        made.issue(1, "", answered)
+    assert log.propose.call_count == TICK_TOKENS_MAX and not answered.called
+    made.tick(0.0)
+    for (_, _, on_stored), _ in log.propose.call_args_list:
+        on_stored(code, b"")
+    assert [call.args[0] for call in answered.call_args_list] == [code] * 100
+    assert not made.storing
+
+
+def test_a_late_report_of_an_early_use_does_not_shorten_a_tokens_life() -> None:
+    stored, log = Mock(), Mock()
+    made = SimpleTokens(Admission(), stored, Mock(), log, 100.0, True)
+    for now, idle_ms in ((50, 0), (55, 45_000)):
+        stored.scan.return_value = [(b"token", struct.pack("<IQI", 1, now, idle_ms))]
+        made.expire_unused(now)
+    made.expire_unused(149)
+    assert not log.propose.called
+    made.expire_unused(151)
+    assert log.propose.called
 
 
 # --- passwords ------------------------------------------------------------------------------------
