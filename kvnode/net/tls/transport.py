@@ -141,17 +141,21 @@ class HandshakeThreads:
         self.lock = threading.Lock()
         self.waiting: dict[str, OrderedDict[Future[bool], Callable[[], bool]]] = {}
         """The steps of each address that has a thread or waits for one. The first is next."""
+        self.turns: OrderedDict[str, None] = OrderedDict()
+        """The addresses that wait for a thread. The first is next."""
 
     async def run(self, step: Callable[[], bool], source: str, has_begun: bool) -> bool:
         """Returns `step()`. `source` is the other side's `source_of`.
 
-        A handshake that has begun goes before new ones. Otherwise all those of a crowd would be
-        half done at once, and hold their buffers.
+        A handshake that has begun goes before new ones, also those of other addresses. Otherwise
+        all those of a crowd would be half done at once, hold their buffers, and time out.
         """
         result: Future[bool] = Future()
         with self.lock:
             if source not in self.waiting:
-                self.threads.submit(self._run_next, source)
+                self._queue_turn(source)
+            if has_begun and source in self.turns:
+                self.turns.move_to_end(source, last=False)
             steps = self.waiting.setdefault(source, OrderedDict())
             steps[result] = step
             steps.move_to_end(result, last=not has_begun)
@@ -161,8 +165,14 @@ class HandshakeThreads:
             with self.lock:
                 steps.pop(result, None)
 
-    def _run_next(self, source: str) -> None:
+    def _queue_turn(self, source: str) -> None:
+        """Queues an address after the others. The caller holds the lock."""
+        self.turns[source] = None
+        self.threads.submit(self._run_next)
+
+    def _run_next(self) -> None:
         with self.lock:
+            source, _ = self.turns.popitem(last=False)
             steps = self.waiting[source]
             if not steps:
                 del self.waiting[source]
@@ -173,7 +183,8 @@ class HandshakeThreads:
                 result.set_result(step())
             except Exception as error:
                 result.set_exception(error)
-        self.threads.submit(self._run_next, source)  # after the other addresses
+        with self.lock:
+            self._queue_turn(source)
 
 
 class TlsHandshake:

@@ -116,7 +116,11 @@ def test_costly_handshakes_hold_up_neither_the_loop_nor_other_addresses(tmp_path
         uvloop.run(run(port, opened))
 
 
-def test_a_handshake_that_has_begun_goes_first() -> None:
+@pytest.mark.parametrize("sources", ["aaaa", "abcd"])
+def test_a_handshake_that_has_begun_goes_first(
+    sources: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.net.tls.transport.HANDSHAKE_THREADS", 1)
     threads, all_queued, order = HandshakeThreads(), threading.Event(), []
 
     def step(name: str) -> bool:
@@ -125,7 +129,10 @@ def test_a_handshake_that_has_begun_goes_first() -> None:
 
     async def run() -> None:
         names = ("first", "second", "third", "begun")
-        steps = [threads.run(partial(step, name), "", name == "begun") for name in names]
+        steps = [
+            threads.run(partial(step, name), source, name == "begun")
+            for name, source in zip(names, sources, strict=True)
+        ]
         done = asyncio.gather(*steps)
         await asyncio.sleep(0)
         all_queued.set()
