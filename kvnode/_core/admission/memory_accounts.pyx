@@ -195,7 +195,6 @@ cdef class MemoryAccounts:
             account.out_bytes > self.responses_max
             or account.long_reads >= LONG_READS_MAX
             or self.above_share(account.out_bytes)
-            or (account.wants_memory and not self.has_room_for_response())
         )
 
     cdef bint used_allowance(self, const Account *account) noexcept nogil:

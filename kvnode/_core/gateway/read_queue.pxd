@@ -42,7 +42,6 @@ cdef class ReadQueue:
         RespHeader head
         uint64_t queued_ns  # when the first read of the current set arrived
         uint64_t started_ns  # when that set began to be served
-        const uint8_t *serving  # the bodies of that set
         RevisionFinder finder
         kv_buf resolved  # a RangeRequest whose time was turned into a revision
 
@@ -76,5 +75,6 @@ cdef class ReadQueue:
         kv_slice body,
     ) except -1
     cdef int end_range(
-        self, ResponseWriter writer, ReadItem *item, kv_slice body, int code, size_t size
+        self, RangeReader reader, ReadItem *item, kv_slice body, int code, size_t size
     ) except -1
+    cdef int restart_as_long(self, RangeReader reader, ReadItem *item, kv_slice body) except -1

@@ -12,7 +12,8 @@ Invariants:
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
   5. Reads also wait there once their client, or all clients, have had their share of the turn.
-  6. So does a gRPC read with a large response, while the gateway is short of memory.
+  6. While the gateway is short of memory, a gRPC read with a large response waits as a long read.
+     So it keeps its read index, and its client's other requests go on.
 """
 
 from libcpp.algorithm cimport swap
@@ -212,7 +213,6 @@ cdef class ReadQueue:
             return 0
         self.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
-        self.serving = reads.bodies.p
         self.admission.use_snapshot(reader)
         for item in reads.items:
             writer = self.writers.of(&item.ref)
@@ -261,7 +261,7 @@ cdef class ReadQueue:
             out = writer.open_response(&item.ref)
             base = out.n
             code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
-            self.end_range(writer, item, body, code, 0 if code else out.n - base)
+            self.end_range(reader, item, body, code, 0 if code else out.n - base)
         return 0
 
     cdef int resolve_time(self, RangeReader reader, RangeReq *req, kv_slice *body) except -1:
@@ -320,17 +320,16 @@ cdef class ReadQueue:
                 return writer.undo_response(&item.ref)
             range_free(&state)
             code = read_code(rc)
-        return self.end_range(writer, item, body, code, 0 if code else out.n - base)
+        return self.end_range(reader, item, body, code, 0 if code else out.n - base)
 
     cdef int end_range(
-        self, ResponseWriter writer, ReadItem *item, kv_slice body, int code, size_t size
+        self, RangeReader reader, ReadItem *item, kv_slice body, int code, size_t size
     ) except -1:
-        """Sends the open response of `size` bytes. Without memory for it, the read is repeated."""
-        cdef Account *account = self.accounts.of(&item.ref)
-        account.wants_memory = writer.calls is not None and not self.accounts.admit_response(size)
-        if account.wants_memory:
+        """Sends the open response of `size` bytes, unless it must wait (invariant 6)."""
+        cdef ResponseWriter writer = self.writers.of(&item.ref)
+        if writer.calls is not None and not self.accounts.admit_response(size):
             writer.undo_response(&item.ref)
-            return self.postpone(&item.ref, item.flags, self.serving + item.at, item.n)
+            return self.restart_as_long(reader, item, body)
         self.note_slow(item, body, code, size)
         writer.close_response(&item.ref, code)
         meter_range(code)
@@ -340,6 +339,23 @@ cdef class ReadQueue:
 
     cdef ReadStart start_of(self, ReadItem *item, kv_slice body) noexcept:
         return ReadStart(ref=&item.ref, body=body, head=&self.head, queued_ns=self.queued_ns)
+
+    cdef int restart_as_long(self, RangeReader reader, ReadItem *item, kv_slice body) except -1:
+        """Hands a Range that has just succeeded in this snapshot to `longs`, from its start."""
+        cdef RangeReq req
+        cdef RangeState state
+        cdef kv_buf header = kv_buf(p=NULL, n=0, cap=0, err=0)
+        cdef int64_t compacted = reader.heads.compacted
+        decode_range(body.p, body.n, &req)
+        self.head.revision = <int64_t> reader.heads.revision
+        range_init(&state, &req, self.head.revision, compacted, &self.head, &header)
+        cdef kv_slice done = kv_slice(header.p, header.n)
+        try:
+            if header.err:
+                raise MemoryError
+            return self.longs.take(self.start_of(item, body), &state, state.phase, done)
+        finally:
+            kv_buf_free(&header)
 
     def step_long(self, RangeReader reader not None) -> bool:
         """Advances some long reads by one slice. Returns True if more work is ready."""

@@ -14,6 +14,8 @@ ALL_BYTES = 3 * MIB
 READS = {
     "one key": ("KV/Range", Range(b"k0")),
     "one slice": ("KV/Range", Range(b"k0", b"k1")),
+    "sorted": ("KV/Range", Range(b"k", b"l", limit=1, sort_order=2)),
+    "an old revision": ("KV/Range", Range(b"k0", revision=2)),
     "several slices": ("KV/Range", Range(b"k", b"l")),
     "a stream": ("KV/RangeStream", Range(b"k", b"l")),
     "a transaction": ("KV/Txn", Txn((), (Range(b"k", b"l"),))),
@@ -63,6 +65,21 @@ def test_clients_that_never_read_only_delay_others(member: OneMember, read: str)
     start_unread(member, read, 10)
     method, request = READS[read]
     tick_until_done(member, [member.start(method, request.encode())])
+
+
+@pytest.mark.parametrize("read", READS)
+def test_small_requests_overtake_their_clients_waiting_read(member: OneMember, read: str) -> None:
+    start_unread(member, "one key", 10)
+    pair = Pair(member.http2)
+    answers = []
+    for method, request in (READS[read], ("KV/Put", Put(b"a", b"b")), ("KV/Range", Range(b"a"))):
+        stream = pair.open(f"/etcdserverpb.{method}")
+        pair.send(stream, message(request.encode()), end=True)
+        pair.run()
+        member.run()
+        pair.run()
+        answers.append(pair.answers[stream])
+    assert [answer.over for answer in answers] == [False, True, True]
 
 
 def test_a_read_after_many_cancelled_ones_needs_no_other_event(member: OneMember) -> None:
