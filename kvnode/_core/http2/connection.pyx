@@ -463,6 +463,7 @@ cdef class Connection:
     cdef size_t stream_count
     cdef object error  # raised in a callback
     cdef bytes unread  # input that waits for a turn, or None
+    cdef size_t unread_at  # the bytes before this have been processed
     cdef bint dirty  # in Http2.dirty
     cdef bint write_paused
     cdef bint read_paused
@@ -537,11 +538,11 @@ cdef class Connection:
 
     def buffer_updated(self, size_t n):
         assert n <= READ_BYTES
-        self.process_input(<const uint8_t *> <char *> self.http2.buffer, n)
+        self.process_input(<const uint8_t *> <char *> self.http2.buffer, n, owner=None)
 
     def received(self, bytes data not None):
         """Processes bytes that were read before the protocol was known to be HTTP/2."""
-        self.process_input(data, len(data))
+        self.process_input(data, len(data), owner=data)
 
     def eof_received(self):
         return False
@@ -572,7 +573,8 @@ cdef class Connection:
 
     # --- input ------------------------------------------------------------------------------------
 
-    cdef int process_input(self, const uint8_t *p, size_t n) except -1:
+    cdef int process_input(self, const uint8_t *p, size_t n, bytes owner) except -1:
+        """`owner` ends with these n bytes. It is None if they are in the shared buffer."""
         cdef Http2 http2 = self.http2
         assert not http2.busy
         if self.session == NULL or self.closing:
@@ -591,7 +593,7 @@ cdef class Connection:
         if self.write_paused:
             self.charge_unsent()
         if rest.n:
-            self.defer_input(rest.p[:rest.n])
+            self.defer_input(owner or rest.p[:rest.n], rest.n)
         elif may_be_ping and not self.dirty:
             if nghttp2_session_get_last_proc_stream_id(self.session) == last_id:
                 return self.write_output()  # no call has started, so no turn is needed
@@ -600,24 +602,31 @@ cdef class Connection:
         self.throttle()
         return self.request_write()
 
-    cdef int defer_input(self, bytes data) except -1:
-        """Has a later flush continue with the input."""
+    cdef int defer_input(self, bytes data, size_t n) except -1:
+        """Has a later flush continue with the last n bytes of `data`.
+
+        They are not cut out. With many connections, that copy took ten times as long as a share.
+        """
         if self.unread is None:
             self.http2.queue_input(self)
-        self.unread = (self.unread or b"") + data
+            self.unread = data
+            self.unread_at = len(data) - n
+        else:
+            self.unread += data  # none of it has been processed
         self.holder.add(len(data))
         return self.http2.request_flush()
 
     cdef int maybe_start_queued(self) except -1:
         if not self.closing and self.queue.is_ready():
-            self.defer_input(b"")
+            self.defer_input(b"", 0)
         return 0
 
     cdef int resume_input(self) except -1:
         unread, self.unread = self.unread, None
+        cdef const uint8_t *p = unread
         self.holder.add(-len(unread))
         try:
-            self.received(unread)
+            self.process_input(p + self.unread_at, len(unread) - self.unread_at, owner=unread)
         except Exception as error:
             self.fail(error)
         return 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 
 import pytest
 
@@ -165,6 +166,21 @@ def test_resets_end_no_connection(server: Server) -> None:
         pass
     assert server.upcalls().count("gone") == 5000
     assert server.http2.goaways == 0 and not pair.transport.closed
+
+
+def test_waiting_input_is_not_copied_in_each_turn(server: Server) -> None:
+    pair = Pair(server.http2)
+    pair.give(h2_frame(0xEE, 0, 0, bytes(16_000)) * 200)  # frames of an unknown type
+    tracemalloc.start()
+    try:
+        assert server.http2.flush()
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 256 * KIB
+    while server.http2.flush():
+        pass
+    assert pair.call("/t.T/Echo", message(b"x")).status == 0
 
 
 def test_only_the_reset_of_an_unanswered_call_is_charged(server: Server) -> None:
