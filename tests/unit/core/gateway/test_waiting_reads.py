@@ -14,7 +14,7 @@ ALL_BYTES = 3 * MIB
 READS = {
     "one key": ("KV/Range", Range(b"k0")),
     "one slice": ("KV/Range", Range(b"k0", b"k1")),
-    "sorted": ("KV/Range", Range(b"k", b"l", limit=1, sort_order=2)),
+    "sorted": ("KV/Range", Range(b"k", b"l", limit=1, order=2)),
     "an old revision": ("KV/Range", Range(b"k0", revision=2)),
     "several slices": ("KV/Range", Range(b"k", b"l")),
     "a stream": ("KV/RangeStream", Range(b"k", b"l")),
