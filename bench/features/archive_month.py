@@ -30,7 +30,7 @@ from bench.features.cleaning import Figure, print_figures
 from kvnode import Client, pipeline
 from kvnode.backup import snapshot_backup
 from kvnode.backup.files import storage
-from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.archive import Archive, new_backup_name
 from kvnode.backup.files.changes import ChangeFile, encode_changes
 from kvnode.backup.files.merged_files import encode_merged
 from kvnode.backup.files.storage import Folder, Listing, Storage, open_storage
@@ -120,6 +120,7 @@ def write_snapshots(archive: Archive, folder: str, days: int) -> None:
                 file,
                 replace(
                     snapshot,
+                    name=new_backup_name(START + second),
                     timeline=TIMELINE,
                     revision=FIRST + second,
                     taken=START + second,
