@@ -206,14 +206,19 @@ def _take(args: Args, archive: Archive) -> None:
             f"backup {backup.name} is verified: revision {backup.revision}, "
             f"{human_bytes(backup.bytes)}, in {took}"
         )
-        try:
-            snapshot_backup.report(client, backup)
-        except KvnodeError as error:
-            report(f"Warning: the cluster's metrics will not show this backup: {error}")
+        lineages = Lineages(archive)
+        _warn_of_doubt(args, lineages)
+        unreported = "Warning: the cluster's metrics will not show this backup"
+        if len(lineages.left) > 1:  # A job has no metrics of its own, so this raises the alert.
+            report(f"{unreported}, because a restore would ask")
+        else:
+            try:
+                snapshot_backup.report(client, backup)
+            except KvnodeError as error:
+                report(f"{unreported}: {error}")
     if args.keep_last:
         for old in retention.keep_last(archive, args.keep_last, backup):
             _log(f"backup {old.name} is removed: --keep-last {args.keep_last}")
-    _warn_of_doubt(args, Lineages(archive))
 
 
 def _retire_command(args: Args, name: str) -> str:

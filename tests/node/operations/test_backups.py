@@ -110,6 +110,10 @@ def test_a_second_restore_does_not_reuse_revisions(
     with Node(tmp_path / "first") as node, Client(node.endpoint) as client:
         seen = client.put("after", "the restore").revision
         assert run(["backup", place, f"--endpoints=http://{node.address}"]) == 0
+        # A restore would ask now. The backup does not count, so that an alert fires.
+        assert "a restore would ask" in capfd.readouterr().err
+        with urllib.request.urlopen(f"http://{node.address}/metrics") as page:
+            assert b"\nkvnode_backup_age_seconds " not in page.read()
     _, _, revision, _, bump = restore("second", first[0])
     assert int(revision) + int(bump) == seen + 1_000_000_000
     assert restore("other", *first) == first
