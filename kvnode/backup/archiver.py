@@ -37,7 +37,7 @@ from kvnode.backup.files.archive import Archive, Backup, PlainTextError
 from kvnode.backup.files.changes import list_files, list_runs, list_timelines
 from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
 from kvnode.backup.files.records import Retirement, Tie, write_record
-from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, Verdict, compare_history
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.periods import snapshots_of
 from kvnode.backup.retention import expire
@@ -170,7 +170,7 @@ class Archiver:
                 if not self._timeline:
                     await in_thread(self._archive.refuse_plain_text)
                 async with self._connect_watch(attempt) as client:
-                    await self._follow(client, failures)
+                    await self._follow(client, attempt, failures)
             except PlainTextError:
                 raise
             except (KvnodeError, OSError) as error:
@@ -180,10 +180,15 @@ class Archiver:
             if failures:
                 await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
 
-    async def _follow(self, client: WatchClient, failures: int) -> None:
+    async def _follow(self, client: WatchClient, attempt: int, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
+
+        def compare(ties: Sequence[Tie], has_stamps: bool) -> Verdict:
+            with self._connect(attempt) as reader:
+                return compare_history(reader, ties, has_stamps)
+
         now = await client.probe()
-        choice = await self._chooser.choose(client.store_identity)
+        choice = await self._chooser.choose(client.store_identity, compare)
         tail = choice.tail
         self._archive.refuse_plain_text_after(tail.name)
         if tail.is_stored and not self._timeline:  # A restart must not hide the lag.
@@ -345,7 +350,7 @@ class Archiver:
         if self._snapshot is None or self._snapshot.auth_epoch != epoch:
             return True
         probe = self._stored_probe
-        # etcd has no stamps, so an equal last revision is weak evidence for the earlier ones.
+        # etcd has no stamps, so equal last revisions are no proof for the earlier ones.
         if not probe.node_ms and not self._has_taken_snapshot:
             return True
         # A new manifest tells the other archivers that a retired lineage has come back.

@@ -37,10 +37,10 @@ from typing import NamedTuple
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.clocks import now_ms
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.changes import ChangeFile, decode_changes, small_files_from, write_changes
+from kvnode.backup.files.changes import ChangeFile, decode_changes, list_end, write_changes
 from kvnode.backup.files.compressed_files import is_encrypted
 from kvnode.backup.files.records import Tie
-from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, ties_in
 from kvnode.backup.restore.lineages import store_id_of
 from kvnode.backup.timeline_choice import Choice, TimelineChooser
 from kvnode.base.backoff import Backoff
@@ -131,13 +131,13 @@ class ChangeCapture:
         log: Callable[[str], None],
         stall_seconds: float,
     ) -> None:
-        self.origin, tail, ends = choice
+        self.origin, tail = choice
         self.tail = tail
         self.tails_missed = 0  # how often a listing lacked the last file
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
         self.continues = False  # the fingerprint has been compared
         self._archived_revision = tail.last  # this archiver or another has stored it
-        self._listed = ends  # revisions of the lineage that are still to be compared
+        self._listed: list[Tie] = []  # revisions of the lineage that are still to be compared
         self._compared: set[str] = set()  # the labels of the files at the timeline's end
         self._confirms_after = math.inf  # see `store_probe_after`
         self._client = client
@@ -279,7 +279,10 @@ class ChangeCapture:
         watch can tell.
         """
         self._compare_listed()
-        files = await in_thread(partial(small_files_from, self._archive.storage, self.tail))
+        files, marks = await in_thread(partial(list_end, self._archive.storage, self.tail))
+        for mark in marks:
+            self._compare(mark)
+            self._archived_revision = max(self._archived_revision, mark.revision)
         if not files:
             if self.tail.is_stored:
                 self.tails_missed += 1
@@ -312,10 +315,8 @@ class ChangeCapture:
         if is_encrypted(file.name):
             raise NoEvidenceError("an encrypted archive can't compare another archiver's files")
         stored = await in_thread(partial(self._archive.storage.read, file.name))
-        theirs = decode_changes(self._archive, file, stored).replay(ignore_stamps=True)
-        for revision in range(file.first, file.last):
-            if self.events.fingerprints(revision) not in (None, theirs.fingerprints(revision)):
-                raise StoreReplacedError(f"its revision {revision} is not the archived one")
+        for tie in ties_in(decode_changes(self._archive, file, stored)):
+            self._compare(tie)
 
     # --- storing ----------------------------------------------------------------------------------
 

@@ -2,19 +2,38 @@
 
 A *fingerprint* is a checksum of one revision's events. It covers the time of their stamp. So once
 two copies of a cluster have parted, their fingerprints differ even if they make the same change.
+etcd has no stamps, so there one revision is not enough.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from itertools import groupby
 from typing import NamedTuple
 
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.change_reader import ChangeReader, NotArchivedError
+from kvnode.backup.files.changes import ChangeFile, Changes, list_files
+from kvnode.backup.files.encryption import NoKeyError
 from kvnode.backup.files.records import Tie
-from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError
+from kvnode.base.errors import CompactedError, CorruptionError, KvnodeError, StoreReplacedError
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue
+
+RECENT_REVISIONS = 1000
+"""Without stamps, so many of a timeline's last revisions are compared."""
+
+
+class Verdict(Enum):
+    """What a cluster's history says about some archived revisions."""
+
+    CONFIRMED = auto()
+    CONTRADICTED = auto()
+    UNKNOWN = auto()
 
 
 class NoEvidenceError(KvnodeError):
@@ -45,16 +64,70 @@ class Fingerprints(NamedTuple):
             raise StoreReplacedError(f"its revision {archived.revision} is not the archived one")
 
 
-def read_fingerprints(client: Client, revision: int) -> Fingerprints:
-    """Reads one revision from a cluster's history. Errors: the client's."""
+def compare_history(client: Client, ties: Sequence[Tie], has_stamps: bool) -> Verdict:
+    """Compares archived revisions with those that a cluster still has. Errors: the client's."""
+    wanted = sorted({tie.revision for tie in ties if tie.fingerprint})
+    found: dict[int, Fingerprints] = {}
+    while wanted:
+        near = [one for one in wanted if one < wanted[0] + RECENT_REVISIONS]
+        # The earlier start shows whether the first revision is the compacted one.
+        found |= read_fingerprints(client, near[0] - 1, near[-1])
+        del wanted[: len(near)]
+    pairs = [(found[tie.revision], tie) for tie in ties if tie.revision in found]
+    if any(own.contradicts(tie) for own, tie in pairs):
+        return Verdict.CONTRADICTED
+    if any(own.confirms(tie, has_stamps) for own, tie in pairs):
+        return Verdict.CONFIRMED
+    return Verdict.UNKNOWN
+
+
+def read_fingerprints(client: Client, first: int, last: int) -> dict[int, Fingerprints]:
+    """Reads these revisions from a cluster's history, unless they are gone. Errors: the client's.
+
+    It goes on *after* a compacted revision, whose deletions older versions of etcd leave out.
+    """
+    found: dict[int, Fingerprints] = {}
+    if first > last:
+        return found
     try:
-        events = next(client.past_events("", prefix=True, start_revision=revision, stamps=True), [])
-    except CompactedError:
-        return Fingerprints()
-    encoded = [_encode(event.kv) for event in events if event.kv.mod_revision == revision]
-    buffer = ChangeBuffer(revision, keep_first=False)
-    buffer.add(protos.WatchResponse.encode(events=encoded), False, 0)
-    return Fingerprints(*buffer.opening or ())
+        for events in client.past_events("", prefix=True, start_revision=first, stamps=True):
+            for revision, own in groupby(events, lambda event: event.kv.mod_revision):
+                response = protos.WatchResponse.encode(events=[_encode(one.kv) for one in own])
+                buffer = ChangeBuffer(revision, keep_first=False)
+                buffer.add(response, False, 0)
+                found[revision] = Fingerprints(*buffer.opening or ())
+                if revision >= last:
+                    return found
+    except CompactedError as error:
+        found |= read_fingerprints(client, max(first, error.revision) + 1, last)
+    return found
+
+
+def recent_ties(archive: Archive, tail: ChangeFile) -> list[Tie]:
+    """Returns the last RECENT_REVISIONS of a timeline of etcd. Errors: the storage's.
+
+    Of encrypted or damaged files, it returns only what their names say.
+    """
+    first = max(1, tail.last - RECENT_REVISIONS + 1)
+    files = list_files(archive.storage, tail.timeline, first)
+    ties = [file.end for file in files]
+    reader = ChangeReader(archive, tail.timeline, files)
+    with suppress(CorruptionError, NoKeyError, NotArchivedError):
+        for changes in reader.read_backward(first, tail.last):
+            ties += ties_in(changes)
+    return ties
+
+
+def ties_in(changes: Changes) -> list[Tie]:
+    """Returns a tie for each wanted revision of a file, unless its cluster had stamps."""
+    events = changes.replay(ignore_stamps=True)
+    if changes.file.fingerprint not in (events.closing or ()):
+        return []
+    return [
+        Tie(changes.file.timeline, revision, Fingerprints(*found).with_contents)
+        for revision in range(changes.first, changes.last + 1)
+        if (found := events.fingerprints(revision))
+    ]
 
 
 def _encode(kv: KeyValue) -> bytes:

@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive, Backup
-from kvnode.backup.files.changes import MERGED, SMALL, folder_of
+from kvnode.backup.files.changes import MERGED, SMALL, folder_of, list_end, mark_path
 from kvnode.backup.files.expiry_markers import ExpiryMarker, list_expiries
 from kvnode.backup.files.storage import Storage
 from kvnode.backup.restore.lineages import Lineages
@@ -215,6 +215,9 @@ def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
         for snapshot in old:
             archive.remove(snapshot)
             yield f"{ExpiredPart(timeline, snapshot)} is removed"
+        if timeline.tail and kept_revision > timeline.last:
+            _, marks = list_end(storage, timeline.tail)
+            storage.remove([mark_path(one) for one in marks])
         count = _remove_changes(storage, timeline.name, kept_revision)
         if count:
             yield (

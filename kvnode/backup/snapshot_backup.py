@@ -8,24 +8,27 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from functools import partial
 from typing import BinaryIO
 
 from kvnode._core.etcd_files.summary import newest_revision
 from kvnode.backup.files.archive import Archive, Backup, new_backup_name
+from kvnode.backup.files.changes import ChangeFile, mark_path
 from kvnode.backup.files.records import Origin, Tie, write_record
-from kvnode.backup.fingerprints import Fingerprints, read_fingerprints
+from kvnode.backup.fingerprints import Fingerprints, compare_history, read_fingerprints
 from kvnode.backup.restore.lineages import Lineages, store_id_of
+from kvnode.backup.timeline_choice import choose_lineage
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.files.folders import scratch
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
-from kvnode.client.results import StoreIdentity
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.etcd_snapshot.meta_bucket import read_meta
 
 NO_KEY = b"\0"  # an unlikely key, read only for the response header
+_REPLACED = "the store was replaced or upgraded during its snapshot; try again"
 
 
 def source_of(file: BinaryIO) -> EtcdDatabaseFile:
@@ -42,40 +45,31 @@ def scratch_for(archive: Archive) -> BinaryIO:
 def take(client: Client, archive: Archive) -> Backup:
     """Stores a verified backup. Errors: those of `download` and of the archive."""
     archive.refuse_plain_text()
-    lineages = Lineages(archive)  # first, so that an archiver's progress is no fallen revision
     identity = client.store_identity()
     store = store_id_of(identity)
     with scratch_for(archive) as file:
         backup = download(client, file, count_keys=True)
-        lineage = _choose_lineage(client, identity, lineages, backup.compacted)
         fingerprint = identify(client, backup, store, identity.revision).for_names_in(archive)
-        lineages.record_inferred()
+        tie = Tie(backup.name, backup.revision, fingerprint)
+        lineage, tail = _find_lineage(client, archive, store)
+        if tail and backup.compacted <= tail.last < backup.revision:
+            # An archiver may be following a copy. It sees the mark, or we see its files.
+            archive.storage.write(mark_path(tie._replace(name=tail.timeline)), b"")
+            lineage, _ = _find_lineage(client, archive, store)
         write_record(archive.storage, Origin(lineage, backup.name, store))
-        write_record(archive.storage, Tie(backup.name, backup.revision, fingerprint))
+        write_record(archive.storage, tie)
         return archive.add(file, backup)
 
 
-def _choose_lineage(
-    client: Client, identity: StoreIdentity, lineages: Lineages, compacted: int
-) -> str:
-    """Returns the lineage of a plain backup, by the rules in backup/timeline_choice."""
-    has_stamps = identity.now_ms != 0
-    same_id = lineages.with_id_of(identity)
-    chosen = lineages.new_name(store_id_of(identity))
-    for lineage in sorted(same_id, key=lambda one: -one.last):
-        if identity.revision < lineage.last:
-            continue
-        ends = [
-            one for one in lineages.ends_of(lineage) if one.fingerprint and one.revision > compacted
-        ]
-        found = {end: read_fingerprints(client, end.revision) for end in ends}
-        if any(found[end].contradicts(end) for end in ends):
-            continue
-        if any(found[end].confirms(end, has_stamps) for end in ends):
-            return lineage.name
-        if lineage is same_id[0]:  # across a gap
-            chosen = lineage.name
-    return chosen
+def _find_lineage(client: Client, archive: Archive, store: str) -> tuple[str, ChangeFile | None]:
+    """Returns the name of the cluster's lineage, and its last change file."""
+    lineages = Lineages(archive)  # first, so that an archiver's progress is no fallen revision
+    lineages.record_inferred()
+    identity = client.store_identity()
+    if store_id_of(identity) != store:
+        raise UnavailableError(_REPLACED)
+    name = choose_lineage(lineages, identity, partial(compare_history, client))
+    return name, next((one.tail for one in lineages.stored if one.name == name), None)
 
 
 def identify(client: Client, backup: Backup, store: str, revision: int) -> Fingerprints:
@@ -84,13 +78,13 @@ def identify(client: Client, backup: Backup, store: str, revision: int) -> Finge
     store, revision: what the cluster had before the download.
     Errors: UnavailableError if it is another store now; the client's.
     """
-    found = Fingerprints()
+    found = {}
     if backup.revision > backup.compacted:
-        found = read_fingerprints(client, backup.revision)
+        found = read_fingerprints(client, backup.revision, backup.revision)
     now = client.store_identity()
     if store_id_of(now) != store or not revision <= backup.revision <= now.revision:
-        raise UnavailableError("the store was replaced or upgraded during its snapshot; try again")
-    return found
+        raise UnavailableError(_REPLACED)
+    return found.get(backup.revision, Fingerprints())
 
 
 def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:

@@ -1,4 +1,4 @@
-"""Decides which timeline and lineage a cluster continues. Callers: backup/archiver, capture.
+"""Decides which timeline and lineage a cluster continues. Callers: the rest of backup/.
 
 The store ID is no proof, because a copied machine has it too. Each lineage with that ID is tried:
 
@@ -14,17 +14,20 @@ would look like a fallen revision.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import NamedTuple
 
 from kvnode.backup.files.archive import TIMELINE, Archive
 from kvnode.backup.files.changes import ChangeFile, last_file, number_of
 from kvnode.backup.files.records import Origin, Tie, write_record
-from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError
-from kvnode.backup.restore.lineages import Lineages, store_id_of
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, Verdict, recent_ties
+from kvnode.backup.restore.lineages import Lineage, Lineages, store_id_of
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.results import StoreIdentity
+
+Compare = Callable[[Sequence[Tie], bool], Verdict]
+"""`fingerprints.compare_history` with a client. It blocks."""
 
 
 class Choice(NamedTuple):
@@ -32,8 +35,6 @@ class Choice(NamedTuple):
 
     origin: Origin
     tail: ChangeFile
-    ends: Sequence[Tie] = ()
-    """More revisions of the lineage to compare. A plain backup may be ahead of `tail`."""
 
 
 class _Position(NamedTuple):
@@ -42,6 +43,53 @@ class _Position(NamedTuple):
     origin: Origin
     revision: int
     fingerprints: Fingerprints
+
+
+def choose_lineage(
+    lineages: Lineages,
+    identity: StoreIdentity,
+    compare: Compare,
+    own: str = "",
+    ended: Collection[str] = (),
+) -> str:
+    """Returns the lineage of a new timeline or of a plain backup.
+
+    own: the lineage that the cluster had before a gap, if the caller knows it.
+    ended: lineages that the cluster has contradicted.
+    Errors: those of `compare` and of the storage.
+    """
+    same_id = lineages.with_id_of(identity, own)
+    across_gap = []
+    for one in _possible(same_id, identity, ended):
+        ends = lineages.ends_of(one)
+        verdict = _judge(lineages.archive, identity, compare, one.tail, ends)
+        if verdict is Verdict.CONFIRMED:
+            return one.name
+        # An empty lineage has just been begun, by another archiver or by an earlier try.
+        if verdict is Verdict.UNKNOWN and (one is same_id[0] or one.is_empty):
+            across_gap.append(one.name)
+    return across_gap[0] if across_gap else lineages.new_name(store_id_of(identity))
+
+
+def _possible(
+    same_id: list[Lineage], identity: StoreIdentity, ended: Collection[str]
+) -> list[Lineage]:
+    found = [one for one in same_id if one.last <= identity.revision and one.name not in ended]
+    return sorted(found, key=lambda one: -one.last)
+
+
+def _judge(
+    archive: Archive,
+    identity: StoreIdentity,
+    compare: Compare,
+    tail: ChangeFile | None,
+    ties: Sequence[Tie] = (),
+) -> Verdict:
+    """Compares `ties` with the cluster. On etcd, it adds the revisions that lead to `tail`."""
+    has_stamps = identity.now_ms != 0
+    if tail and not has_stamps:
+        ties = [*ties, *recent_ties(archive, tail)]
+    return compare(ties, has_stamps) if ties else Verdict.UNKNOWN
 
 
 class TimelineChooser:
@@ -53,34 +101,42 @@ class TimelineChooser:
         self._own: _Position | None = None
         self._recorded: Origin | None = None
 
-    async def choose(self, identify: Callable[[], Awaitable[StoreIdentity]]) -> Choice:
-        """Returns what to try next. Errors: those of `identify` and of the storage."""
+    async def choose(
+        self, identify: Callable[[], Awaitable[StoreIdentity]], compare: Compare
+    ) -> Choice:
+        """Returns what to try next. Errors: those of the arguments and of the storage."""
+        archive = self._archive
         store = store_id_of(await identify())
         own = self._own
         if own and own.origin.store == store and own.origin.name not in self._ended:
-            storage = self._archive.storage
-            tail = await in_thread(partial(last_file, storage, own.origin.name, own.revision))
-            if tail and tail.last <= (await identify()).revision:
-                return Choice(own.origin, tail)
-        lineages = await in_thread(partial(Lineages, self._archive))
+            tail = await in_thread(
+                partial(last_file, archive.storage, own.origin.name, own.revision)
+            )
+            identity = await identify()
+            if tail and tail.last <= identity.revision:
+                verdict = await in_thread(partial(_judge, archive, identity, compare, tail))
+                if verdict is not Verdict.CONTRADICTED:
+                    return Choice(own.origin, tail)
+                self.end(own.origin, is_contradicted=True)
+        lineages = await in_thread(partial(Lineages, archive))
         await in_thread(lineages.record_inferred)
-        return self._choose_among(lineages, await identify())
+        return await in_thread(partial(self._choose_among, lineages, await identify(), compare))
 
-    def _choose_among(self, lineages: Lineages, identity: StoreIdentity) -> Choice:
+    def _choose_among(
+        self, lineages: Lineages, identity: StoreIdentity, compare: Compare
+    ) -> Choice:
         store = store_id_of(identity)
-        same_id = lineages.with_id_of(identity)
-        if own := self._own:
-            same_id.sort(key=lambda one: one.name != own.origin.lineage)
+        own = self._own.origin.lineage if self._own else ""
+        same_id = lineages.with_id_of(identity, own)
         self._ended |= {one.name for one in same_id if identity.revision < one.last}
-        possible = [one for one in same_id if one.name not in self._ended]
-        for one in sorted(possible, key=lambda one: -one.last):
-            timeline = one.newest_timeline
-            if timeline and timeline.tail and timeline.name not in self._ended:
-                origin = Origin(one.name, timeline.name, store)
-                return Choice(origin, timeline.tail, lineages.ends_of(one))
-        # An empty lineage has just been begun, by another archiver or by an earlier try.
-        across_gap = [one.name for one in possible if one is same_id[0] or one.is_empty]
-        lineage = across_gap[0] if across_gap else lineages.new_name(store)
+        for one in _possible(same_id, identity, self._ended):
+            if (tail := one.tail) and tail.timeline not in self._ended:
+                # The watch compares the tail itself.
+                ends = [end for end in lineages.ends_of(one) if end != tail.end]
+                if _judge(self._archive, identity, compare, tail, ends) is not Verdict.CONTRADICTED:
+                    return Choice(Origin(one.name, tail.timeline, store), tail)
+                self._ended.add(one.name)
+        lineage = choose_lineage(lineages, identity, compare, own, self._ended)
         origin = self._new_timeline(lineages, lineage, store)
         revision = identity.revision
         tail = ChangeFile(origin.name, revision, revision, start_ms=0, end_ms=0, fingerprint=0)

@@ -2,12 +2,14 @@
 
     changes/TIMELINE/small/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.zst
     changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see merged_files
+    changes/TIMELINE/small/REVISION-mark-FINGERPRINT
 
 A file holds the revisions FIRST to LAST, which were written from START to END, in milliseconds
 since 1970. FINGERPRINT identifies the events of LAST. Revisions have 19 digits, and LAST comes
 first. So a listing can begin at the file that holds a given revision.
 
 An *empty file* has no revisions: FIRST is LAST + 1. It says that LAST was still the newest at END.
+A *mark* has no contents. It shows the archivers a revision that a plain backup has reached first.
 
 The data of a small file is a protobuf message:
 
@@ -45,6 +47,7 @@ DATA_BYTES_MAX = (1 << 31) - 1  # the limit of a protobuf message
 
 _STEM = "([0-9]{19})-([0-9]{19})-([0-9]{1,14})-([0-9]{1,14})-([0-9a-f]{8})"
 _NAMES = {SMALL: re.compile(_STEM + SUFFIX), MERGED: re.compile(_STEM + r"-[0-9a-f]{64}\.merged")}
+_MARK = re.compile("([0-9]{19})-mark-([0-9a-f]{8})")
 
 
 class ChangeFile(NamedTuple):
@@ -201,12 +204,23 @@ def last_file(storage: Storage, timeline: str, reached: int = 0) -> ChangeFile |
     return tail
 
 
-def small_files_from(storage: Storage, file: ChangeFile) -> list[ChangeFile]:
-    """Returns the small files that reach as far as this one, or all if it is not stored yet."""
+def list_end(storage: Storage, file: ChangeFile) -> tuple[list[ChangeFile], list[Tie]]:
+    """Returns the small files and the marks that reach as far as a file, or all if it is new."""
     after = f"{file.last:019}" if file.is_stored else ""
     if file.is_empty:  # Skip the earlier empty files. Many stay if the archiver may not delete.
         after = file.label().rpartition("/")[2]
-    return list(scan(storage, file.timeline, SMALL, after))
+    files = []
+    marks = []
+    for name, size in storage.scan(folder_of(file.timeline, SMALL), after):
+        if found := maybe_parse(file.timeline, SMALL, name, size):
+            files.append(found)
+        elif match := _MARK.fullmatch(name):
+            marks.append(Tie(file.timeline, int(match[1]), int(match[2], 16)))
+    return files, marks
+
+
+def mark_path(mark: Tie) -> str:
+    return f"{folder_of(mark.name, SMALL)}/{mark.revision:019}-mark-{mark.fingerprint:08x}"
 
 
 def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
-from kvnode.backup.files.changes import number_of, store_of
+from kvnode.backup.files.changes import ChangeFile, number_of, store_of
 from kvnode.backup.files.expiry_markers import expired_names
 from kvnode.backup.files.records import Origin, Retirement, Tie, list_records, write_record
 from kvnode.backup.restore.periods import Period, Timeline, load_timelines, time_text
@@ -67,6 +67,10 @@ class Lineage:
     @property
     def newest_timeline(self) -> Timeline | None:
         return max(reversed(self.timelines), key=lambda one: one.last, default=None)
+
+    @property
+    def tail(self) -> ChangeFile | None:
+        return self.newest_timeline.tail if self.newest_timeline else None
 
     @property
     def last(self) -> int:
@@ -170,11 +174,11 @@ class Lineages:
         return None
 
     def ends_of(self, lineage: Lineage) -> list[Tie]:
-        """Returns the revisions with which a lineage's changes and its plain backups end."""
+        """Returns the revisions with which a lineage's writers have ended."""
         newest = [one.name for one in lineage.plain[-1:]]
         ends = [one for one in self.records.ties if one.name in newest]
-        if lineage.newest_timeline and (tail := lineage.newest_timeline.tail):
-            ends.append(tail.end)
+        if (timeline := lineage.newest_timeline) and timeline.tail:
+            ends += [file.end for file in (*timeline.last_overlap, timeline.tail)]
         return ends
 
     def unexpired(self) -> list[Lineage]:
@@ -207,17 +211,18 @@ class Lineages:
                 return replace(lineage, timelines=[], plain=plain, retirements=[])
         raise NotArchivedError(f"there is no backup {name}; `kvnode backup list` shows the names")
 
-    def with_id_of(self, identity: StoreIdentity) -> list[Lineage]:
+    def with_id_of(self, identity: StoreIdentity, own: str) -> list[Lineage]:
         """Returns the lineages that a store may continue: the newest first, but retired ones last.
 
         Across a gap, it continues the first of them, unless its revision has fallen.
+        own: the name of a lineage that comes before all others, or "".
         """
         found = [
             one
             for one in reversed(self._by_name.values())
             if one.has_id_of(identity) and not (one.is_empty and one.retirements)
         ]
-        return sorted(found, key=lambda one: one.is_retired)
+        return sorted(found, key=lambda one: (one.name != own, one.is_retired))
 
     def new_name(self, store: str) -> str:
         number = max((number_of(name[1:]) for name in self._by_name), default=0) + 1

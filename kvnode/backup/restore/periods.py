@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import zip_longest
+from itertools import pairwise, zip_longest
 
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.change_reader import ChangeReader, NotArchivedError
@@ -121,6 +121,12 @@ class Timeline:
     @cached_property
     def tail(self) -> ChangeFile | None:
         return tail_of(self.files)
+
+    @property
+    def last_overlap(self) -> tuple[ChangeFile, ...]:
+        """The last two files that share a revision, if any. Two clusters may have written them."""
+        pairs = pairwise(file for file in reversed(self.files) if not file.is_empty)
+        return next(((one, before) for one, before in pairs if one.first <= before.last), ())
 
     @property
     def last(self) -> int:

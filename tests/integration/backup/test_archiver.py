@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 
+from kvnode import delete, put
 from kvnode.backup import capture, clocks, snapshot_backup
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
@@ -535,6 +536,48 @@ def test_etcd_is_rewound_under_the_same_cluster_id(
     if writes == 3 and not encrypted:
         with pytest.raises(NotArchivedError, match="several lineages"):
             choose(reader, revision=4)
+
+
+@pytest.mark.slow(seconds=5)
+def test_another_etcd_ends_with_the_same_change(archive: Archive, tmp_path: Path) -> None:
+    require("etcd")
+    etcd = Etcd(tmp_path / "etcd")
+    url, states = f"http://{etcd.address}", []
+    for site in "production", "copy":
+        with etcd, Client(url, 60) as client:
+            if not states:
+                with Following(archive, url) as following:
+                    following.wait(client)
+            client.put("site", site)
+            client.put("heartbeat", "ok")
+            with Following(archive, url) as following:
+                following.wait(client)
+            states.append(live(client))
+        shutil.rmtree(tmp_path / "etcd")
+    assert [restored(archive, name=one.name) for one in Lineages(archive).left] == states
+
+
+@pytest.mark.slow(seconds=5)
+@pytest.mark.parametrize("product", [Node, Etcd])
+def test_restarts_and_compactions_raise_no_question(
+    product: type[Node | Etcd], archive: Archive, tmp_path: Path
+) -> None:
+    """The compaction ends before, at or after a revision that both puts and deletes."""
+    if product is Etcd:
+        require("etcd")
+    server = product(tmp_path / "data")
+    for offset in -1, 0, 1, 0:
+        with server, Client(url := f"http://{server.address}", 60) as client:
+            with Following(archive, url) as following:
+                following.wait(client)
+                client.put("a", "1", lease=client.grant(500).id)
+                mixed = client.txn(then=[put("z", "1"), delete("a"), put("b", "2")]).revision
+                snapshot_backup.take(client, archive)
+                following.wait(client)
+            client.put("z", "2")
+            client.compact(mixed + offset, physical=True)
+            snapshot_backup.take(client, archive)
+            assert restored(archive) == live(client)
 
 
 def test_etcd_has_times_of_arrival(

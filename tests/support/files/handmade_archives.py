@@ -61,7 +61,7 @@ class MemoryStorage(Folder):
         for name in self._below(folder):
             if name > after:
                 self.before("name")
-                if data := self.files.get(f"{folder}/{name}"):
+                if (data := self.files.get(f"{folder}/{name}")) is not None:
                     yield name, len(data)
 
 

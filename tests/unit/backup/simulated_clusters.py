@@ -20,6 +20,7 @@ import pytest
 from kvnode.backup import archiver, capture, clocks, snapshot_backup
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.restore import restore_point
+from kvnode.base.errors import CompactedError
 from kvnode.client.concurrency.threads import job_starter
 from kvnode.client.results import Event, WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
@@ -41,6 +42,7 @@ class Cluster:
     revision: int = 1
     compacted: int = 1
     users: int = 0
+    restarts: int = 0
     state: bytes = b""
     events: dict[int, list[kv_pb2.Event]] = field(default_factory=dict)
 
@@ -52,6 +54,7 @@ class Simulation(selectors.DefaultSelector):
         super().__init__()
         self.rng = rng
         self.seconds = 0.0
+        self.call_seconds_max = 0.2
         self.skipped = 1000.0 * DAY  # The date moves without the cost of running the archivers.
         self.own_error = self.node_error = 0.0
         self.storage = MemoryStorage()
@@ -95,7 +98,9 @@ class Simulation(selectors.DefaultSelector):
         )
 
         async def run() -> None:
-            job_starter.set(lambda job: self.loop.call_later(self.rng.random() / 5, job))
+            job_starter.set(
+                lambda job: self.loop.call_later(self.rng.random() * self.call_seconds_max, job)
+            )
             await made.run()
 
         return Running(cluster, made, self.loop.create_task(run()))
@@ -103,7 +108,7 @@ class Simulation(selectors.DefaultSelector):
     def stop(self, running: Running) -> None:
         running.task.cancel()
         self.loop.run_until_complete(asyncio.wait([running.task]))
-        self.run(0.2)  # Its last call to the storage still arrives.
+        self.run(self.call_seconds_max)  # Its last call to the storage still arrives.
         assert running.task.cancelled(), running.task.result()
 
 
@@ -135,8 +140,13 @@ class Connection:
         return SimpleNamespace(auth_revision=self.cluster.users, enabled=False)
 
     def past_events(self, key: str, start_revision: int, **_: bool) -> Iterator[list[Event]]:
-        response = rpc_pb2.WatchResponse(events=self.cluster.events[start_revision])
-        yield WatchResult.decode(response.SerializeToString()).events
+        cluster = self.cluster
+        if start_revision < cluster.compacted:
+            raise CompactedError(cluster.compacted)
+        for revision in range(start_revision, cluster.revision + 1):
+            if events := cluster.events.get(revision):
+                response = rpc_pb2.WatchResponse(events=events)
+                yield WatchResult.decode(response.SerializeToString()).events
 
     def download(self, file: BinaryIO, count_keys: bool) -> Backup:
         cluster = self.cluster
@@ -164,6 +174,7 @@ class WatchConnection:
         self.cluster = cluster
         self.requests: asyncio.Queue[bytes] = asyncio.Queue()
         self.next = 0
+        self.restarts = cluster.restarts
 
     async def __aenter__(self) -> Self:
         return self
@@ -189,9 +200,11 @@ class WatchConnection:
     def send(self, request: bytes) -> None:
         self.requests.put_nowait(request)
 
-    async def receive(self) -> bytes:
+    async def receive(self) -> bytes | None:
         request = rpc_pb2.WatchRequest.FromString(await self.requests.get())
         cluster = self.cluster
+        if cluster.restarts != self.restarts:
+            return None
         self.next = self.next or request.create_request.start_revision
         response = rpc_pb2.WatchResponse(header={"revision": cluster.revision})
         if self.next < cluster.compacted:

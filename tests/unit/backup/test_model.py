@@ -101,18 +101,21 @@ class World:
         """Puts, deletes, uses a lease, or does several of these in one revision."""
         for _ in range(count):
             self.time.run(0.002)
-            cluster.revision += 1
             # Only stamps can tell equal changes apart.
             key = b"k" if cluster.has_stamps else self.rng.randbytes(3).hex().encode()
-            kv: dict[str, Any] = {"key": key, "mod_revision": cluster.revision}
+            kv: dict[str, Any] = {"key": key, "mod_revision": cluster.revision + 1}
             if cluster.has_stamps:
                 kv["stamp"] = {"time_ms": self.time.node_ms}
             put = kv | {"value": self.rng.randbytes(2).hex().encode(), "version": 1}
             kinds = [{"kv": put}, {"kv": put | {"lease": 7}}, {"kv": kv, "type": "DELETE"}]
             events = [kv_pb2.Event(**one) for one in self.rng.sample(kinds, self.rng.randint(1, 2))]
-            cluster.events[cluster.revision] = events
-            cluster.state += b"".join(text_of(event.kv) for event in events)
-            self.states.add(cluster.state)
+            self.commit(cluster, events)
+
+    def commit(self, cluster: Cluster, events: list[kv_pb2.Event]) -> None:
+        cluster.revision += 1
+        cluster.events[cluster.revision] = events
+        cluster.state += b"".join(text_of(event.kv) for event in events)
+        self.states.add(cluster.state)
 
     def change_all(self, _: Cluster) -> None:
         for cluster in self.clusters:
@@ -123,6 +126,9 @@ class World:
 
     def compact(self, cluster: Cluster) -> None:
         cluster.compacted = cluster.revision
+
+    def break_watches(self, cluster: Cluster) -> None:
+        cluster.restarts += 1
 
     def upgrade(self, cluster: Cluster) -> None:
         if cluster.has_stamps and not cluster.store_id:
@@ -225,6 +231,7 @@ class World:
             self.change_users: 1,
             self.back_up: 1,
             self.copy: 1,
+            self.break_watches: 1,
             self.compact: 0.5,
             self.prefer: 0.5,
             self.empty: 0.5,
@@ -300,7 +307,7 @@ def test_the_rules_hold_in_any_order(
     for seed in range(first, first + seeds):
         print("seed", seed)
         with closing(World(monkeypatch, kind, seed)) as world:
-            world.start(world.first)
+            (world.back_up if seed % 3 == 2 else world.start)(world.first)
             for _ in range(40):
                 world.step()
 
@@ -368,14 +375,102 @@ def test_a_snapshot_from_another_endpoint_is_refused(world: World) -> None:
     assert world.restored() == world.first.state
 
 
-def test_a_copy_does_not_continue_past_a_plain_backup(world: World) -> None:
+def newest_states(world: World) -> list[bytes | None]:
+    return [world.restored(one.name) for one in Lineages(world.reader).left]
+
+
+@pytest.mark.parametrize("has_timeline", [False, True])
+def test_a_copy_does_not_continue_past_a_plain_backup(world: World, has_timeline: bool) -> None:
     world.stop(world.first)
+    if not has_timeline:
+        world.storage.files.clear()
     copy = world.copy(world.first)
     world.change_all(copy)
     world.back_up(world.first)
-    world.settle(world.start(copy))
-    states = [world.restored(one.name) for one in Lineages(world.reader).left]
-    assert states == [world.first.state, copy.state]
+    world.change(copy)
+    for cluster in copy, world.first:
+        world.start(cluster)
+        world.time.run(10)
+        assert newest_states(world) == [world.first.state, copy.state]
+
+
+def test_a_running_copy_does_not_write_past_a_plain_backup(world: World) -> None:
+    world.stop(world.first)
+    copy = world.start(world.copy(world.first))
+    world.time.run(10)
+    world.change(world.first)
+    snapshot_backup.take(Connection(world.time, world.first), world.writer)
+    world.change(copy, 2)
+    world.time.run(10)
+    assert newest_states(world) == [world.first.state, copy.state]
+    world.retire_all_but(copy.state)
+    world.pass_days(copy)
+    world.prune(copy)
+    assert len(list_timelines(world.storage)) == 1
+
+
+def test_a_restart_follows_two_writes_at_the_same_moment(world: World) -> None:
+    world.stop(world.first)
+    copy = world.copy(world.first)
+    before, written = dict(world.storage.files), {}
+    for count, cluster in enumerate([copy, world.first], 1):  # Neither sees the other's file.
+        world.change(world.start(cluster), count)
+        world.time.run(3)
+        world.stop(cluster)
+        written |= {name: data for name, data in world.storage.files.items() if "/small/" in name}
+        world.storage.files = dict(before)
+    world.storage.files |= written
+    world.settle(world.start(world.first))
+    assert lineages_metric(world) == 2
+
+
+@pytest.mark.parametrize("how", ["start", "back_up", "reconnect"])
+def test_a_copy_of_etcd_makes_the_same_last_changes(
+    how: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(World(monkeypatch, "etcd")) as world:
+        first = world.start(world.first)
+        world.time.run(5)
+        copy = world.copy(first)
+        world.change_all(copy)
+        for _ in range(3):
+            world.change(first)
+            world.commit(copy, first.events[first.revision])
+        world.time.run(5)
+        world.change(copy)
+        states = [first.state, copy.state]
+        if how == "reconnect":
+            vars(first).update(vars(copy))
+            world.break_watches(first)
+        else:
+            world.stop(first)
+            getattr(world, how)(copy)
+        world.time.run(10)
+        assert newest_states(world) == states
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("kind", KINDS)
+def test_one_cluster_raises_no_question(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Archivers and backups come and go, and a call to the storage takes up to 5 s."""
+    first = int(os.environ.get("KVNODE_SEED", "0")) * 1000 + KINDS.index(kind) * 100
+    for seed in range(first, first + 10):
+        print("seed", seed)
+        with closing(World(monkeypatch, kind, seed)) as world:
+            cluster = world.first
+            actions = [world.start, world.start, world.stop, world.break_watches, world.compact]
+            actions += [world.upgrade, world.pass_days, world.prune, world.set_clock]
+            world.time.call_seconds_max = world.rng.choice([0.2, 1, 5])
+            for action in world.rng.choices(actions, k=60):
+                world.change(cluster, world.rng.randrange(3))
+                if world.rng.random() < 0.1:
+                    snapshot_backup.take(Connection(world.time, cluster), world.writer)
+                action(cluster)
+                world.time.run(world.rng.choice([0, 1, 3, 20]))
+                assert len(Lineages(world.reader).stored) <= 1
+            world.time.call_seconds_max = 0.2
+            world.settle(world.start(cluster))
+            assert not any(one.archiver.losses for one in world.running)
 
 
 def lineages_metric(world: World) -> float:
