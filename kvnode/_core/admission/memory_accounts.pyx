@@ -195,7 +195,6 @@ cdef class MemoryAccounts:
             account.out_bytes > self.responses_max
             or account.long_reads >= LONG_READS_MAX
             or self.above_share(account.out_bytes)
-            or (account.wants_memory and not self.has_room_for_response())
         )
 
     cdef bint used_allowance(self, const Account *account) noexcept nogil:
@@ -339,7 +338,10 @@ cdef class MemoryAccounts:
             return False
         if reads and account.number != NODE_ACCOUNT:
             response_bytes = account.out_bytes + account.expected + account.estimate
-            if account.expected and response_bytes > self.responses_max:
+            # The client's further requests need room too, or they would be refused.
+            if account.out_bytes > self.responses_max // 2:
+                return False
+            if account.expected and account.in_bytes + response_bytes > self.responses_max:
                 return False
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected

@@ -61,6 +61,7 @@ from kvnode._core.http2.stream_state cimport (
     NO_PLACE,
     NOT_SUBMITTED,
     RECEIVING,
+    Route,
     Stream,
     is_open,
 )
@@ -74,7 +75,7 @@ from kvnode._core.shared.work cimport (
     work_done,
 )
 
-from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared import connection_errors, refusals
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef extern from *:
@@ -145,6 +146,7 @@ cdef int cb_header(
         if conn.headers.add(kv_slice(name, name_bytes), kv_slice(value, value_bytes)):
             return 0
         if stream_of(session, frame.hd.stream_id) != NULL:
+            refusals.report_refused_call(refusals.LARGE_HEADERS)
             conn.reset_stream(frame.hd.stream_id, NGHTTP2_FRAME_SIZE_ERROR)
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE  # nghttp2 skips the rest of the block
     except BaseException as error:
@@ -173,6 +175,10 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
         return (<Connection> user).on_frame(frame)
     except BaseException as error:
         return (<Connection> user).defer_error(error)
+
+
+cdef inline bint waits_for_another_call(const Route *route) noexcept:
+    return not (route.ends_soon or route.client_streams or route.server_streams)
 
 
 cdef int cb_data(
@@ -463,6 +469,7 @@ cdef class Connection:
     cdef size_t stream_count
     cdef object error  # raised in a callback
     cdef bytes unread  # input that waits for a turn, or None
+    cdef size_t unread_at  # the bytes before this have been processed
     cdef bint dirty  # in Http2.dirty
     cdef bint write_paused
     cdef bint read_paused
@@ -537,11 +544,11 @@ cdef class Connection:
 
     def buffer_updated(self, size_t n):
         assert n <= READ_BYTES
-        self.process_input(<const uint8_t *> <char *> self.http2.buffer, n)
+        self.process_input(<const uint8_t *> <char *> self.http2.buffer, n, owner=None)
 
     def received(self, bytes data not None):
         """Processes bytes that were read before the protocol was known to be HTTP/2."""
-        self.process_input(data, len(data))
+        self.process_input(data, len(data), owner=data)
 
     def eof_received(self):
         return False
@@ -572,7 +579,8 @@ cdef class Connection:
 
     # --- input ------------------------------------------------------------------------------------
 
-    cdef int process_input(self, const uint8_t *p, size_t n) except -1:
+    cdef int process_input(self, const uint8_t *p, size_t n, bytes owner) except -1:
+        """`owner` ends with these n bytes. It is None if they are in the shared buffer."""
         cdef Http2 http2 = self.http2
         assert not http2.busy
         if self.session == NULL or self.closing:
@@ -591,7 +599,7 @@ cdef class Connection:
         if self.write_paused:
             self.charge_unsent()
         if rest.n:
-            self.defer_input(rest.p[:rest.n])
+            self.defer_input(owner or rest.p[:rest.n], rest.n)
         elif may_be_ping and not self.dirty:
             if nghttp2_session_get_last_proc_stream_id(self.session) == last_id:
                 return self.write_output()  # no call has started, so no turn is needed
@@ -600,24 +608,31 @@ cdef class Connection:
         self.throttle()
         return self.request_write()
 
-    cdef int defer_input(self, bytes data) except -1:
-        """Has a later flush continue with the input."""
+    cdef int defer_input(self, bytes data, size_t n) except -1:
+        """Has a later flush continue with the last n bytes of `data`.
+
+        They are not cut out. With many connections, that copy took ten times as long as a share.
+        """
         if self.unread is None:
             self.http2.queue_input(self)
-        self.unread = (self.unread or b"") + data
+            self.unread = data
+            self.unread_at = len(data) - n
+        else:
+            self.unread += data  # none of it has been processed
         self.holder.add(len(data))
         return self.http2.request_flush()
 
     cdef int maybe_start_queued(self) except -1:
         if not self.closing and self.queue.is_ready():
-            self.defer_input(b"")
+            self.defer_input(b"", 0)
         return 0
 
     cdef int resume_input(self) except -1:
         unread, self.unread = self.unread, None
+        cdef const uint8_t *p = unread
         self.holder.add(-len(unread))
         try:
-            self.received(unread)
+            self.process_input(p + self.unread_at, len(unread) - self.unread_at, owner=unread)
         except Exception as error:
             self.fail(error)
         return 0
@@ -716,6 +731,8 @@ cdef class Connection:
             self.queue.move(stream, RECEIVING)
         elif self.uses_half_of_limit():
             self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
+        if stream.route != NULL and waits_for_another_call(stream.route):
+            self.queue.on_behind()  # a turn starts 16 Locks, so a burst would hold up keep-alives
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route
             return http2.open_call(stream)
@@ -738,7 +755,8 @@ cdef class Connection:
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
             if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
                 count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
-            if self.flood_guard.count_useless_frame():
+            if self.flood_guard.count_useless_frame() and not self.closing:
+                refusals.report_ended_client("it sent too many frames that carry no request")
                 self.disconnect(b"too many frames that carry no request")
         elif kind == NGHTTP2_PING and not frame.hd.flags & NGHTTP2_FLAG_ACK:
             if self.flood_guard.count_ping(self.http2.now(), has_calls=self.streams != NULL):
@@ -800,7 +818,7 @@ cdef class Connection:
             return False
         cdef bint is_not_reading = self.write_paused or self.http2.accounts.full(self.account)
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
-            metrics.CLIENTS_ENDED.add()
+            refusals.report_ended_client(refusals.NO_MEMORY)
             self.disconnect(b"too many unread responses")
         self.http2.refuse_for_memory(stream)
         return True

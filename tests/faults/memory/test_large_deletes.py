@@ -5,19 +5,19 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from kvnode import delete, get
-from kvnode.base.codes import Code
-from kvnode.base.errors import AppliedError, RequestError
+from kvnode.base.errors import AppliedError, RequestError, UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.servers.node import Node
 
+ADVICE = "delete smaller ranges"
+REFUSALS = RequestError, UncertainError  # the second if a busy machine made the client resend
 # The number of keys, and the bytes of each key and value.
 PARTS = [(60_000, 12, 0), (40_000, 120, 10), (5000, 1500, 10), (8000, 40, 2000), (30, 20, 600_000)]
 
@@ -50,8 +50,8 @@ def delete_most(client: Client, keys: list[bytes], prev_kv: bool = False) -> int
             with suppress(AppliedError):  # only the response was too large
                 client.delete("k/", keys[count - 1] + b"\0", prev_kv=prev_kv)
             return count
-        except RequestError as error:
-            if error.code != Code.DELETE_TOO_LARGE:
+        except REFUSALS as error:
+            if ADVICE not in str(error):
                 raise
         count = count * 95 // 100
 
@@ -61,7 +61,7 @@ def test_following_the_advice_of_the_error(client: Client) -> None:
     keys = fill(client, 0, 250_000, key_bytes=120, value_bytes=1)
     assert delete_most(client, keys[:12_000]) == 12_000
     del keys[:12_000]
-    with pytest.raises(RequestError, match="delete smaller ranges"):
+    with pytest.raises(REFUSALS, match=ADVICE):
         client.delete("k/", prefix=True)
     while keys:
         del keys[: delete_most(client, keys)]
@@ -72,7 +72,7 @@ def test_following_the_advice_of_the_error(client: Client) -> None:
 @pytest.mark.slow(seconds=10)
 def test_reading_and_clearing_large_values(client: Client) -> None:
     fill(client, 0, 250, key_bytes=20, value_bytes=600_000)
-    with pytest.raises(RequestError, match="delete smaller ranges"):
+    with pytest.raises(REFUSALS, match=ADVICE):
         client.txn(then=[get("k/", prefix=True), delete("k/", prefix=True)], timeout=15)
     assert client.delete("k/", prefix=True).deleted == 250
 
@@ -92,5 +92,8 @@ def test_generated_shapes(client: Client, seed: int, prev_kv: bool, watch_prev_k
     with client.watch("k/", prefix=True, prev_kv=watch_prev_kv) as watch:
         while keys:
             count = delete_most(client, keys, prev_kv)
-            assert [event.kv.key for event in islice(watch, count)] == keys[:count]
+            seen: list[bytes] = []
+            while len(seen) < count:
+                seen += [event.kv.key for event in watch.take(timeout=30)]
+            assert seen == keys[:count]
             del keys[:count]

@@ -31,6 +31,7 @@ def turns_until_the_event(client: Client, behind: int, newcomers: list[WatchSpec
         if turn % 5 == 0:
             for spec in newcomers:
                 client.watch(spec)
+        client.site.now += 4000  # so that each turn is a full one; test_resuming.py has the others
         client.site.turn()
         if has_last_event(client.read()):
             return turn + 1
@@ -79,6 +80,7 @@ def test_a_slow_reader_does_not_wait_a_sweep_for_each_response() -> None:
                 others.watch(WatchSpec(b"quiet", start=2))
                 others.read()
             for _ in range(4):
+                site.now += 4000
                 site.turn()
             if has_last_event(slow.read()):
                 return reads
