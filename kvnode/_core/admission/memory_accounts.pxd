@@ -60,7 +60,6 @@ cdef cppclass Account:
     uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
     uint32_t long_reads  # in progress
-    bint wants_memory  # its last read was put off by `admit_response`
     bint starved  # one of its streams was limited because of its other streams
     linked_list[WaitingRequest] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
