@@ -21,7 +21,7 @@ def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.sock
     for url in urls:
         address = parse_url(url, SCHEMES)
         try:
-            socks = _listen_all(address)
+            socks = listen_all(address)
         except OSError as error:
             raise ConfigError(
                 f"can't listen on {url}: {error.strerror or error}; {remedy(error, flag)}"
@@ -30,7 +30,8 @@ def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.sock
     return opened
 
 
-def _listen_all(address: Address) -> list[socket.socket]:
+def listen_all(address: Address) -> list[socket.socket]:
+    """Returns a listening socket for each address of a host. Errors: OSError."""
     socks = []
     unavailable = OSError()
     for family, kind, proto, _, target in _resolve(address):

@@ -41,10 +41,12 @@ import zmq
 from kvnode._core.net.socket_set import SocketSet
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
+from kvnode.base.connections.ports import parse_url
 from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.base.system.clock import monotonic_us, wall_us
 from kvnode.base.tuples import new_tuple
+from kvnode.net.listening_sockets import listen_all
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peers.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
 from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
@@ -239,6 +241,17 @@ def _set_common(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.IPV6, 1)
 
 
+def _bind(router: zmq.Socket[bytes], endpoint: str) -> None:
+    """Opens a TCP port for libzmq, which would abort in a sandbox that forbids AF_NETLINK."""
+    if not endpoint.startswith("tcp://"):
+        router.bind(endpoint)
+        return
+    for listener in listen_all(parse_url(endpoint, ("tcp",))):
+        router.setsockopt(zmq.USE_FD, listener.detach())
+        router.bind(endpoint)
+    router.setsockopt(zmq.USE_FD, -1)
+
+
 class PeerSockets(SocketSet):
     """One member's peer port. With `cluster` 0, it accepts frames from any cluster."""
 
@@ -268,8 +281,8 @@ class PeerSockets(SocketSet):
         with binding(self._router):
             for endpoint, url in {self._endpoints.for_bind(url): url for url in urls}.items():
                 try:
-                    self._router.bind(endpoint)
-                except zmq.ZMQError as error:
+                    _bind(self._router, endpoint)
+                except (OSError, zmq.ZMQError) as error:
                     self._router.close(linger=0)
                     self._endpoints.close()
                     raise ConfigError(
