@@ -39,8 +39,8 @@ class Config(OptionValues):
     listen_zmq_explicit: bool = False
     """Whether the user set --listen-zmq-urls. If so, a busy port is an error."""
     machine_bytes: int = 0
-    """The machine's memory, or 0 if it is unknown. It sizes the buffers. Unlike a limit, it causes
-    no refusal, because the machine may have swap."""
+    """The machine's memory, or 0 if it is unknown. It sizes the buffers. Unlike a limit, it
+    refuses no start, delete or import, because the machine may have swap."""
 
     @property
     def log_json(self) -> bool:
