@@ -22,8 +22,6 @@ _ERRNO_MAX = 4095
 _NUMBERS = {
     "clock_nanosleep": {"x86_64": 230, "aarch64": 115},
     "getcwd": {"x86_64": 79, "aarch64": 17},
-    "io_uring_enter": {"x86_64": 426, "aarch64": 426},
-    "io_uring_setup": {"x86_64": 425, "aarch64": 425},
     "memfd_create": {"x86_64": 319, "aarch64": 279},
     "pidfd_open": {"x86_64": 434, "aarch64": 434},
     "pidfd_send_signal": {"x86_64": 424, "aarch64": 424},

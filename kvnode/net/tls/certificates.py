@@ -304,7 +304,13 @@ def check(kind: type[Certificates], options: TlsOptions) -> None:
     refuse. With auto TLS, creates the files first."""
     if options.auto:
         self_signed(options)
-    certificates = kind(options)
+    try:
+        certificates = kind(options)
+    except MemoryError:  # pyOpenSSL generates the code of its callbacks
+        raise ConfigError(
+            "TLS needs memory that is writable and executable, which this system refuses: remove "
+            "systemd's MemoryDenyWriteExecute=, or allow execmem in SELinux"
+        ) from None
     for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
         log.warning(problem)
 

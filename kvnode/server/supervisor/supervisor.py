@@ -90,7 +90,7 @@ from kvnode.server.supervisor.quorum_question import POLL_SECONDS, QuorumQuestio
 from kvnode.server.supervisor.service_manager import ServiceManager
 from kvnode.server.supervisor.stack_log import StackLog, signal_name
 from kvnode.server.supervisor.start_monitor import StartMonitor, monitor_own_start
-from kvnode.server.supervisor.system_checks import check_run_folder, check_system
+from kvnode.server.supervisor.system_checks import FILTER_REMEDY, check_run_folder, check_system
 from kvnode.storage.disk.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.quarantine import write_quarantine
@@ -135,6 +135,8 @@ def _exit_fields(title: str, status: int) -> dict[str, object]:
     fields: dict[str, object] = {"process": title, "status": status}
     if status < 0:
         fields["signal"] = signal_name(-status)
+    if status == -signal.SIGSYS:
+        fields["hint"] = f"the sandbox forbids a system call: {FILTER_REMEDY}"
     return fields
 
 

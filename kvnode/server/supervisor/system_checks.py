@@ -12,9 +12,13 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import resource
+import signal
 import socket
 import termios
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from kvnode.base.errors import ConfigError
@@ -24,6 +28,8 @@ from kvnode.base.system import address_space, system_calls
 PROCESS_ADDRESS_BYTES = GIB  # for the libraries, the threads' stacks and the heap
 # A process maps up to three memtables of two generations, each at a little over twice its size.
 MEMTABLE_ADDRESS_FACTOR = 13
+
+FILTER_REMEDY = "let forbidden calls fail instead of kill, as SystemCallErrorNumber=EPERM does"
 
 _INVALID = -1  # as a descriptor, a process, an option or flags
 _ZEROS = ctypes.create_string_buffer(256)  # an empty path, or an empty structure
@@ -76,6 +82,7 @@ def check_system(memtable_bytes: int) -> None:
     _check_proc()
     _check_unix_sockets()
     _check_address_space(memtable_bytes)
+    _check_event_loop()
 
 
 def check_run_folder(run: str, data: str) -> None:
@@ -101,27 +108,70 @@ def check_run_folder(run: str, data: str) -> None:
         ) from None
 
 
-def _refusal(name: str, *arguments: object) -> str:
-    """Returns the call's name and why the system refuses it, or "" if it doesn't."""
-    try:
-        system_calls.call(name, *arguments)
-    except OSError as error:
-        if error.errno in system_calls.REFUSALS:
-            return str(error.strerror)
-    return ""
+def _is_deadly(probe: Callable[[], object]) -> bool:
+    """Runs `probe` in a child process, and returns whether it aborts or a filter kills it.
+
+    ForkedProcess can't do this, because it needs the calls that are being checked.
+    """
+    with suppress(OSError):  # A missing clone or wait4 is reported later.
+        pid = os.fork()
+        if pid == 0:
+            try:
+                resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+                probe()
+            finally:
+                os._exit(0)
+        _, status = os.waitpid(pid, 0)
+        return -os.waitstatus_to_exitcode(status) in (signal.SIGSYS, signal.SIGABRT)
+    return False
+
+
+def _refusals(names: Iterable[str] = REQUIRED_CALLS) -> list[str]:
+    """Returns the name and the error of each call that the system refuses."""
+    refusals = []
+    for name in names:
+        try:
+            system_calls.call(name, *REQUIRED_CALLS[name])
+        except OSError as error:
+            if error.errno in system_calls.REFUSALS:
+                refusals.append(str(error.strerror))
+    return refusals
 
 
 def _check_calls() -> None:
-    refusals = [_refusal(name, *arguments) for name, arguments in REQUIRED_CALLS.items()]
-    # libuv does without io_uring, but aborts if it gets a ring that it can't use.
-    if not _refusal("io_uring_setup", 0, None):
-        refusals.append(_refusal("io_uring_enter", _INVALID, 0, 0, 0, None, 0))
-    if refused := ", ".join(filter(None, refusals)):
+    if _is_deadly(_refusals):  # systemd's filters kill by default
+        deadly = [name for name in REQUIRED_CALLS if _is_deadly(partial(_refusals, [name]))]
+        raise ConfigError(
+            f"a node needs system calls for which its sandbox kills it ({', '.join(deadly)}): "
+            f"allow them in the seccomp profile or SystemCallFilter=, and {FILTER_REMEDY}"
+        )
+    if refused := ", ".join(_refusals()):
         raise ConfigError(
             f"a node needs system calls that this system refuses ({refused}): use Linux "
             "5.3 or newer. In a sandbox, allow them in the seccomp profile or SystemCallFilter=, "
             "or use a newer gVisor or another runtime"
         )
+
+
+def _check_event_loop() -> None:
+    """libuv does without io_uring, but aborts if it gets a ring that it can't use.
+
+    Only a real loop shows that: whether libuv takes a ring depends on its version and the kernel's.
+    """
+    if _is_deadly(_run_event_loop):
+        raise ConfigError(
+            "a node's event loop can't run with this sandbox's rules for io_uring_setup and "
+            f"io_uring_enter: allow both, or forbid both and {FILTER_REMEDY}"
+        )
+
+
+def _run_event_loop() -> None:
+    import uvloop  # The applier and consensus should not inherit it.
+
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # libuv would print a line of its own
+    loop = uvloop.new_event_loop()
+    loop.call_soon(loop.stop)
+    loop.run_forever()
 
 
 def _check_proc() -> None:
@@ -147,7 +197,7 @@ def _has_text(path: str) -> bool:
 def _check_unix_sockets() -> None:
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
-            sock.bind("")  # The kernel chooses an abstract name.
+            sock.bind("")  # an abstract name, as in the check of libzmq
     except OSError as error:
         raise ConfigError(
             f"a node needs Unix sockets, which this system refuses ({error.strerror}): allow "

@@ -7,6 +7,7 @@ import os
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -81,6 +82,17 @@ def test_a_node_and_an_import(tmp_path: Path, env: dict[str, str]) -> None:
             watch.wait_line(WORD)
     assert "Traceback" not in "".join(node.tail)
     subprocess.run([*KVNODE, "verify", node.data_dir], env=env, check=True, capture_output=True)
+
+
+@pytest.mark.parametrize("env", ["ISO-8859-1"], indirect=True)
+def test_the_restart_keeps_the_name_and_the_variables(tmp_path: Path, env: dict[str, str]) -> None:
+    etcdctl = tmp_path / "etcdctl"
+    etcdctl.symlink_to(Path(sys.executable).with_name("kvnode"))
+    assert subprocess.check_output([etcdctl, "version"], env=env).startswith(b"etcdctl version")
+    with Node(tmp_path / "data") as node:
+        child = ["sh", "-c", 'echo "$PYTHONUTF8|$LC_ALL|$0"', FOLDER]
+        command = [etcdctl, "--endpoints", node.address, "lock", "name", "--", *child]
+        assert subprocess.check_output(command, env=env) == os.fsencode(f"|other|{FOLDER}\n")
 
 
 @pytest.mark.parametrize("env", ["ISO-8859-1"], indirect=True)

@@ -11,12 +11,13 @@ import platform
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
 
-from kvnode.server.supervisor.system_checks import REQUIRED_CALLS, _refusal
+from kvnode.server.supervisor.system_checks import REQUIRED_CALLS
 from tests.faults.machines import tour
 from tests.support.servers.etcd import Etcd, require
 
@@ -26,9 +27,9 @@ pytestmark = [
     pytest.mark.skipif(platform.machine() != "x86_64", reason="the calls have x86's names"),
 ]
 
-FATAL_CALLS = [*REQUIRED_CALLS, "clone", "io_uring_enter"]
+FATAL_CALLS = [*REQUIRED_CALLS, "clone"]
 OPTIONAL_CALLS = [
-    "fadvise64", "fstatfs", "getpriority", "getrusage", "io_uring_setup",
+    "fadvise64", "fstatfs", "getpriority", "getrusage", "io_uring_enter", "io_uring_setup",
     "madvise", "mremap", "sched_yield", "setpriority", "statx", "sync_file_range", "sysinfo",
     "timer_create", "timer_delete", "timer_settime",
 ]  # fmt: skip
@@ -69,6 +70,7 @@ def fail(folder: Path, calls: str, error: str = "ENOSYS") -> list[str]:
 
 
 def test_the_lists_are_complete(tmp_path: Path) -> None:
+    """The lists are from Debian 12 and Python 3.11. Other libraries may make further calls."""
     require("etcd")
     etcd = Etcd(tmp_path / "etcd", *tour.FLAGS)
     etcd.argv[:0] = tour.strace(tmp_path / "etcd.trace")
@@ -84,8 +86,6 @@ def test_the_lists_are_complete(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("call", FATAL_CALLS)
 def test_a_required_call_is_named(tmp_path: Path, call: str) -> None:
-    if call == "io_uring_enter" and _refusal("io_uring_setup", 0, None):
-        pytest.skip("this system has no io_uring, so a node needs none of its calls")
     assert re.search(rf"\b{call}\b.*allow", tour.refusal(tmp_path, fail(tmp_path, call)))
 
 
@@ -112,7 +112,21 @@ def test_a_windows_drive_is_named(tmp_path: Path, hide: Hide) -> None:
     assert all(text in line for text in ("Unix sockets", str(tmp_path), "WSL", "Docker Desktop"))
 
 
-@pytest.mark.parametrize("call", OPTIONAL_CALLS)
+def test_a_ring_that_cannot_be_used_is_named(tmp_path: Path) -> None:
+    prefix = fail(tmp_path, "io_uring_enter")
+    program = "import asyncio, uvloop; uvloop.run(asyncio.sleep(0))"
+    if subprocess.call([*prefix, sys.executable, "-c", program], cwd=tmp_path) == 0:
+        pytest.skip("libuv takes no ring on this system")
+    assert "io_uring_enter: allow both" in tour.refusal(tmp_path, prefix)
+
+
+def test_it_serves_if_it_gets_no_ring(tmp_path: Path) -> None:
+    """As under gVisor, only the second call's error looks like a refusal."""
+    prefix = fail(tmp_path, "io_uring_setup,io_uring_enter", "EPERM")
+    tour.assert_serves(tmp_path, [*prefix, "--inject=io_uring_setup:error=EFAULT"])
+
+
+@pytest.mark.parametrize("call", [call for call in OPTIONAL_CALLS if call != "io_uring_enter"])
 def test_it_serves_without_a_call(tmp_path: Path, call: str) -> None:
     tour.assert_serves(tmp_path, fail(tmp_path, call))
 
@@ -126,5 +140,5 @@ def test_it_serves_without_a_file(tmp_path: Path, hide: Hide, path: str) -> None
 def test_it_serves_in_a_strict_sandbox(tmp_path: Path, hide: Hide) -> None:
     """All optional calls are forbidden, and all optional files are empty."""
     files = [path for path in OPTIONAL_FILES if not path.endswith(("/fd", "/fd/*", "/task"))]
-    forbidden = fail(tmp_path, ",".join([*OPTIONAL_CALLS, "io_uring_enter"]), "EPERM")
+    forbidden = fail(tmp_path, ",".join(OPTIONAL_CALLS), "EPERM")
     tour.assert_serves(tmp_path, forbidden + hide(files, empty=True))

@@ -11,6 +11,7 @@ import os
 import random
 import signal
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -168,6 +169,24 @@ def test_growth_of_the_database(tmp_path: Path, env: dict[str, str]) -> None:
         put_mib(client, b"after", 1)
         assert client.range(b"during/", prefix=True, count_only=True).count == 2 * DATA_MIB
         assert download.finish(tmp_path / "b") == expected
+        assert node.process_ids() == pids
+
+
+@SLOW
+def test_an_outgrown_map_fails_only_the_save(tmp_path: Path) -> None:
+    env = NO_SPOOL | {"KVNODE_TEST_MAP_BYTES_MAX": str(16 * MIB)}
+    count = 4 * DATA_MIB
+    with loaded(tmp_path, env, *FLUSHING, "--memtable-bytes=4MiB") as (node, client):
+        download, _ = paused(node, NO_SPOOL, tmp_path / "a")
+        pids = node.process_ids()
+        with client.watch(b"during/", prefix=True, start_revision=1) as watch:
+            put_mib(client, b"during", count)
+            assert len(list(islice(watch, count))) == count
+        assert len(client.range(b"during/", prefix=True).kvs) == count
+        with pytest.raises(FailedError):
+            download.finish(tmp_path / "b")
+        download, expected = paused(node, NO_SPOOL, tmp_path / "c")
+        assert download.finish(tmp_path / "d") == expected
         assert node.process_ids() == pids
 
 

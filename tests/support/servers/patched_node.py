@@ -15,6 +15,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
+| KVNODE_TEST_MAP_BYTES_MAX | the same, also for readers |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_MIGRATION=N | format N has a migration that fails if the role `poison` exists |
 | KVNODE_TEST_NO_REHEARSAL=1 | every rehearsal of a migration passes |
@@ -143,6 +144,12 @@ def log_kept_bytes(text: str) -> None:
     log_retention.TAIL_BYTES = log_retention.LAGGING_BYTES = int(text)
 
 
+def map_bytes_max(text: str) -> None:
+    from kvnode.storage import store
+
+    store.MAP_BYTES_MAX = int(text)
+
+
 def map_bytes(text: str) -> None:
     from kvnode.storage import store
 
@@ -224,6 +231,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         lease_checkpoint_seconds,
         log_kept_bytes,
         map_bytes,
+        map_bytes_max,
         migration,
         no_rehearsal,
         no_window,

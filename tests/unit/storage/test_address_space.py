@@ -15,7 +15,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.limits import GIB, MAP_BYTES_MIN, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
 from kvnode.server.copier import copy_stopped
-from kvnode.server.supervisor.system_checks import check_system
+from kvnode.server.supervisor.system_checks import _check_address_space
 from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.layout import DATA, folder_of
 from kvnode.storage.store import is_damage, open_database, open_for_write
@@ -69,6 +69,6 @@ def test_what_does_not_fit_is_no_damage(tmp_path: Path, file_gib: int, memtable_
 
 def test_the_start_checks_the_least_address_space() -> None:
     with address_space_for(3 * GIB):
-        check_system(MEMTABLE_BYTES_DEFAULT)
+        _check_address_space(MEMTABLE_BYTES_DEFAULT)
     with address_space_for(2 * GIB), pytest.raises(ConfigError, match="ulimit -v"):
-        check_system(MEMTABLE_BYTES_DEFAULT)
+        _check_address_space(MEMTABLE_BYTES_DEFAULT)
