@@ -197,7 +197,8 @@ def _has_text(path: str) -> bool:
 def _check_unix_sockets() -> None:
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
-            sock.bind("")  # an abstract name, as in the check of libzmq
+            # The check of libzmq needs an abstract name too. gVisor can't choose one by itself.
+            sock.bind(f"\0kvnode-check-{os.urandom(8).hex()}")
     except OSError as error:
         raise ConfigError(
             f"a node needs Unix sockets, which this system refuses ({error.strerror}): allow "
