@@ -18,7 +18,7 @@ from kvnode._core.bytes.buf cimport (
     kv_rd_init,
     kv_slice,
 )
-from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field
+from kvnode._core.bytes.protobuf_fields cimport fields_of
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope as env, lease_messages, watch_messages
 from kvnode._core.codec.request_checks cimport RequestShape, inspect_request

@@ -35,7 +35,6 @@ from kvnode._core.bytes.buf cimport (
     kv_arena_alloc,
     kv_buf_grow,
     kv_put_bytes,
-    kv_put_u8,
     kv_put_varint,
     kv_varint_size,
     kv_varint_write,
