@@ -22,7 +22,6 @@ cdef class CallQueue:
     cdef MemoryAccounts accounts
     cdef object evict
     cdef AccountHolder holder  # pays for the queue; None while that is empty
-    cdef int64_t window
     cdef deque[QueuedCall] calls  # ordered by id
     cdef int64_t data_bytes  # of all `calls`
     cdef uint32_t urgent_id  # the calls up to this need no place, because trailers follow them

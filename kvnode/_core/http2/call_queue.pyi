@@ -3,6 +3,4 @@ from collections.abc import Callable
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 
 class CallQueue:
-    def __init__(
-        self, accounts: MemoryAccounts, evict: Callable[[], object], window: int
-    ) -> None: ...
+    def __init__(self, accounts: MemoryAccounts, evict: Callable[[], object]) -> None: ...

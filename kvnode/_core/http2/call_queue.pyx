@@ -25,7 +25,7 @@ from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_be32
 from kvnode._core.http2.nghttp2 cimport *
-from kvnode._core.http2.stream_state cimport ANSWERING, LASTING, NO_PLACE, RECEIVING
+from kvnode._core.http2.stream_state cimport BRIEF, LASTING, NO_PLACE
 from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 
 cdef enum:
@@ -48,12 +48,11 @@ cdef inline kv_slice cut(kv_slice *unread, size_t bytes_max) noexcept:
 
 
 cdef class CallQueue:
-    """`evict()` ends the connection. `window` is its flow-control window, in bytes."""
+    """`evict()` ends the connection."""
 
-    def __cinit__(self, MemoryAccounts accounts not None, evict, int64_t window):
+    def __cinit__(self, MemoryAccounts accounts not None, evict):
         self.accounts = accounts
         self.evict = evict
-        self.window = window
         self.payload_left = PREFACE_BYTES
 
     cdef kv_slice next_piece(self, kv_slice *unread) except *:
@@ -98,13 +97,9 @@ cdef class CallQueue:
 
     cdef bint has_free_place(self) noexcept:
         cdef int64_t memory = self.accounts.one_max
-        cdef int64_t taken = self.places[<int> ANSWERING] + self.places[<int> LASTING]
+        cdef int64_t taken = self.places[<int> BRIEF] + self.places[<int> LASTING]
         if self.accounts.crowded(parts=3):
             memory = min(memory, self.accounts.equal_share())
-        # nghttp2 renews the window in halves. If the queue has the other half, then the open calls
-        # may never get the rest of their requests.
-        if self.data_bytes < self.window // 2:
-            taken += self.places[<int> RECEIVING]
         return taken < max(memory // BYTES_PER_PLACE, <int64_t> PLACES_MIN)
 
     cdef bint is_full(self) noexcept:

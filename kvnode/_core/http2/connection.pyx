@@ -56,11 +56,10 @@ from kvnode._core.http2.response_frames cimport (
     submit_web_headers,
 )
 from kvnode._core.http2.stream_state cimport (
-    ANSWERING,
+    BRIEF,
     LASTING,
     NO_PLACE,
     NOT_SUBMITTED,
-    RECEIVING,
     Stream,
     is_open,
 )
@@ -103,8 +102,6 @@ cdef enum:
     WORK_RESET = 64  # of a call that has no response yet
     SCRATCH_KEEP = 1048576
     FLUSH_ROUNDS_MAX = 4
-    CONN_WINDOW = 8388608
-    CONN_WINDOW_PART = 8  # of a client's memory, if that is less
     READ_US = 2000  # a connection is read for this long, then the others
     LINGER_US = 1000000
     SWEEP_US = 400000
@@ -513,10 +510,8 @@ cdef class Connection:
         self.windows = RequestWindows(self.holder)
         http2.on_opened(self)
         nghttp2_submit_settings(self.session, NGHTTP2_FLAG_NONE, settings, 3)
-        # A client may send this much before it learns that it must wait.
-        window = min(http2.accounts.one_max // CONN_WINDOW_PART, <int64_t> CONN_WINDOW)
-        nghttp2_session_set_local_window_size(self.session, NGHTTP2_FLAG_NONE, 0, window)
-        self.queue = CallQueue(http2.accounts, transport.abort, window)
+        self.queue = CallQueue(http2.accounts, transport.abort)
+        self.windows.resize(self.session, self.streams, self.queue)
         self.throttle()
         if http2.draining:
             self.start_shutdown()
@@ -595,7 +590,8 @@ cdef class Connection:
         elif may_be_ping and not self.dirty:
             if nghttp2_session_get_last_proc_stream_id(self.session) == last_id:
                 return self.write_output()  # no call has started, so no turn is needed
-        self.reading_us += http2.now() - self.read_us
+        if n:  # starting queued calls must not keep the socket from being read
+            self.reading_us += http2.now() - self.read_us
         http2.accounts.maybe_measure()
         self.throttle()
         return self.request_write()
@@ -703,7 +699,7 @@ cdef class Connection:
         cdef Http2 http2 = self.http2
         cdef RequestHeaders headers = self.headers
         headers.end()
-        self.windows.cover(self.session, stream, self.queue.early_data_bytes)
+        self.windows.begin(self.session, stream, self.queue.early_data_bytes)
         if stream.reset or self.closing:
             stream.reset = True  # the rest of the request must be ignored too
             return 0
@@ -713,7 +709,7 @@ cdef class Connection:
         if self.refuse_if_over_limit(stream):
             return 0
         if stream.route != NULL and stream.route.ends_soon:
-            self.queue.move(stream, RECEIVING)
+            self.queue.move(stream, BRIEF)
         elif self.uses_half_of_limit():
             self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
         if self.web and stream.route == NULL and not headers.is_grpc:
@@ -755,8 +751,6 @@ cdef class Connection:
         if stream == NULL:
             return 0
         if last:
-            if stream.place == RECEIVING:
-                self.queue.move(stream, ANSWERING)
             self.windows.end_reservation(stream)
             return self.http2.half_close(stream)
         stream.received += frame.hd.length
@@ -783,7 +777,7 @@ cdef class Connection:
 
     cdef void excuse_largest_watch(self) noexcept:
         cdef Stream *stream = self.streams
-        if self.account.out_bytes == 0:
+        if self.account.out_bytes == 0 or self.http2.accounts.shared_bytes == 0:
             return
         count_work(self.stream_count * WORK_STEP)
         while stream != NULL:
@@ -860,6 +854,7 @@ cdef class Connection:
         if self.full_flush == self.http2.flushes:
             return self.mark_dirty()
         self.windows.reserve(self.session)
+        self.windows.resize(self.session, self.streams, self.queue)
         kv_buf_clear(out)
         cdef bint is_short = self.http2.accounts.crowded(parts=1)
         self.write_bytes_max = SHORT_WRITE_BYTES if is_short else WRITE_BYTES
@@ -931,7 +926,7 @@ cdef class Connection:
     cdef int check_timers(self, uint64_t now) except -1:
         self.free_lasting_places()
         self.maybe_start_queued()
-        if self.windows.narrow:
+        if self.windows.initial < STREAM_WINDOW:
             self.mark_dirty()  # a reservation may have become possible
         if self.close_us and now >= self.close_us:
             self.close_us = 0

@@ -5,6 +5,7 @@ from libc.stdint cimport int32_t, int64_t
 from libcpp.set cimport set as ordered_set
 
 from kvnode._core.admission.memory_accounts cimport AccountHolder
+from kvnode._core.http2.call_queue cimport CallQueue
 from kvnode._core.http2.nghttp2 cimport nghttp2_session
 from kvnode._core.http2.stream_state cimport Stream
 
@@ -16,10 +17,15 @@ cdef class RequestWindows:
     cdef AccountHolder holder
     cdef int64_t reserved  # the sum over the connection's streams
     cdef ordered_set[int32_t] waiting  # the ids of the streams that wait for a reservation
-    cdef bint narrow
+    cdef int64_t total  # the connection's window
+    cdef int32_t initial  # the window that a stream starts with
+    cdef bint was_closed  # `initial` has been 0, and nghttp2 may still apply that
 
-    cdef void cover(self, nghttp2_session *session, Stream *stream, int64_t data_bytes) noexcept
+    cdef void begin(self, nghttp2_session *session, Stream *stream, int64_t data_bytes) noexcept
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1
     cdef void end_reservation(self, Stream *stream) noexcept
     cdef void reserve(self, nghttp2_session *session) noexcept
+    cdef bint has_backlog(self) noexcept
+    cdef void resize(self, nghttp2_session *session, Stream *first, CallQueue queue) noexcept
+    cdef void set_initial(self, nghttp2_session *session, Stream *first, int32_t initial) noexcept
     cdef int check(self, Stream *first) except -1

@@ -7,6 +7,9 @@ Invariants:
   1. A stream's window covers the rest of a large message only after that message is reserved.
   2. A connection makes no further reservation above a quarter of its client's limit.
   3. While streams wait for a reservation, all windows are narrow, so that only small requests pass.
+  4. If calls are queued too (`call_queue`), they get no window until they start. A client sends a
+     little on each call in turn, so thousands of large requests would all be incomplete at once.
+  5. The data of queued calls never keeps the connection's window from the open ones.
 """
 
 from cython.operator cimport dereference
@@ -18,6 +21,9 @@ from kvnode._core.http2.stream_state cimport is_open, missing_input
 
 cdef enum:
     NARROW_WINDOW = 2048
+    CONN_WINDOW = 8388608  # a client may send this much before it learns that it must wait
+    CONN_WINDOW_PART = 8  # of a client's memory, if that is less
+    WINDOW_MAX = 1 << 30
 
 
 cdef void grant(nghttp2_session *session, Stream *stream, int64_t position) noexcept:
@@ -26,14 +32,23 @@ cdef void grant(nghttp2_session *session, Stream *stream, int64_t position) noex
     stream.granted = position
 
 
+cdef void give_own_window(nghttp2_session *session, Stream *stream) noexcept:
+    if not (stream.has_own_window or stream.half_closed):
+        stream.has_own_window = True
+        nghttp2_submit_window_update(session, NGHTTP2_FLAG_NONE, stream.id, NARROW_WINDOW)
+
+
 cdef class RequestWindows:
     """The windows of the connection that owns `holder`."""
 
     def __cinit__(self, AccountHolder holder not None):
         self.holder = holder
+        self.initial = STREAM_WINDOW
 
-    cdef void cover(self, nghttp2_session *session, Stream *stream, int64_t data_bytes) noexcept:
-        """Allows the data that a call has sent while it was queued, maybe with a wider window."""
+    cdef void begin(self, nghttp2_session *session, Stream *stream, int64_t data_bytes) noexcept:
+        """Lets a new call send. It has sent `data_bytes` while queued, maybe in a wider window."""
+        if self.initial == 0 or (self.was_closed and data_bytes):
+            give_own_window(session, stream)
         if data_bytes > NARROW_WINDOW:
             grant(session, stream, data_bytes)
 
@@ -57,29 +72,50 @@ cdef class RequestWindows:
             stream.wants_window = False
             self.waiting.erase(stream.id)
 
-    cdef void reserve(self, nghttp2_session *session) noexcept:
-        """Reserves the messages of the oldest waiting streams, and sets the others' windows."""
-        cdef MemoryAccounts accounts = self.holder.accounts
+    cdef bint has_backlog(self) noexcept:
         cdef Account *account = self.holder.account
-        cdef int64_t quarter = accounts.one_max // 4
-        cdef int64_t reserved_max = 0 if accounts.congested() else quarter
-        cdef bint backlog = not account.waiting.empty() and account.in_bytes > quarter
-        cdef nghttp2_settings_entry window
-        while not self.waiting.empty() and self.reserved <= reserved_max and not backlog:
+        return not account.waiting.empty() and account.in_bytes > self.holder.accounts.one_max // 4
+
+    cdef void reserve(self, nghttp2_session *session) noexcept:
+        """Reserves the messages of the oldest waiting streams."""
+        cdef MemoryAccounts accounts = self.holder.accounts
+        cdef int64_t reserved_max = 0 if accounts.congested() else accounts.one_max // 4
+        while not self.waiting.empty() and self.reserved <= reserved_max and not self.has_backlog():
             stream = stream_of(session, dereference(self.waiting.begin()))
             self.end_reservation(stream)
             if is_open(stream):
                 stream.reserved = stream.input.n + missing_input(stream)
                 self.reserved += stream.reserved
                 grant(session, stream, stream.received + missing_input(stream))
-        cdef bint narrow = backlog or not self.waiting.empty()
-        if narrow != self.narrow:
-            self.narrow = narrow
-            window = nghttp2_settings_entry(
-                NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
-                NARROW_WINDOW if self.narrow else STREAM_WINDOW,
-            )
-            nghttp2_submit_settings(session, NGHTTP2_FLAG_NONE, &window, 1)
+
+    cdef void resize(self, nghttp2_session *session, Stream *first, CallQueue queue) noexcept:
+        """Enforces invariants 3 to 5. `first` starts the connection's list of streams."""
+        cdef int64_t total = min(self.holder.accounts.one_max // CONN_WINDOW_PART, CONN_WINDOW)
+        cdef bint narrow = self.has_backlog() or not self.waiting.empty()
+        cdef int32_t initial = NARROW_WINDOW if narrow else STREAM_WINDOW
+        cdef bint has_much_data = narrow or queue.data_bytes > total // 4
+        if not queue.calls.empty() and (has_much_data or self.initial == 0):
+            initial = 0
+            # nghttp2 has not seen the queued data, and it renews a window only when half is used.
+            total = min(total + 2 * queue.data_bytes, WINDOW_MAX)
+        if initial != self.initial:
+            self.set_initial(session, first, initial)
+        if total != self.total:
+            self.total = total
+            nghttp2_session_set_local_window_size(session, NGHTTP2_FLAG_NONE, 0, total)
+            nghttp2_session_consume_connection(session, 0)  # sends an update if one is due now
+
+    cdef void set_initial(self, nghttp2_session *session, Stream *first, int32_t initial) noexcept:
+        cdef Stream *stream = first
+        self.initial = initial
+        cdef nghttp2_settings_entry setting
+        setting = nghttp2_settings_entry(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, initial)
+        nghttp2_submit_settings(session, NGHTTP2_FLAG_NONE, &setting, 1)
+        if initial == 0:
+            self.was_closed = True
+            while stream != NULL:
+                give_own_window(session, stream)
+                stream = stream.next
 
     cdef int check(self, Stream *first) except -1:
         """Asserts that the totals match the connection's list of streams. For tests."""

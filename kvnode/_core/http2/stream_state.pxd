@@ -32,10 +32,9 @@ cdef enum ResponsePhase:
 # Why an open call makes its connection's new calls wait (call_queue).
 cdef enum Place:
     NO_PLACE = 0
-    RECEIVING = 1  # it will end soon, once its request is complete
-    ANSWERING = 2  # it will end soon
-    LASTING = 3  # it may never end, so it keeps its place only for a moment
-    PLACES = 4
+    BRIEF = 1  # it will end soon
+    LASTING = 2  # it may never end, so it keeps its place only for a moment
+    PLACES = 3
 
 # A run of a stream's output.
 cdef struct Segment:
@@ -94,6 +93,7 @@ cdef cppclass CallState:
     int64_t granted  # the sum of the window updates
     int64_t body_end  # a web request's Content-Length
     int64_t reserved  # the size of the large message that it may complete, or 0
+    bint has_own_window  # it was given a narrow window besides `granted`
     bint wants_window  # in RequestWindows.waiting
 
 cdef cppclass Stream(CallState):

@@ -100,6 +100,7 @@ def test_queued_calls_do_not_keep_the_window_from_open_ones(server: Server) -> N
         echo(pair, bytes(1000))
     pair.run()
     assert pair.client.local_flow_control_window(first) > 1005
+    assert server.http2.open_streams == PLACES
 
 
 def test_a_queued_call_keeps_the_window_that_it_was_sent_with(server: Server) -> None:
@@ -114,6 +115,27 @@ def test_a_queued_call_keeps_the_window_that_it_was_sent_with(server: Server) ->
     pair.run()
     pair.run()
     assert pair.answers[queued].messages == [bytes(10_000)]
+
+
+@pytest.mark.slow(seconds=10)
+def test_many_large_requests_that_are_sent_in_turns(server: Server) -> None:
+    """Like grpc-go, the client sends one frame of each call before the second of any."""
+    pair = Pair(server.http2)
+    chat = pair.open("/t.T/Chat")
+    unsent = {pair.open("/t.T/Echo"): message(bytes(20_000)) for _ in range(200)}
+    for turn in range(200):
+        for stream, rest in reversed(list(unsent.items())):
+            size = min(len(rest), 16384, pair.client.local_flow_control_window(stream))
+            if size > 0:
+                pair.client.send_data(stream, rest[:size], end_stream=size == len(rest))
+                unsent[stream] = rest[size:]
+                if not unsent[stream]:
+                    del unsent[stream]
+                pair.run()
+        pair.send(chat, message(b"alive"))
+        pair.run()
+        assert len(pair.answers[chat].messages) == turn + 1
+    assert [answer.status for answer in pair.answers.values()].count(0) == 200
 
 
 @pytest.mark.parametrize("path", ["/t.T/Chat", "/v3lockpb.Lock/Lock"])
