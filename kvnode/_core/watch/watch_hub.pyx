@@ -13,8 +13,9 @@ revisions cost one pass. A group that reaches the head's cursor joins the head.
 
 The lagging groups fall into *bands* by their distance from the head: up to 8 revisions, up to 64,
 and so on. The bands take turns, so a watcher's wait depends on its own distance, not on older
-watchers. Each band is swept upwards. A group that appears behind the sweep waits for the next one,
-so newcomers can't hold up those that are under way.
+watchers. A band has two *lanes*, with a turn each. The first sweeps the band upwards, so newcomers
+can't hold up those that are under way. The second gives one slice to each group behind the sweep.
+Without it, a slow reader would wait for a whole sweep each time that its stream has been full.
 
     watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
@@ -43,7 +44,7 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
-from libc.stdint cimport INT64_MAX, INT64_MIN, UINT64_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, UINT64_MAX, uint8_t
 from libc.string cimport memset
 from libcpp.utility cimport pair
 
@@ -94,13 +95,9 @@ from kvnode._core.watch.watch_structs cimport (
 )
 from kvnode._core.watch.watch_slice cimport NO_HIT, WORK_BYTES, SharedResponse
 
+from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.limits import (
-    WATCH_SLICE_BYTES,
-    WATCH_SLICE_WORK,
-    WATCHED_KEYS_BYTES_MAX,
-    WATCHERS_MAX,
-)
+from kvnode.base.limits import WATCH_SLICE_BYTES, WATCH_SLICE_WORK
 
 cdef enum:
     FIRST_WRITE = 2  # an empty store is at revision 1
@@ -146,6 +143,10 @@ cdef WatchHead canceled_head(int64_t id, bytes reason) noexcept:
     return head
 
 
+cdef inline bint is_behind_sweep(int lane) noexcept:
+    return lane % 2 == 1
+
+
 cdef class WatchHub:
     """All watchers of one gateway.
 
@@ -166,8 +167,8 @@ cdef class WatchHub:
         size_t slice_bytes=WATCH_SLICE_BYTES,
         size_t fragment_bytes=1 << 21,
         uint64_t progress_us=600_000_000,
-        size_t watchers_max=WATCHERS_MAX,
-        size_t interest_bytes_max=WATCHED_KEYS_BYTES_MAX,
+        size_t watchers_max=SIZE_MAX,
+        size_t interest_bytes_max=SIZE_MAX,
     ):
         self.calls = calls
         self.index = InterestIndex(seed)
@@ -278,6 +279,7 @@ cdef class WatchHub:
             return b"mvcc: duplicate watch ID provided on the WatchStream"
         cdef size_t interest_bytes = self.interest_bytes + request.key.n + end.n
         if self.ids >= self.watchers_max or interest_bytes > self.interest_bytes_max:
+            report_refused_call("there are too many watches: raise --max-all-clients-bytes")
             return b"etcdserver: too many requests"
         if request.watch_id == 0:
             while stream.watchers.count(stream.next_id):
@@ -477,8 +479,9 @@ cdef class WatchHub:
         cdef WatcherGroup *group
         cdef Watcher *watcher
         cdef Watcher *rest
+        cdef int lane
         while not self.lagging.empty():
-            at = self.next_lagging()
+            at = self.next_lagging(&lane)
             group = dereference(at).second
             if group.cursor < self.head.cursor:
                 if group.cursor < self.compacted:
@@ -490,6 +493,7 @@ cdef class WatchHub:
                     if self.calls.request_space(watcher.stream.call) <= 0:
                         self.park(watcher, group.cursor)
                 if group.watchers.n:
+                    self.lane = lane  # only now, so that a full stream costs no lane its turn
                     self.start_scan(AT_LAG, group.cursor, self.head.cursor)
                     return True
             # The group is empty or has caught up.
@@ -497,18 +501,22 @@ cdef class WatchHub:
             self.merge(group, &self.head)
         return False
 
-    cdef LaggingEntry next_lagging(self) noexcept:
-        """Gives the next band its turn, and returns the group to serve. There must be a group."""
-        cdef int64_t start
+    cdef LaggingEntry next_lagging(self, int *lane) noexcept:
+        """Returns the group to serve next, and sets *lane to its lane. There must be a group."""
+        cdef int64_t start, end
+        lane[0] = self.lane
         while True:
-            self.band = (self.band + 1) % BANDS
-            start = self.band_end(self.band + 1)
+            lane[0] = (lane[0] + 1) % LANES
+            start = self.band_end(lane[0] // 2 + 1)
+            end = self.band_end(lane[0] // 2)
+            if is_behind_sweep(lane[0]):
+                end = min(end, self.lane_at[lane[0] - 1])
             first = self.lagging.lower_bound(start)
-            ahead = self.lagging.lower_bound(max(start, self.swept[self.band]))
-            if ahead != self.lagging.end() and dereference(ahead).first < self.band_end(self.band):
+            ahead = self.lagging.lower_bound(max(start, self.lane_at[lane[0]]))
+            if ahead != self.lagging.end() and dereference(ahead).first < end:
                 return ahead
-            if first != self.lagging.end() and dereference(first).first < self.band_end(self.band):
-                return first  # a new sweep begins
+            if first != self.lagging.end() and dereference(first).first < end:
+                return first  # the lane starts again
 
     cdef int64_t band_end(self, int band) noexcept:
         """Returns the cursor just above a band. Band 0 is the nearest, and all cursors have one."""
@@ -544,7 +552,7 @@ cdef class WatchHub:
                 break
             if chunk == 0:
                 full = (
-                    self.slice_spent + spent[0] >= self.slice_work
+                    self.slice_spent + spent[0] >= self.turn_work
                     or self.slice.bytes.n >= self.slice_bytes
                 )
                 if <int64_t> main != reading:
@@ -642,7 +650,8 @@ cdef class WatchHub:
         if self.side == AT_HEAD:
             self.head.cursor = self.end
         elif not self.served.empty():
-            self.swept[self.band] = self.end
+            # A sweep stays with its group. The other lane moves past it.
+            self.lane_at[self.lane] = self.end + 1 if is_behind_sweep(self.lane) else self.end
             largest = self.served[0]
             for group in self.served:
                 if group.watchers.n > largest.watchers.n:
@@ -712,11 +721,12 @@ cdef class WatchHub:
 
     # --- a turn ---------------------------------------------------------------------------------
 
-    cdef bint run(self) except -1:
-        """Does about `slice_work` of work on this turn's snapshot. Returns True if more is left."""
+    cdef bint run(self, uint64_t work) except -1:
+        """Does about this much work on this turn's snapshot. Returns True if more is left."""
         cdef uint64_t spent = 0, part
         cdef int rc
-        while spent < self.slice_work:
+        self.turn_work = work
+        while spent < work:
             part = 0
             if self.phase == IDLE:
                 if not self.start_slice():
@@ -726,7 +736,7 @@ cdef class WatchHub:
                 continue
             if self.phase == SCAN:
                 with nogil:
-                    rc = self.scan(self.slice_work - spent, &part)
+                    rc = self.scan(work - spent, &part)
                 spent += part
                 if rc == REC_CORRUPT:
                     self.fail_slice()
@@ -737,7 +747,7 @@ cdef class WatchHub:
                 elif rc == REC_OK:
                     self.end_scan()
             else:
-                if self.deliver(self.slice_work - spent, &part):
+                if self.deliver(work - spent, &part):
                     self.end_slice()
                 spent += part + 1
         self.tick()

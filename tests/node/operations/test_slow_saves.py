@@ -11,6 +11,7 @@ import os
 import random
 import signal
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -172,6 +173,24 @@ def test_growth_of_the_database(tmp_path: Path, env: dict[str, str]) -> None:
 
 
 @SLOW
+def test_an_outgrown_map_fails_only_the_save(tmp_path: Path) -> None:
+    env = NO_SPOOL | {"KVNODE_TEST_MAP_BYTES_MAX": str(16 * MIB)}
+    count = 4 * DATA_MIB
+    with loaded(tmp_path, env, *FLUSHING, "--memtable-bytes=4MiB") as (node, client):
+        download, _ = paused(node, NO_SPOOL, tmp_path / "a")
+        pids = node.process_ids()
+        with client.watch(b"during/", prefix=True, start_revision=1) as watch:
+            put_mib(client, b"during", count)
+            assert len(list(islice(watch, count))) == count
+        assert len(client.range(b"during/", prefix=True).kvs) == count
+        with pytest.raises(FailedError):
+            download.finish(tmp_path / "b")
+        download, expected = paused(node, NO_SPOOL, tmp_path / "c")
+        assert download.finish(tmp_path / "d") == expected
+        assert node.process_ids() == pids
+
+
+@SLOW
 @pytest.mark.parametrize("gib", [4, 32, 512])
 def test_little_address_space(tmp_path: Path, gib: int) -> None:
     """The data comes from a machine without a limit. The quota asks for maps of 1 TiB."""
@@ -254,14 +273,7 @@ def test_unread_bytes_are_on_disk_until_the_client_leaves(tmp_path: Path) -> Non
 @SLOW
 def test_a_stalled_save_gives_way_only_to_a_new_one(tmp_path: Path) -> None:
     with loaded(tmp_path, SHORT_STALL) as (node, _):
-        downloads = [Save(node) for _ in range(EXPORTS_MAX)]
-
-        def starts() -> bool:
-            with contextlib.suppress(FailedError):
-                downloads.append(Save(node))
-            return len(downloads) > EXPORTS_MAX
-
-        wait_until(starts, "another save starts")
+        downloads = [Save(node) for _ in range(EXPORTS_MAX + 1)]
         files, errors = set(), []
         for number, download in enumerate(downloads):
             try:
