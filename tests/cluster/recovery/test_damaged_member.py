@@ -32,6 +32,7 @@ FLAGS = "--scrub-period=1s", "--wal-segment-bytes=64KiB", "--bcrypt-cost=4"
 REMEDIES = "kvnode member remove", "remove the member and add it again"
 OTHER_FILES = (
     "lock",
+    "member/format",
     "member/identity.json",
     "member/known-starts",
     "member/reserve",
