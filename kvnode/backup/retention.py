@@ -161,7 +161,8 @@ def keep_last(archive: Archive, count: int, newest: Backup) -> list[Backup]:
     """
     lineages = Lineages(archive)
     lineages.record_inferred()
-    own = lineages.named(lineages.named(newest.name).name)
+    only_newest = lineages.named(newest.name)
+    own = lineages.named(only_newest.name)  # the whole lineage
     plain = [one for one in own.backups if not one.timeline]
     old = [one for one in plain[:-count] if one != newest]
     written = archive.storage.listing().files
