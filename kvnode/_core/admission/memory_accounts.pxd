@@ -33,7 +33,7 @@ cdef struct SessionPlace:
 cdef struct DeleteEstimate:
     uint64_t bytes  # the result
     size_t batch_at  # where the current Txn of a batch starts
-    vector[uint64_t] deletes  # the bytes so far for each delete of that Txn, depth first
+    vector[uint64_t] scans  # the bytes so far for each delete or Range of that Txn, depth first
     vector[uint8_t] next_key  # of the last of those; empty if it is complete
 
 # A request that is waiting for its client to read earlier responses.

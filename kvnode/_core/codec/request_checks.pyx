@@ -148,10 +148,11 @@ cdef void add_ops(RequestShape *shape, const Op *ops, size_t n) noexcept nogil:
             if ops[i].body.delete_req.range_end.n != 0:
                 shape.scans += 1
             if ops[i].body.delete_req.range_end.n != 0 or ops[i].body.delete_req.prev_kv:
-                shape.large_deletes += 1
+                shape.large_ops += 1
         elif ops[i].kind == OP_RANGE:
             if ops[i].body.range_req.range_end.n != 0:
                 shape.scans += 1
+                shape.large_ops += 1
             if ops[i].body.range_req.serializable:
                 shape.serializable += 1
             else:
@@ -293,7 +294,7 @@ cdef int inspect_request(
         code = decode_delete_range(p, n, &delete) or check_delete_range(&delete)
         if delete.range_end.n != 0:
             shape.scans += 1
-            shape.large_deletes += 1
+            shape.large_ops += 1
         return code
     if kind == KIND_TXN:
         code = decode_txn(p, n, &txn, arena) or check_txn(&txn, max_txn_ops, arena)

@@ -12,7 +12,7 @@ cdef enum:
     ESTIMATE_PAUSED = 256  # above all CODE_*
 
 cdef inline bint estimate_has_started(DeleteEstimate *estimate) noexcept nogil:
-    return estimate.batch_at != 0 or not estimate.deletes.empty()
+    return estimate.batch_at != 0 or not estimate.scans.empty()
 
 # Continues the estimate of a valid write for one slice, and resets the arena. Returns CODE_OK when
 # estimate.bytes is complete, ESTIMATE_PAUSED, or the code that refuses the write. Each call may use

@@ -179,12 +179,12 @@ cdef int add_scan(Estimator *estimator, const Scan *scan, uint64_t *size) except
     cdef size_t index = estimator.scans_seen
     cdef int code = CODE_OK
     estimator.scans_seen += 1
-    if index == estimate.deletes.size():  # no slice has got this far
-        estimate.deletes.push_back(0)
+    if index == estimate.scans.size():  # no slice has got this far
+        estimate.scans.push_back(0)
         estimate.next_key.assign(scan.key.p, scan.key.p + scan.key.n)
-    if index == estimate.deletes.size() - 1 and not estimate.next_key.empty():
-        code = add_keys(estimator, scan, &estimate.deletes[index])
-    size[0] += estimate.deletes[index]
+    if index == estimate.scans.size() - 1 and not estimate.next_key.empty():
+        code = add_keys(estimator, scan, &estimate.scans[index])
+    size[0] += estimate.scans[index]
     return CODE_DELETE_TOO_LARGE if size[0] > estimator.bytes_max else code
 
 
@@ -260,7 +260,7 @@ cdef int add_batch(Estimator *estimator, kv_slice body, uint64_t *size) except -
         code = add_encoded_txn(estimator, item, size)
         if code != CODE_OK:
             return code
-        estimate.deletes.clear()
+        estimate.scans.clear()
         estimate.batch_at = items.p - body.p
         if work_done() >= until:
             return ESTIMATE_PAUSED

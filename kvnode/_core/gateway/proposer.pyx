@@ -279,7 +279,7 @@ cdef class Proposer:
     ) except -1:
         cdef int code
         cdef RequestShape shape = RequestShape(
-            writes=0, scans=0, large_deletes=0, serializable=0, linearizable=0
+            writes=0, scans=0, large_ops=0, serializable=0, linearizable=0
         )
         if kind == KIND_RANGE:
             return self.take_range(ref, p, n)
@@ -312,8 +312,8 @@ cdef class Proposer:
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if may_only_read(kind) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
-        cdef bint may_delete = kind == KIND_LEASE_REVOKE or shape.large_deletes != 0
-        cdef bint needs_estimate = self.delete_bytes_max != 0 and may_delete
+        cdef bint may_be_large = kind == KIND_LEASE_REVOKE or shape.large_ops != 0
+        cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
         cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
         if may_start and self.add_write(ref[0], kind, place, p, n, scans):
             return CODE_OK

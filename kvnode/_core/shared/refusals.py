@@ -16,7 +16,7 @@ LARGE_HEADERS = "its headers are too large"
 
 _REASONS: dict[int, str] = {
     Code.TOO_MANY_REQUESTS: NO_MEMORY,
-    Code.DELETE_TOO_LARGE: "its delete needs too much memory: raise --memory-limit-bytes",
+    Code.DELETE_TOO_LARGE: "its keys take too much memory: raise --memory-limit-bytes",
     Code.TOO_MUCH_WORK: "it exceeds the work budget, which no flag raises: split it",
     Code.NESTED_TOO_DEEP: "its transactions are nested too deep",
     Code.NAME_TOO_LONG: "the name of its user or role is too long",

@@ -176,9 +176,12 @@ def test_values_count_if_they_are_returned(site: Site) -> None:
         (Range(b"c", b"w", count_only=True), Code.OK),
     ],
 )
-def test_a_read_beside_a_delete_counts_like_prev_kv(site: Site, read: Range, code: Code) -> None:
+@pytest.mark.parametrize("write", [Delete(b"v", b"w"), Put(b"x", b"")])
+def test_a_read_beside_a_write_counts_like_prev_kv(
+    site: Site, read: Range, write: Request, code: Code
+) -> None:
     assert site.run(*(Put(b"v%d" % n, bytes(20_000)) for n in range(3))) == [Code.OK] * 3
-    assert site.finish(Txn(success=(read, Delete(b"v", b"w")))) == code
+    assert site.finish(Txn(success=(read, write))) == code
 
 
 @pytest.mark.parametrize(
