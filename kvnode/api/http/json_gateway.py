@@ -19,7 +19,7 @@ Invariants:
   3. A Range over many keys runs as a RangeStream, so its response is never in memory as a whole.
   4. Responses are encoded in chunks, streams are parsed in slices, and large bodies are parsed in a
      thread, so none of them blocks the loop.
-  5. A call is cancelled when its connection is lost. For a stream, a Lock and a Campaign, a
+  5. A call is cancelled when its connection is lost. For a stream and for BLOCKING_RPCS, a
      half-close is enough.
   6. Bodies and responses are charged to the client. A large body waits while memory is short.
 """
@@ -64,7 +64,7 @@ SLICE_SECONDS = 0.001
 SMALL_LIMIT = 10
 """A Range that is limited to this many keys is not streamed."""
 
-BLOCKING_RPCS = ("Lock", "Campaign", "Authenticate")
+BLOCKING_RPCS = ("Lock", "Campaign", "Authenticate", "Hash", "HashKV")
 """The unary calls that may wait for ever. Only these are cancelled when a client half-closes."""
 
 _PARSER = ThreadPoolExecutor(1, "json")
