@@ -37,6 +37,8 @@ IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
 ONLY_METADATA = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
 FORCE = "--force" in sys.argv or "-f" in sys.argv
 JOBS = runpy.run_path("tools/build_jobs.py")["job_count"]()
+# A build for another processor sets this variable (tools/build_arm64.sh).
+BINARY_SUFFIX = os.environ.get("SETUPTOOLS_EXT_SUFFIX", EXTENSION_SUFFIXES[0])
 # Cython puts its support code, such as memoryviews, into this module instead of into each one.
 CYTHON_RUNTIME = "kvnode._core._cython_runtime"
 
@@ -187,7 +189,7 @@ class BuildExtensions(build_ext):
 def remove_outdated(extension: Extension) -> bool:
     """Removes what was built from other inputs. Returns whether the extension must be built."""
     stem = extension.name.replace(".", "/")
-    binary = Path("build/extensions", stem + EXTENSION_SUFFIXES[0])
+    binary = Path("build/extensions", stem + BINARY_SUFFIX)
     symbol = symbols[extension.name]
     if build_inputs.has_symbol(binary, symbol) and not FORCE:
         return False
