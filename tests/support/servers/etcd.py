@@ -2,7 +2,7 @@
 
 Binaries are looked up in $KVNODE_PEERS, ~/.cache/kvnode-peers and tests/peers/bin, in that order. A
 missing binary is built from the Go module tests/peers into tests/peers/bin, which takes about a
-minute the first time.
+minute the first time. A name such as `etcd@3.5` means the release that tests/peers/older pins.
 """
 
 from __future__ import annotations
@@ -69,12 +69,19 @@ def server_kinds() -> list[type[Node | Etcd]]:
     return [Node, Etcd] if find("etcd") else [Node]
 
 
+def _sources(name: str) -> tuple[Path, Path]:
+    """Returns a program's folder, and the file that pins its modules."""
+    program, _, release = name.partition("@")
+    return PEERS / program, PEERS / (f"older/{release}.mod" if release else "go.mod")
+
+
 def _existing(name: str) -> Path | None:
     """Returns the path of an existing binary, ignoring stale builds in tests/peers/bin."""
     cache = Path.home() / ".cache" / "kvnode-peers"
+    package, pins = _sources(name)
     for place in filter(None, (os.environ.get("KVNODE_PEERS"), cache, PEERS / "bin")):
         path = Path(place) / name
-        newest = max(p.stat().st_mtime for p in [PEERS / "go.mod", *(PEERS / name).glob("*.go")])
+        newest = max(p.stat().st_mtime for p in [pins, *package.glob("*.go")])
         own = Path(place) == PEERS / "bin"
         if os.access(path, os.X_OK) and not (own and path.stat().st_mtime < newest):
             return path
@@ -84,9 +91,10 @@ def _existing(name: str) -> Path | None:
 def _build(name: str, go: str) -> Path | None:
     """Builds the program and moves it into place atomically. Go may be too old, or offline."""
     path, half = PEERS / "bin" / name, PEERS / "bin" / f"{name}.half"
+    package, pins = _sources(name)
     # Use the installed toolchain, because a test must never download another Go.
     done = subprocess.run(
-        [go, "build", "-buildvcs=false", "-o", str(half), f"./{name}"],
+        [go, "build", "-buildvcs=false", f"-modfile={pins}", "-o", half, package],
         cwd=PEERS,
         text=True,
         capture_output=True,
