@@ -1,1 +1,1 @@
-"""Reads and writes text for people: times, durations, booleans, log lines and suggestions."""
+"""Reads and writes text for people: times, durations, sizes, booleans, logs and suggestions."""
