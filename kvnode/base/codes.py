@@ -192,6 +192,8 @@ class Kind(IntEnum):
     REVISION_AT = 67, KindInfo("/kvnodepb.History/RevisionAt", Need.USER, repeats=True)
     UPGRADE_STATUS = 68, KindInfo("/kvnodepb.Upgrade/Status", Need.USER, repeats=True)
     UPGRADE_FINISH = 69, KindInfo("/kvnodepb.Upgrade/Finish", Need.ROOT)
+    LOAD_REPORT = 70, KindInfo("/kvnodepb.Load/Report", Need.ROOT, repeats=True)
+    LOAD_LIMIT = 71, KindInfo("/kvnodepb.Load/Limit", Need.ROOT, repeats=True)
     # fmt: on
 
 
@@ -401,6 +403,12 @@ class Code(IntEnum):
         Grpc.INVALID_ARGUMENT,
         "kvnode: the message is longer than 1,024 bytes: shorten it",
     )
+    # etcd's clients don't retry RESOURCE_EXHAUSTED, and it ends their watches for good.
+    RATE_LIMITED = (
+        72,
+        Grpc.UNAVAILABLE,
+        "kvnode: an operator has limited this client's rate, nothing was executed: try again",
+    )
 
 
 STATUS = {code: code.status for code in Code}
@@ -437,6 +445,7 @@ AGAIN = frozenset(
         Code.NOT_LEADER,
         Code.QUARANTINED,
         Code.UNHEALTHY,
+        Code.RATE_LIMITED,
     }
 )
 """After these, the request may be sent again. A write must keep its session and sequence."""

@@ -60,6 +60,8 @@ cdef enum:
     KIND_REVISION_AT = 67  # kvnodepb.RevisionAtRequest
     KIND_UPGRADE_STATUS = 68  # kvnodepb.UpgradeStatusRequest
     KIND_UPGRADE_FINISH = 69  # kvnodepb.UpgradeFinishRequest
+    KIND_LOAD_REPORT = 70  # kvnodepb.LoadRequest
+    KIND_LOAD_LIMIT = 71  # kvnodepb.LimitRequest
 
 cdef enum:
     CODE_OK = 0
@@ -134,7 +136,8 @@ cdef enum:
     CODE_TIME_AMBIGUOUS = 69
     CODE_TIME_NOT_ALLOWED = 70
     CODE_MESSAGE_TOO_LONG = 71
-    CODE_COUNT = 72
+    CODE_RATE_LIMITED = 72
+    CODE_COUNT = 73
 # constants: end
 
 cdef enum:

@@ -209,6 +209,8 @@ BODIES: dict[Kind, BodyTypes] = {
     Kind.UPGRADE_FINISH: BodyTypes(
         text="puts the newest format in force; a second one changes nothing"
     ),
+    Kind.LOAD_REPORT: BodyTypes(text="the load on each gateway of the cluster"),
+    Kind.LOAD_LIMIT: BodyTypes(text="sets or lifts a rate limit on each gateway"),
 }
 
 

@@ -38,6 +38,8 @@ HANDLER_KINDS = {
     Kind.REVISION_AT,
     Kind.UPGRADE_STATUS,
     Kind.UPGRADE_FINISH,
+    Kind.LOAD_REPORT,
+    Kind.LOAD_LIMIT,
 }
 AUTH_KINDS = {Kind.TOKENS, *(kind for kind, row in REQUESTS.items() if ".Auth/" in row.rpc)}
 
