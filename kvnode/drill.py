@@ -18,6 +18,7 @@ from typing import BinaryIO, NamedTuple
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store import Store
 from kvnode.backup import capture
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
@@ -136,16 +137,17 @@ def _digest(kv: KeyValue) -> bytes:
 
 def keys_of(store: LmdbStore) -> Iterator[KeyValue]:
     """Yields the keys of a store that no node serves, in order."""
+    return _all_keys(partial(read_range, store))
 
-    def read(start: bytes, end: bytes, limit: int) -> RangeResult:
-        with closing(RangeReader(store)) as reader:
-            reader.refresh()
-            code, body = reader.serve(Kind.RANGE, range_request(start, end, limit=limit))
-        if code:
-            raise RequestError(Code(code))
-        return RangeResult.decode(body)
 
-    return _all_keys(read)
+def read_range(store: Store, start: bytes, end: bytes, limit: int) -> RangeResult:
+    """Reads from a store that no node serves. Errors: RequestError."""
+    with closing(RangeReader(store)) as reader:
+        reader.refresh()
+        code, body = reader.serve(Kind.RANGE, range_request(start, end, limit=limit))
+    if code:
+        raise RequestError(Code(code))
+    return RangeResult.decode(body)
 
 
 def _all_keys(read: Callable[..., RangeResult]) -> Iterator[KeyValue]:

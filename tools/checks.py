@@ -33,6 +33,8 @@ SANS_IO = (
     "state/",
     "storage/log/",
     "storage/snapshot/file_format",
+    "live_move/protocol",
+    "live_move/messages",
     "net/frames",
     "net/members",
     "net/native",

@@ -61,7 +61,7 @@ Node
   verify   commands.verify:verify            Checks a data directory offline
   wal      commands.verify:wal               Reads and checks the log of a stopped node
   recover  commands.recover:recover          Recovers a cluster that has lost its quorum
-  migrate  etcdctl.snapshot:migrate_command  Converts an etcd data directory
+  migrate  commands.migrate:migrate          Moves the data of a running or stopped etcd
   zmq-key  commands.node:zmq_key             Creates or shows a key for the native port
 
 Utility

@@ -110,7 +110,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
             for member, alarm, automatic in alarms
             if not automatic
         },
-        **_users(txn),
+        **auth_buckets(txn),
     }
 
 
@@ -128,7 +128,8 @@ def _member(member: Member) -> bytes:
     return _json({"id": member.id, "peerURLs": member.peer_urls, **present})
 
 
-def _users(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
+def auth_buckets(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
+    """Returns the buckets with the users, the roles and the state of authentication."""
     _, stored_epoch = _meta(txn, b"rev", _REVISION)
     epoch = stored_epoch or _FIRST_EPOCH
     users = {}

@@ -1,6 +1,6 @@
 """Reads the data directory of a stopped etcd member, without modifying it.
 
-Callers: server/offline/restore, cli/etcdctl/snapshot.
+Callers: server/offline/restore, cli/commands/migrate, live_move/migrator.
 
     member/snap/db                  the database
     member/snap/<index>.snap.db     a database received from the leader but not yet installed
@@ -17,12 +17,14 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import os
 import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from pathlib import Path
 
 from kvnode.base.errors import ArgumentError, CallerError, CorruptionError
+from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcd_files import membership
 from kvnode.etcd_files.wal import read_log
@@ -33,21 +35,44 @@ from kvnode.state.members import MemberTable
 _RECEIVED = re.compile(r"([0-9a-f]{16})\.snap\.db")
 
 
+def etcd_folders(path: str, wal_dir: str = "") -> tuple[Path, Path]:
+    """Returns the folders of etcd's database and of its log. Errors: CallerError."""
+    snap = Path(path) / "member" / "snap"
+    wal = Path(wal_dir) if wal_dir else snap.with_name("wal")
+    if not (snap / "db").exists() or not wal.is_dir():
+        raise CallerError(
+            f"{path} is not an etcd data directory: member/snap/db or member/wal is missing "
+            "(if the log is elsewhere, use --source-wal-dir)"
+        )
+    return snap, wal
+
+
+def is_running(snap: Path, wal: Path) -> bool:
+    """Returns whether an etcd has locked its database or its log. Errors: OSError.
+
+    It releases the first for a moment in a defragmentation, and the second for a new segment.
+    """
+    segments = sorted(wal.glob("*.wal"))
+    locks = [(fcntl.flock, snap / "db"), *((fcntl.lockf, path) for path in segments[-1:])]
+    try:
+        for lock, path in locks:
+            with closing_fd(os.open(path, os.O_RDONLY | os.O_NONBLOCK)) as fd:
+                lock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    return False
+
+
 class EtcdMember:
     """An open data directory. Errors: CallerError, CorruptionError."""
 
     def __init__(self, path: str, wal_dir: str = "") -> None:
         self.path = path
-        snap = Path(path) / "member" / "snap"
-        wal = Path(wal_dir) if wal_dir else snap.with_name("wal")
-        if not (snap / "db").exists() or not wal.is_dir():
-            raise CallerError(
-                f"{path} is not an etcd data directory: member/snap/db or member/wal is missing "
-                "(if the log is elsewhere, use --source-wal-dir)"
-            )
+        snap, wal = etcd_folders(path, wal_dir)
+        if is_running(snap, wal):
+            raise CallerError(f"{path} is in use by a running etcd: stop it first")
         self.source = EtcdDatabaseFile(snap / "db")
         try:
-            self._refuse_running()
             self.meta = read_meta(self.source.file)
             self._prefer_received(snap)
             received_term = 0 if self.source.path == snap / "db" else self.meta.term
@@ -63,14 +88,6 @@ class EtcdMember:
     def rank(self) -> tuple[int, int]:
         """The last (term, index), by which Raft decides whose log is more up to date."""
         return max(self.log.rank, (self.meta.term, self.meta.index))
-
-    def _refuse_running(self) -> None:
-        # A running etcd holds this lock. Closing the file releases ours.
-        try:
-            with self.source.path.open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise CallerError(f"{self.path} is in use by a running etcd: stop it first") from None
 
     def _prefer_received(self, snap: Path) -> None:
         """Switches to a database received from the leader, if it is newer than the member's own."""

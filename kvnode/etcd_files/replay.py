@@ -1,7 +1,8 @@
 """Replays entries of etcd's log on kvnode's state machine.
 
-Caller: server/offline/restore. An etcd entry holds one request and the name of its user. It becomes
-a group of the same user at the same index, so permissions, refusals and revisions match etcd's.
+Callers: server/offline/restore, live_move/replica.
+An etcd entry holds one request and the name of its user. It becomes a group of the same user at the
+same index, so permissions, refusals and revisions match etcd's.
 
 Invariant: the same entries applied to the same store always yield the same state.
 """
@@ -9,7 +10,7 @@ Invariant: the same entries applied to the same store always yield the same stat
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvnode._core.auth.records import ROLE, USER
 from kvnode._core.codec.envelope import build_batch
@@ -18,12 +19,13 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
+from kvnode.etcd_snapshot.meta_bucket import refuse_newer_etcd
 from kvnode.net.frames import ENTRY
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -39,7 +41,6 @@ that etcd kept, so the replay would drop writes that etcd has acknowledged."""
 _UNCHECKED = {Kind.COMPACT, Kind.LEASE_GRANT, Kind.ALARM, Kind.LEASE_CHECKPOINT}
 """etcd applies these without checking permissions. Some are issued by the server itself."""
 _FIRST_ADMIN_FIELD = 1000
-"""Requests with this field number or higher are accepted even with an old auth revision."""
 
 KINDS: Mapping[int, Kind] = {
     4: Kind.PUT,
@@ -62,31 +63,82 @@ KINDS: Mapping[int, Kind] = {
     1203: Kind.ROLE_GRANT_PERMISSION,
     1204: Kind.ROLE_REVOKE_PERMISSION,
 }
-"""The fields of etcdserverpb.InternalRaftRequest that change the state. The other fields are reads
-or concern member versions."""
+"""The fields of etcdserverpb.InternalRaftRequest that change the state."""
+_CLUSTER_VERSION_FIELD = 1300
+_CLUSTER_VERSION = MessageType(version=1)  # membershippb.ClusterVersionSetRequest
+_READS = 3, 1012, 1013, 1102, 1106, 1107, 1202
+_ABOUT_MEMBERS = _CLUSTER_VERSION_FIELD, 1301, 1302, 9900
+_KNOWN_FIELDS = {*KINDS, *_READS, *_ABOUT_MEMBERS, _HEADER_FIELD}
+
+AUTH_KINDS = {kind for number, kind in KINDS.items() if number >= _FIRST_ADMIN_FIELD}
+"""The requests that change users and roles. etcd accepts them even with an old auth revision."""
+
+
+class EtcdRequest(NamedTuple):
+    """A request that may change the state, and its encoded etcdserverpb.RequestHeader."""
+
+    kind: Kind
+    body: bytes
+    header: bytes
+
+
+def maybe_request(entry: EtcdEntry) -> EtcdRequest | None:
+    """Returns an entry's request. Errors: CorruptionError; CallerError if etcd is too new."""
+    if entry.type != ENTRY_NORMAL:
+        return None
+    found = {
+        number: value
+        for number, value in decode_fields(entry.data, CorruptionError)
+        if isinstance(value, bytes)
+    }
+    if _V2_METHOD in found:
+        return None
+    if unknown := found.keys() - _KNOWN_FIELDS:
+        raise CallerError(
+            f"entry {entry.position} of etcd's log has the unknown request {min(unknown)}: "
+            "use a newer kvnode"
+        )
+    if _CLUSTER_VERSION_FIELD in found:
+        version = read_message(found[_CLUSTER_VERSION_FIELD], _CLUSTER_VERSION).string("version")
+        refuse_newer_etcd(f"entry {entry.position} of the log", version.decode(errors="replace"))
+    for number, body in found.items():
+        if number in KINDS:
+            return EtcdRequest(KINDS[number], body, found.get(_HEADER_FIELD, b""))
+    return None
 
 
 def replay(machine: Machine, store: Store, entries: Iterable[EtcdEntry]) -> None:
-    """Applies the entries after the applied index. Blocking. Errors: CorruptionError, DiskError.
+    """Applies the entries that follow an import. See `replay_entry`."""
+    for count, entry in enumerate(entries):
+        replay_entry(machine, store, entry, is_first=not count)
+    check_names(store)
+
+
+def replay_entry(
+    machine: Machine, store: Store, entry: EtcdEntry, is_first: bool
+) -> EtcdRequest | None:
+    """Applies the next entry in one transaction. Returns the request that the machine has run.
 
     `machine` must have no bound on work (work_max=0), because etcd has acknowledged these requests.
+    `is_first` marks the first entry after the import. Blocking. Errors: CallerError, DiskError.
     """
-    # In a gateway session, each group is checked against its own user's permissions.
-    opening = kvnodepb.SessionOpen(session=_SESSION, gateway=True).SerializeToString()
-    groups: list[dict[str, Any]] = [{"requests": [(Kind.SESSION_OPEN, opening)]}]
-    for entry in entries:
-        has_valid_term = machine.applied_term <= entry.term <= RESTORED_COUNTER_MAX
-        if entry.position != machine.applied_index + 1 or not has_valid_term:
-            raise CorruptionError(
-                f"log entry {entry.position} of term {entry.term} does not follow the previous one"
-            )
-        if entry.type == ENTRY_NORMAL and entry.data:
-            groups += _groups(store, entry)
-        data = build_batch(groups, _FORMAT) if groups else b""
-        head = ENTRY.pack(entry.position, entry.term, ENTRY_NORMAL, len(data))
-        machine.apply(head + data, respond=False)
-        groups = []
-    with ReadTxn(store) as txn:  # etcd's log may hold names that no gateway would accept
+    has_valid_term = machine.applied_term <= entry.term <= RESTORED_COUNTER_MAX
+    if entry.position != machine.applied_index + 1 or not has_valid_term:
+        raise CorruptionError(
+            f"log entry {entry.position} of term {entry.term} does not follow the previous one"
+        )
+    request = maybe_request(entry)
+    own = _groups(store, request, entry.position) if request else []
+    groups = [_new_session(), *own] if is_first else own
+    data = build_batch(groups, _FORMAT) if groups else b""
+    head = ENTRY.pack(entry.position, entry.term, ENTRY_NORMAL, len(data))
+    machine.apply(head + data, respond=False)
+    return request if own else None
+
+
+def check_names(store: Store) -> None:
+    """Refuses names from etcd's log that no gateway accepts. Errors: as for `check_record`."""
+    with ReadTxn(store) as txn:
         for key, value in txn.items(TREE_AUTH):
             if key.startswith(USER):
                 check_record(authpb.User, key[1:], value[4:])
@@ -94,20 +146,22 @@ def replay(machine: Machine, store: Store, entries: Iterable[EtcdEntry]) -> None
                 check_record(authpb.Role, key[1:], value)
 
 
-def _groups(store: Store, entry: EtcdEntry) -> list[dict[str, Any]]:
-    """Returns the entry's request as a single group, or no group if it changes nothing."""
-    found = {
-        number: value
-        for number, value in decode_fields(entry.data, CorruptionError)
-        if isinstance(value, bytes)
-    }
-    number = next((number for number in found if number in KINDS), 0)
-    if not number or _V2_METHOD in found:
-        return []
-    wanted = [(KINDS[number], found[number])]
-    if KINDS[number] in _UNCHECKED:
+def _new_session() -> dict[str, Any]:
+    """In a gateway session, each group is checked against its own user's permissions.
+
+    Data that has gone back to etcd still has the session of its first move. That one would refuse
+    the lower indexes of the new log.
+    """
+    body = kvnodepb.SessionOpen(session=_SESSION, gateway=True).SerializeToString()
+    return {"requests": [(Kind.SESSION_CLOSE, body), (Kind.SESSION_OPEN, body)]}
+
+
+def _groups(store: Store, request: EtcdRequest, index: int) -> list[dict[str, Any]]:
+    """Returns the request as a single group, or no group if etcd has refused its user."""
+    wanted = [(request.kind, request.body)]
+    if request.kind in _UNCHECKED:
         return [{"requests": wanted}]
-    fields = read_message(found.get(_HEADER_FIELD, b""), _REQUEST_HEADER)
+    fields = read_message(request.header, _REQUEST_HEADER)
     user = 0
     if name := fields.string("username"):
         with ReadTxn(store) as txn:
@@ -115,15 +169,15 @@ def _groups(store: Store, entry: EtcdEntry) -> list[dict[str, Any]]:
             user = int.from_bytes((txn.get(TREE_AUTH, USER + name) or b"")[:4], "little")
         auth_enabled = epoch & 1
         has_old_revision = (
-            number < _FIRST_ADMIN_FIELD and fields.integer("auth_revision") < epoch >> 1
+            request.kind not in AUTH_KINDS and fields.integer("auth_revision") < epoch >> 1
         )
         if auth_enabled and (not user or has_old_revision):
             return []  # etcd refuses a deleted user or an old auth revision
     return [
         {
             "session": _SESSION,
-            "sequence": entry.position,
-            "lowest": entry.position,
+            "sequence": index,
+            "lowest": index,
             "user": user,
             "requests": wanted,
         }

@@ -1,7 +1,8 @@
 """Reads the log of a stopped etcd member, without modifying it.
 
-Caller: etcd_files/data_directory. The folder has segments `<number>-<first index>.wal`, both in 16
-hexadecimal digits. A segment is a sequence of records, numbers little-endian:
+Callers: etcd_files/data_directory, and etcd_files/wal_tail for a running member.
+The folder has segments `<number>-<first index>.wal`, both in 16 hexadecimal digits. A segment is a
+sequence of records, numbers little-endian:
 
     0  u64  length of the record; if the highest bit is set, bits 56 to 58 are its padding
     8  walpb.Record: type = 1, crc = 2 (CRC-32C over the data of all records so far), data = 3;
@@ -9,8 +10,9 @@ hexadecimal digits. A segment is a sequence of records, numbers little-endian:
 
     types: 1 metadata {node = 1, cluster = 2}
            2 raftpb.Entry {type = 1, term = 2, index = 3, data = 4}
+           3 raftpb.HardState {commit = 3}
            4 the CRC at a segment's start
-           5 a snapshot {index = 1, term = 2}; type 3 is not needed here
+           5 a snapshot {index = 1, term = 2}
 
 Invariants:
   1. An entry with a repeated index replaces the earlier entry and all entries after it.
@@ -22,6 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -39,17 +42,20 @@ ENTRY_CONF_CHANGE = 1  # a change of the members
 
 _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 _SECTOR_BYTES = 512
-_METADATA = 1
-_ENTRY = 2
-_CRC = 4
-_SNAPSHOT = 5
+RECORD_METADATA = 1
+RECORD_ENTRY = 2
+RECORD_STATE = 3
+RECORD_CRC = 4
+RECORD_SNAPSHOT = 5
 _RECORD = MessageType(type=1, crc=2, data=3)  # walpb.Record
 _CONTENTS = {
-    _METADATA: MessageType(node_id=1, cluster_id=2),  # etcdserverpb.Metadata
-    _ENTRY: MessageType(type=1, term=2, index=3, data=4),  # raftpb.Entry
-    _SNAPSHOT: MessageType(index=1, term=2),  # walpb.Snapshot
+    RECORD_METADATA: MessageType(node_id=1, cluster_id=2),  # etcdserverpb.Metadata
+    RECORD_ENTRY: MessageType(type=1, term=2, index=3, data=4),  # raftpb.Entry
+    RECORD_STATE: MessageType(commit=3),  # raftpb.HardState
+    RECORD_SNAPSHOT: MessageType(index=1, term=2),  # walpb.Snapshot
 }
 """The data of each type of record that we read."""
+_NO_FIELDS = MessageType().read(())
 
 
 def read_message(data: bytes, message_type: MessageType) -> NamedFields:
@@ -57,7 +63,7 @@ def read_message(data: bytes, message_type: MessageType) -> NamedFields:
     return message_type.read(decode_fields(data, CorruptionError))
 
 
-class _Segment(NamedTuple):
+class Segment(NamedTuple):
     number: int
     first_index: int
     path: Path
@@ -71,6 +77,19 @@ class EtcdEntry(NamedTuple):
     term: int
     type: int
     data: bytes
+
+    @classmethod
+    def of(cls, fields: NamedFields) -> EtcdEntry:
+        """Returns the entry in a record."""
+        index, term, kind = map(fields.integer, ("index", "term", "type"))
+        return cls(index, term, kind, fields.string("data"))
+
+
+class Cursor(NamedTuple):
+    """A place between two records of a segment, and the running CRC there (0 if unknown)."""
+
+    offset: int = 0
+    crc: int = 0
 
 
 @dataclass
@@ -95,6 +114,29 @@ class EtcdLog:
         return (self.entries[-1].term, self.entries[-1].position) if self.entries else (0, 0)
 
 
+def list_segments(folder: Path) -> list[Segment]:
+    """Lists all segments, oldest first. Errors: CorruptionError if there is none, OSError."""
+    found = sorted(
+        Segment(number=int(match[1], 16), first_index=int(match[2], 16), path=path)
+        for path in folder.iterdir()
+        if (match := _NAME.fullmatch(path.name))
+    )
+    if not found:
+        raise CorruptionError("the folder contains no etcd log", str(folder))
+    return found
+
+
+def segments_after(folder: Path, after: int) -> list[Segment]:
+    """Lists the segments that may have entries after an index. Errors: CorruptionError, OSError."""
+    found = list_segments(folder)
+    # Find the last segment that starts at or before `after`, whose term invariant 3 needs.
+    start = max((i for i, segment in enumerate(found) if segment.first_index <= after), default=0)
+    segments = found[start:]
+    if any(later.number != earlier.number + 1 for earlier, later in pairwise(segments)):
+        raise CorruptionError("a segment of the log is missing", str(folder))
+    return segments
+
+
 def read_log(
     folder: Path,
     after: int,
@@ -106,18 +148,7 @@ def read_log(
     `received_term` is the term of a snapshot at `after` that the log may not mention yet, or 0.
     Entries that are not `wanted` are returned without their data.
     """
-    found = sorted(
-        _Segment(number=int(match[1], 16), first_index=int(match[2], 16), path=path)
-        for path in folder.iterdir()
-        if (match := _NAME.fullmatch(path.name))
-    )
-    if not found:
-        raise CorruptionError("the folder contains no etcd log", str(folder))
-    # Find the last segment that starts at or before `after`, whose term invariant 3 needs.
-    start = max((i for i, segment in enumerate(found) if segment.first_index <= after), default=0)
-    segments = found[start:]
-    if any(later.number != earlier.number + 1 for earlier, later in pairwise(segments)):
-        raise CorruptionError("a segment of the log is missing", str(folder))
+    segments = segments_after(folder, after)
     log = EtcdLog()
     crc = 0
     for segment in segments:
@@ -132,25 +163,22 @@ def _read_segment(
     log: EtcdLog, path: Path, crc: int, after: int, last: bool, wanted: Callable[[EtcdEntry], bool]
 ) -> int:
     """Adds a segment's records to `log` and returns the running CRC."""
-    for kind, data, stored_crc in _records(path, crc, last):
-        crc = stored_crc
-        if kind not in _CONTENTS:
-            continue
-        fields = read_message(data, _CONTENTS[kind])
-        if kind == _METADATA:
+    for kind, fields, cursor in read_records(path, Cursor(crc=crc), last):
+        crc = cursor.crc
+        if kind == RECORD_METADATA:
             log.member = fields.integer("node_id")
             log.cluster = fields.integer("cluster_id")
-        elif kind == _SNAPSHOT:
+        elif kind == RECORD_SNAPSHOT:
             if fields.integer("index") <= after:
                 log.note_snapshot(fields.integer("index"), fields.integer("term"))
+        elif kind != RECORD_ENTRY:
+            continue
         elif (index := fields.integer("index")) > after:
             place = index - after - 1
             if place > len(log.entries):
                 raise CorruptionError(f"entries before {index} are missing", str(path))
             del log.entries[place:]
-            entry = EtcdEntry(
-                index, fields.integer("term"), fields.integer("type"), fields.string("data")
-            )
+            entry = EtcdEntry.of(fields)
             log.entries.append(entry if wanted(entry) else entry._replace(data=b""))
         else:
             log.entries.clear()  # invariant 1 also holds for an entry that is already applied
@@ -158,44 +186,54 @@ def _read_segment(
     return crc
 
 
-def _records(path: Path, crc: int, last: bool) -> Iterator[tuple[int, bytes, int]]:
-    """Yields (type, data, running CRC) for each record."""
-    content = path.read_bytes()
-    at = 0
-    while at + 8 <= len(content):
-        head = int.from_bytes(content[at : at + 8], "little")
-        if not head:
-            return
-        size = head & ((1 << 56) - 1)
-        is_padded = head >> 63
-        padding = (head >> 56) & 7 if is_padded else 0
-        end = at + 8 + size
-        record = content[at + 8 : end]
-        try:
-            if end + padding > len(content):
+def read_records(
+    path: Path, cursor: Cursor, last: bool
+) -> Iterator[tuple[int, NamedFields, Cursor]]:
+    """Yields the type and the contents of each record from `cursor` on, and the place after it.
+
+    Only the `last` segment may end with a torn record. Errors: CorruptionError, OSError.
+    """
+    at, crc = cursor
+    with path.open("rb") as file:
+        file_bytes = os.fstat(file.fileno()).st_size
+        file.seek(at)
+        while at + 8 <= file_bytes and (head := int.from_bytes(file.read(8), "little")):
+            size = head & ((1 << 56) - 1)
+            is_padded = head >> 63
+            padding = (head >> 56) & 7 if is_padded else 0
+            end = at + 8 + size + padding
+            if end > file_bytes:
+                if last:
+                    return
                 raise CorruptionError("the record is truncated", str(path), at)
-            fields = read_message(record, _RECORD)
-            kind = fields.integer("type")
-            stored_crc = fields.integer("crc")
-            data = fields.string("data")
-            if kind == _CRC:
-                if crc and stored_crc != crc:
-                    raise CorruptionError("the segment does not follow the previous one", str(path))
-                crc = stored_crc
-            else:
-                crc = crc32c(data, crc)
-                if crc != stored_crc:
-                    raise CorruptionError("the record is damaged", str(path), at)
-        except CorruptionError:
-            if last and _is_torn(content, at + 8, end + padding):
-                return
-            raise
-        yield kind, data, crc
-        at = end + padding
+            padded = file.read(size + padding)
+            try:
+                kind, data, crc = _check_record(padded[:size], crc)
+            except CorruptionError as error:
+                if last and _is_torn(padded, at + 8):
+                    return
+                raise CorruptionError(str(error), str(path), at) from None
+            at = end
+            fields = read_message(data, _CONTENTS[kind]) if kind in _CONTENTS else _NO_FIELDS
+            yield kind, fields, Cursor(at, crc)
 
 
-def _is_torn(content: bytes, start: int, end: int) -> bool:
-    """Returns whether a sector of the record never reached the disk."""
-    sectors = range(start - start % _SECTOR_BYTES, end, _SECTOR_BYTES)
-    chunks = (content[max(at, start) : min(at + _SECTOR_BYTES, end)] for at in sectors)
-    return end > len(content) or any(chunk and not any(chunk) for chunk in chunks)
+def _check_record(record: bytes, crc: int) -> tuple[int, bytes, int]:
+    """Returns a record's type and data, and the running CRC. Errors: CorruptionError."""
+    fields = read_message(record, _RECORD)
+    kind = fields.integer("type")
+    stored_crc = fields.integer("crc")
+    data = fields.string("data")
+    if kind == RECORD_CRC:
+        if crc and stored_crc != crc:
+            raise CorruptionError("the segment does not follow the previous one")
+    elif crc32c(data, crc) != stored_crc:
+        raise CorruptionError("the record is damaged")
+    return kind, data, stored_crc
+
+
+def _is_torn(record: bytes, offset: int) -> bool:
+    """Returns whether a sector of the record at this offset never reached the disk."""
+    sectors = range(-(offset % _SECTOR_BYTES), len(record), _SECTOR_BYTES)
+    chunks = (record[max(at, 0) : at + _SECTOR_BYTES] for at in sectors)
+    return any(chunk and not any(chunk) for chunk in chunks)

@@ -28,21 +28,26 @@ class MetaBucket:
     """The format that was in force (base/versions)."""
 
 
+def refuse_newer_etcd(what: str, version: str) -> None:
+    """Checks the version of the etcd that wrote `what`. Errors: CallerError, CorruptionError."""
+    try:
+        newer = bool(version) and tuple(map(int, version.split(".")[:2])) > _NEWEST
+    except ValueError:
+        raise CorruptionError(f"invalid database version {version!r}", what) from None
+    if newer:
+        raise CallerError(
+            f"{what}: etcd {version} wrote it, but this kvnode only reads databases up to "
+            f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
+        )
+
+
 def read_meta(file: BoltReader) -> MetaBucket:
     """Reads the meta bucket. Errors: CorruptionError, or CallerError if it is too new."""
     meta = file.entries(b"meta")
     if b"key" not in file.buckets or not meta:
         raise CorruptionError("the database lacks etcd's key or meta bucket", file.path)
     version = meta.get(b"storageVersion", b"").decode(errors="replace")
-    try:
-        newer = bool(version) and tuple(map(int, version.split(".")[:2])) > _NEWEST
-    except ValueError:
-        raise CorruptionError(f"invalid database version {version!r}", file.path) from None
-    if newer:
-        raise CallerError(
-            f"{file.path}: etcd {version} wrote it, but this kvnode only reads databases up to "
-            f"version {ETCD_STORAGE_VERSION}; use a newer kvnode"
-        )
+    refuse_newer_etcd(file.path, version)
     format = int.from_bytes(meta.get(FORMAT_KEY, b"")[:8], "big") or FORMAT_FIRST
     require_readable("the snapshot", format)
     scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")

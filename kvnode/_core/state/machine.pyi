@@ -18,6 +18,8 @@ class Machine:
     written_bytes: Final[int]
     paid_bytes: Final[int]
     last_work: Final[int]
+    last_largest_work: Final[int]
+    last_outcome: Final[bytes]
     state_hash: Final[int]
     session_count: Final[int]
     outcome_bytes: Final[int]

@@ -782,6 +782,16 @@ cdef class Machine:
         return self.state.executor.budget.work
 
     @property
+    def last_largest_work(self):
+        """The part of `last_work` that its most expensive operation took, which is free."""
+        return self.state.executor.budget.largest
+
+    @property
+    def last_outcome(self):
+        """The outcome of the last group that was executed (requests.pyx)."""
+        return bytes_of(kv_slice(self.state.outcome.p, self.state.outcome.n))
+
+    @property
     def state_hash(self):
         return self.state.executor.writer.hash
 

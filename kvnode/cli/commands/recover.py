@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import REVISION_BUMP
-from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault
+from kvnode.cli.confirmation import YES, confirm
+from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, command, switch
 from kvnode.cli.output.stdio import report, write_line
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @command(
     "DATA-DIR...",
-    switch("yes y", "Do not ask for confirmation"),
+    YES,
     switch("force", "Recover even if the given members form a quorum, or are fenced as old copies"),
     Flag(
         "founding-configmap",
@@ -69,7 +69,7 @@ def recover(args: Args) -> None:
     _print_absent([member for member in voters if member not in present], len(voters))
     _print_consequences(best, is_quorum)
     if not args.yes:
-        _confirm()
+        confirm()
     if args.founding_configmap:
         for member in set(voters) - {best.member}:
             founding_record.remove_member(args.founding_configmap, member)
@@ -142,13 +142,3 @@ def _print_consequences(best: Survivor, is_quorum: bool) -> None:
         f"Member {best.member:x} will be the only member. Never start the others with their old "
         "directories again. If you do, they exit as soon as they reach this member."
     )
-
-
-def _confirm() -> None:
-    sys.stdout.flush()
-    try:
-        reply = input("\nContinue? [y/N]: ")
-    except EOFError:
-        raise Fault("nothing was changed", EXIT_INTERRUPTED, "pass --yes to confirm") from None
-    if reply.strip().lower() not in ("y", "yes"):
-        raise Fault("nothing was changed", EXIT_INTERRUPTED)

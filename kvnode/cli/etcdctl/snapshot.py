@@ -1,4 +1,4 @@
-"""Commands for etcd's files: `snapshot`, with the flags of etcdctl and etcdutl, and `migrate`.
+"""The `snapshot` commands, with the flags of etcdctl and etcdutl.
 
 Snapshots use etcd's format. etcdctl and etcdutl read kvnode's snapshots, and kvnode reads those of
 etcd 3.5, 3.6 and 3.7.
@@ -38,7 +38,7 @@ MEMBER_FLAGS = (
     Flag("initial-advertise-peer-urls", "Peer URLs  [http://localhost:2380]", metavar="URL,..."),
 )
 """The flags of `serve` that identify the new member."""
-_FOUNDING_CONFIGMAP = Flag(
+FOUNDING_CONFIGMAP = Flag(
     "founding-configmap",
     "Name the new cluster in this Kubernetes ConfigMap, so that members with older data don't "
     "serve",
@@ -50,7 +50,7 @@ def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
     """Returns the flags of a restore, with this default for --bump-revision."""
     return (
         *MEMBER_FLAGS,
-        _FOUNDING_CONFIGMAP,
+        FOUNDING_CONFIGMAP,
         number(
             "bump-revision",
             "Raise the revision by this much and drop the history, so that watchers "
@@ -182,7 +182,7 @@ def restore_member(
     """
     from kvnode.server.offline.restore import restore
 
-    data_dir, identity = _new_identity(args)
+    data_dir, identity = identity_from(args)
     with closing(fetch(data_dir)) as source:
         identity = restore(
             source,
@@ -194,10 +194,10 @@ def restore_member(
             wal_dir=args.wal_dir,
             changes=changes,
         )
-    return _finish(args, f"Restored {what}", data_dir, identity)
+    return announce_member(args, f"Restored {what}", data_dir, identity)
 
 
-def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> str:
+def announce_member(args: Args, done: str, data_dir: str, identity: Identity) -> str:
     """Records the new cluster if that is wanted. Returns how to start the member."""
     if args.founding_configmap:
         from kvnode.server.bootstrap.founding_record import claim_cluster
@@ -215,7 +215,7 @@ def _finish(args: Args, done: str, data_dir: str, identity: Identity) -> str:
     )
 
 
-def _new_identity(args: Args) -> tuple[str, Identity]:
+def identity_from(args: Args) -> tuple[str, Identity]:
     """Returns the data directory and the identity that MEMBER_FLAGS describe."""
     from kvnode.server.offline.restore import new_identity
 
@@ -226,62 +226,3 @@ def _new_identity(args: Args) -> tuple[str, Identity]:
 
 
 snapshot = {"save": save, "status": status, "restore": restore}
-
-
-@command(
-    "",
-    Flag(
-        "source-data-dir",
-        "Data directory of a stopped etcd. For a cluster, give those of a majority, separated by "
-        "commas or by repeating the flag",
-        metavar="DIR",
-        repeats=True,
-    ),
-    Flag(
-        "source-wal-dir",
-        "The log's directory for each of them, if etcd ran with --wal-dir",
-        metavar="DIR",
-        repeats=True,
-    ),
-    *MEMBER_FLAGS,
-    _FOUNDING_CONFIGMAP,
-)
-def migrate_command(args: Args) -> None:
-    """Converts the data of a stopped etcd: keys, history, leases, users and alarms.
-
-    # Convert a single node
-    kvnode migrate --source-data-dir /var/lib/etcd --data-dir /var/lib/kvnode
-
-    # Convert member n1 of three, from the directories of a majority
-    kvnode migrate --source-data-dir n1.etcd,n2.etcd --name n1 \\
-        --data-dir n1.kvnode
-
-    The old directory is not modified. Revisions are preserved, so watchers can resume. Members keep
-    their IDs: run it once for each --name, with the same --source-data-dir. With
-    --initial-cluster, the members form a new cluster instead.
-    """
-    from kvnode.etcd_files.data_directory import best_of
-    from kvnode.server.offline.restore import migrate, same_identity
-
-    sources = [path for path in args.source_data_dir.split(",") if path]
-    if not sources:
-        raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
-    wal_dirs = [path for path in args.source_wal_dir.split(",") if path]
-    with best_of(sources, wal_dirs) as best:
-        if args.initial_cluster:
-            data_dir, identity = _new_identity(args)
-        else:
-            identity = same_identity(best, args.name)
-            if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):
-                raise Fault(
-                    f"the member's name {identity.name!r} can't name a directory",
-                    EXIT_ARGS,
-                    "choose one with --data-dir",
-                )
-            data_dir = args.data_dir or f"{identity.name}.kvnode"
-        identity = migrate(
-            best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
-        )
-        entries = len(best.log.entries)
-    done = f"Migrated {best.path}, including {entries} entries of its log,"
-    write_line(_finish(args, done, data_dir, identity))

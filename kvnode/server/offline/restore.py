@@ -177,12 +177,18 @@ def create_member(
     create_generation(state, FIRST_GENERATION, QUOTA_BYTES_DEFAULT, complete)
     set_current(state, FIRST_GENERATION)
     index, term = applied
-    _create_log(layout, identity, table, index, term)
+    create_log(layout, identity, table, index, term)
     write_identity(layout, identity)
 
 
-def _create_log(
-    layout: NodeLayout, identity: Identity, table: MemberTable, index: int, term: int
+def create_log(
+    layout: NodeLayout,
+    identity: Identity,
+    table: MemberTable,
+    index: int,
+    term: int,
+    skipped_terms: int = 0,
+    segment_bytes: int = SEGMENT_BYTES_DEFAULT,
 ) -> None:
     """Creates an empty log that starts after the entry with this index and term."""
     members = table.members.values()
@@ -197,14 +203,14 @@ def _create_log(
         LogState(
             identity.cluster,
             identity.member,
-            term=term,
+            term=term + skipped_terms,
             commit=index,
             configuration=encode_configuration(configuration),
             configuration_index=index,
             snapshot_index=index,
             snapshot_term=term,
         ),
-        segment_bytes=DiskSpace(layout.wal).segment_bytes(SEGMENT_BYTES_DEFAULT),
+        segment_bytes=DiskSpace(layout.wal).segment_bytes(segment_bytes),
     ).close()
 
 
@@ -264,8 +270,13 @@ def same_identity(best: EtcdMember, name: str) -> Identity:
     if len(own) != 1:
         names = ", ".join(row.name or f"{row.id:x}" for row in rows)
         raise CallerError(f'--name "{name}" must match exactly one of the members: {names}')
-    founders = tuple(Founder(row.id, row.name, row.peer_urls) for row in rows)
-    return Identity(own[0].name, own[0].id, best.log.cluster, founders)
+    return identity_in(best.members, own[0].id, best.log.cluster)
+
+
+def identity_in(table: MemberTable, member: int, cluster: int) -> Identity:
+    """Returns the identity of a member that keeps its place in a cluster."""
+    founders = tuple(Founder(row.id, row.name, row.peer_urls) for row in table.members.values())
+    return Identity(table.members[member].name, member, cluster, founders)
 
 
 def migrate(

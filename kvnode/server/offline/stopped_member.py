@@ -28,10 +28,19 @@ def stopped_member(layout: NodeLayout) -> Iterator[None]:
         owner = os.stat(layout.member)
         if os.geteuid() == ROOT_UID and owner.st_uid != ROOT_UID:
             if not had_lock:
-                _give(owner, layout.lock)
+                give_file(owner, layout.lock)
             for path in filter(os.path.isdir, (layout.member, layout.wal)):
                 stack.enter_context(_giving_new_files(owner, path))
         yield
+
+
+def give_folder(owner: os.stat_result, path: Path) -> None:
+    """Gives a folder that root has filled to `owner`. Does nothing as another user."""
+    if os.geteuid() == ROOT_UID and owner.st_uid != ROOT_UID:
+        with closing_fd(os.open(path, os.O_DIRECTORY | os.O_NOFOLLOW)) as top:
+            for file in _files_of_root(top):
+                give_file(owner, file.name, file.folder)
+            give_file(owner, ".", top)
 
 
 @contextmanager
@@ -43,7 +52,7 @@ def _giving_new_files(owner: os.stat_result, path: str) -> Iterator[None]:
         finally:
             for file in _files_of_root(top):
                 if file.path not in before:
-                    _give(owner, file.name, file.folder)
+                    give_file(owner, file.name, file.folder)
 
 
 def _files_of_root(top: int) -> Iterator[Location]:
@@ -55,6 +64,7 @@ def _files_of_root(top: int) -> Iterator[Location]:
                 yield file
 
 
-def _give(owner: os.stat_result, name: str, folder: int | None = None) -> None:
+def give_file(owner: os.stat_result, name: str, folder: int | None = None) -> None:
+    """Changes the owner of one file or folder, if this process may."""
     with suppress(PermissionError):  # kubeadm's pod lacks the capability, but its node is root.
         os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)

@@ -1,0 +1,263 @@
+"""The `migrate` command: moves from a stopped etcd, or from a running one (live_move)."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import closing
+from dataclasses import asdict, fields
+from typing import NamedTuple
+
+from kvnode.base import failpoint
+from kvnode.base.fence import MANUAL_FENCE, is_fence
+from kvnode.cli.confirmation import YES, confirm
+from kvnode.cli.etcdctl.snapshot import (
+    FOUNDING_CONFIGMAP,
+    MEMBER_FLAGS,
+    announce_member,
+    identity_from,
+)
+from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.flags import Args, CommandFunction, Flag, seconds, switch
+from kvnode.cli.global_flags import client_command, connect, output
+from kvnode.cli.output import formats
+from kvnode.cli.output.stdio import write_line
+from kvnode.config.option_parsers import parse_size
+
+_FLAGS = (
+    Flag(
+        "source-data-dir",
+        "etcd's data directory. For a stopped cluster, give those of a majority, separated by "
+        "commas or by repeating the flag",
+        metavar="DIR",
+        repeats=True,
+    ),
+    Flag(
+        "source-wal-dir",
+        "The log's directory for each of them, if etcd has a --wal-dir",
+        metavar="DIR",
+        repeats=True,
+    ),
+    *MEMBER_FLAGS,
+    FOUNDING_CONFIGMAP,
+    switch("follow", "Keep --data-dir current beside a running etcd member, until the move"),
+    Flag("snapshot", "Where --follow begins: the same file on all machines", metavar="FILE"),
+    Flag("stop-command", "Shell command that stops this etcd member for good", metavar="CMD"),
+    Flag("start-command", "Shell command that starts kvnode, and returns", metavar="CMD"),
+    seconds("compare-every", "How often --follow compares with etcd  [1h]", 3600.0),
+    Flag(
+        "quota-backend-bytes",
+        "The quota that kvnode will have  [etcd's; 2GiB for etcd 3.5]",
+        default=0,
+        metavar="BYTES",
+        parse=parse_size,
+    ),
+    switch("status", "Show the rehearsal's report, and which store has to serve"),
+    switch("finish", "Fence etcd, and let all migrators replace it with kvnode"),
+    Flag(
+        "evidence",
+        "With --finish: what --status prints on other machines, if this one can't decide",
+        metavar="TOKEN",
+        repeats=True,
+    ),
+    switch("abort", "End an attempt that is not decided, and lift its fence"),
+    switch("fence", "Make a store refuse all writes, for the way back to etcd"),
+    switch("unfence", "Lift all fences, once every kvnode has stopped"),
+    YES,
+)
+
+
+@client_command("", *_FLAGS)
+def migrate(args: Args) -> None:
+    """Moves the data of an etcd to kvnode: keys, history, leases, users and alarms.
+
+    # Convert a stopped single node
+    kvnode migrate --source-data-dir /var/lib/etcd --data-dir /var/lib/kvnode
+
+    # Convert member n1 of three, from the directories of a majority
+    kvnode migrate --source-data-dir n1.etcd,n2.etcd --name n1 \\
+        --data-dir n1.kvnode
+
+    # Follow a running member; do this on each machine
+    kvnode migrate --follow --snapshot etcd.db \\
+        --source-data-dir /var/lib/etcd --data-dir /var/lib/kvnode \\
+        --stop-command ./stop-etcd --start-command ./start-kvnode
+
+    # Read the report, then move the whole cluster
+    kvnode migrate --status --data-dir /var/lib/kvnode
+    kvnode migrate --finish --data-dir /var/lib/kvnode
+
+    The old directory is not modified. Revisions are preserved, so watchers can resume. Members keep
+    their IDs. For a stopped cluster, run it once for each --name, with the same --source-data-dir.
+    With --initial-cluster, its members form a new cluster instead.
+
+    A running cluster pauses its writes for a few seconds. See docs/guides/move-from-etcd.md.
+    """
+    name = next((name for name in _MODES if name and getattr(args, name)), "")
+    mode = _MODES[name]
+    for flag in _FLAGS:
+        is_given = getattr(args, flag.name) != flag.default
+        if is_given and flag.name not in (name, *mode.required, *mode.optional):
+            where = f"with --{name}" if name else "for a stopped etcd"
+            raise Fault(f"{flag.spellings[-1]} can't be used {where}", EXIT_ARGS, _SEE_HELP)
+        if not is_given and flag.name in mode.required:
+            raise Fault(f"{flag.spellings[-1]} is missing", EXIT_ARGS, _SEE_HELP)
+    mode.run(args)
+
+
+def _say(line: str) -> None:
+    write_line(line)
+    sys.stdout.flush()
+
+
+def _convert(args: Args) -> None:
+    from kvnode.etcd_files.data_directory import best_of
+    from kvnode.server.offline.restore import migrate, same_identity
+
+    sources = [path for path in args.source_data_dir.split(",") if path]
+    if not sources:
+        raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
+    wal_dirs = [path for path in args.source_wal_dir.split(",") if path]
+    with best_of(sources, wal_dirs) as best:
+        if args.initial_cluster:
+            data_dir, identity = identity_from(args)
+        else:
+            identity = same_identity(best, args.name)
+            if not args.data_dir and ("/" in identity.name or not identity.name.isprintable()):
+                raise Fault(
+                    f"the member's name {identity.name!r} can't name a directory",
+                    EXIT_ARGS,
+                    "choose one with --data-dir",
+                )
+            data_dir = args.data_dir or f"{identity.name}.kvnode"
+        identity = migrate(
+            best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
+        )
+        entries = len(best.log.entries)
+    done = f"Migrated {best.path}, including {entries} entries of its log,"
+    write_line(announce_member(args, done, data_dir, identity))
+
+
+def _follow(args: Args) -> None:
+    from kvnode.live_move.migrator import Options, follow
+
+    if bool(args.stop_command) != bool(args.start_command):
+        raise Fault("give both --stop-command and --start-command, or neither", EXIT_ARGS)
+    failpoint.arm("migrator")
+    options = Options(**{one.name: getattr(args, one.name) for one in fields(Options)})
+    with connect(args) as client:
+        follow(options, client, _say)
+
+
+def _status(args: Args) -> None:
+    from kvnode.live_move.directory import MoveDirectory
+    from kvnode.live_move.rehearsal import report, warnings
+    from kvnode.live_move.status import read_status
+
+    out = output(args, unsupported=["protobuf", "fields", "table"])
+    status = read_status(MoveDirectory(args.data_dir))
+    if out.name == "json":
+        values = status._asdict() | asdict(status.progress)
+        del values["progress"], values["fences"], values["limit_warnings"]
+        formats.print_json(values | {"warnings": warnings(status.progress)})
+    else:
+        lines = f"{status.verdict}: {status.advice}", *report(status.progress)
+        write_line("\n".join([*lines, f"Evidence: {status.evidence}"]))
+
+
+def _finish(args: Args) -> None:
+    from kvnode.live_move.directory import MoveDirectory, Progress
+    from kvnode.live_move.finisher import Finisher
+    from kvnode.live_move.protocol import Phase
+    from kvnode.live_move.rehearsal import report
+    from kvnode.live_move.status import add_evidence
+
+    directory = MoveDirectory(args.data_dir)
+    if args.evidence:
+        add_evidence(directory, args.evidence.split(","))
+        _status(args)
+        return
+    failpoint.arm("finisher")
+    with connect(args) as client, closing(Finisher(directory, client)) as finisher:
+        since = finisher.catch_up()
+        _say("Waiting until all migrators have caught up, and have compared with etcd")
+        finisher.call_roll(since)
+        _say("\n".join(report(directory.read(Progress))))
+        if not args.yes:
+            _say(
+                "Writes will fail for a few seconds, and kvnode will replace etcd on all machines."
+            )
+            confirm()
+            finisher.call_roll(since)
+        attempt = finisher.decide()
+    if attempt.phase is not Phase.GO:
+        raise Fault(f"the move was aborted: {attempt.why_aborted}", hint="etcd takes writes again")
+    _say("Go: the migrators now stop etcd and start kvnode. Check with `kvnode endpoint health`")
+
+
+def _abort(args: Args) -> None:
+    from kvnode.live_move.directory import MoveDirectory
+    from kvnode.live_move.finisher import Finisher
+
+    with (
+        connect(args) as client,
+        closing(Finisher(MoveDirectory(args.data_dir), client)) as finisher,
+    ):
+        finisher.abort()
+    _say("Aborted: no attempt fences etcd")
+
+
+def _fence(args: Args) -> None:
+    with connect(args) as client:
+        if not args.yes:
+            _say("The store will refuse all writes, until `kvnode migrate --unfence`.")
+            confirm()
+        revision = client.alarms("ACTIVATE", "CORRUPT", MANUAL_FENCE).header.revision
+    _say(f"Fenced at revision {revision}")
+
+
+def _unfence(args: Args) -> None:
+    with connect(args) as client:
+        alarms = client.alarms(alarm="CORRUPT").alarms
+        fences = [alarm.member_id for alarm in alarms if is_fence(alarm.member_id)]
+        if fences and not args.yes:
+            _say("This store will take writes again. The other must have stopped on all machines.")
+            confirm()
+        for fence in fences:
+            client.alarms("DEACTIVATE", "CORRUPT", fence)
+    _say("Lifted the fence" if fences else "There is no fence")
+
+
+class _Mode(NamedTuple):
+    """What a switch selects, and the flags that go with it."""
+
+    run: CommandFunction
+    required: tuple[str, ...] = ()
+    optional: tuple[str, ...] = ()
+
+
+_SEE_HELP = "`kvnode migrate --help` has examples"
+_MODES = {
+    "": _Mode(
+        _convert,
+        ("source_data_dir",),
+        ("source_wal_dir", FOUNDING_CONFIGMAP.name, *(flag.name for flag in MEMBER_FLAGS)),
+    ),
+    "follow": _Mode(
+        _follow,
+        ("source_data_dir", "data_dir"),
+        (
+            "source_wal_dir",
+            "wal_dir",
+            "snapshot",
+            "stop_command",
+            "start_command",
+            "compare_every",
+            "quota_backend_bytes",
+        ),
+    ),
+    "status": _Mode(_status, ("data_dir",)),
+    "finish": _Mode(_finish, ("data_dir",), ("evidence", "yes")),
+    "abort": _Mode(_abort, ("data_dir",)),
+    "fence": _Mode(_fence, optional=("yes",)),
+    "unfence": _Mode(_unfence, optional=("yes",)),
+}

@@ -1,0 +1,238 @@
+"""Compares the replica with the running etcd, on a thread. Caller: live_move/migrator.
+
+Invariants:
+  1. Keys are compared at equal revisions, and hashes also at equal compactions.
+  2. Only keys, not hashes, prove a difference. etcd's versions hash tombstones differently.
+  3. A comparison that could not be made counts neither as a match nor as a difference.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from itertools import zip_longest
+from queue import SimpleQueue
+from threading import Event, Thread
+from typing import NamedTuple
+
+from kvnode._core.mvcc.hashkv import HistoryHash
+from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.storage.store_txn import TREE_LEASES, ReadTxn
+from kvnode.base.codes import Code
+from kvnode.base.errors import KvnodeError, RequestError, reason_of
+from kvnode.client.client import Client
+from kvnode.client.reads.pages import Pager
+from kvnode.client.results import RangeResult, StatusResult
+from kvnode.drill import read_range
+from kvnode.etcd_files.buckets import auth_buckets
+from kvnode.etcd_files.replay import check_names
+from kvnode.live_move.directory import Setup
+from kvnode.live_move.replica import Replica
+from kvnode.live_move.source import checked_status, live_members
+from kvnode.net.members import Member
+from kvnode.proto import auth_pb2 as authpb
+
+READ_SECONDS = 600.0  # etcd reads its whole database for a hash
+RETRY_SECONDS = 10.0
+ROUNDS = 8
+_SLICE_WORK = 100_000  # 10 ms
+_PAUSE_SECONDS = 0.002  # lets the migrator take the replica's lock
+_WAIT_SECONDS = 0.02
+_ALL = b"\0"
+
+Fact = int | str
+"""The ID of a lease, or a sentence about users or members."""
+
+
+class Outcome(NamedTuple):
+    """The result of a comparison that began when the replica had reached the index `since`."""
+
+    since: int
+    revision: int = 0
+    quota_bytes: int = 0
+    """etcd's quota. etcd 3.5 does not report it."""
+    difference: str = ""
+    error: str = ""
+
+
+class Comparer:
+    """Compares at once, then every `seconds`, and puts the results into `outcomes`."""
+
+    def __init__(self, replica: Replica, setup: Setup, client: Client, seconds: float) -> None:
+        self.outcomes: SimpleQueue[Outcome] = SimpleQueue()
+        self._replica = replica
+        self._setup = setup
+        self._client = client
+        self._seconds = seconds
+        self._since = 0
+        self._wanted = Event()
+        self._is_closed = False
+
+    def start(self) -> None:
+        Thread(target=self._run, name="comparer", daemon=True).start()
+
+    def request(self, since: int) -> None:
+        """Starts a comparison, unless one has begun at this index or later."""
+        if self._since < since:
+            self._wanted.set()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._wanted.set()
+
+    def _run(self) -> None:
+        while not self._is_closed:
+            self._since = self._replica.machine.applied_index
+            self._wanted.clear()
+            try:
+                outcome = self.compare()
+            except KvnodeError as error:
+                outcome = Outcome(self._since, error=reason_of(error))
+            self.outcomes.put(outcome)
+            self._wanted.wait(min(self._seconds, RETRY_SECONDS) if outcome.error else self._seconds)
+
+    def compare(self) -> Outcome:
+        """Blocking. Errors: KvnodeError."""
+        status = self._catch_up()
+        revision = status.header.revision
+        if self._replica.machine.revision < revision:
+            difference = self._key_difference() or f"only etcd has reached revision {revision}"
+        else:
+            difference = "" if self._has_equal_hash() else self._key_difference()
+        difference = difference or self._fact_difference()
+        return Outcome(self._since, revision, status.db_size_quota, difference)
+
+    def _catch_up(self) -> StatusResult:
+        """Waits until the replica has all that etcd has now."""
+        status = checked_status(self._client, self._setup.cluster)
+        self._client.alarms()  # etcd writes its commit index with this entry
+        while True:
+            with self._replica.locked():
+                if self._replica.machine.applied_index >= status.raft_index:
+                    return status
+            time.sleep(_WAIT_SECONDS)
+
+    # --- keys
+
+    def _has_equal_hash(self) -> bool:
+        with self._replica.keeping_history():
+            with self._replica.locked() as store, closing(RangeReader(store)) as reader:
+                reader.refresh()
+                own = HistoryHash(reader)
+            self._client.alarms()  # etcd may not have applied that revision yet
+            try:
+                theirs = self._client.hash_kv(own.revision, timeout=READ_SECONDS)
+            except RequestError as error:
+                if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
+                    raise
+                return False
+            if max(theirs.compact_revision, 0) != max(own.compact_revision, 0):
+                return False
+            while not own.done:
+                with self._replica.locked(), closing(reader):
+                    reader.refresh()
+                    own.step(_SLICE_WORK)
+                time.sleep(_PAUSE_SECONDS)
+        return not own.code and own.crc == theirs.hash
+
+    def _key_difference(self) -> str:
+        """Compares each page at the newest revision, so that compactions don't get in the way."""
+        pager = Pager(self._read_own)
+        start = _ALL
+        while True:
+            own = pager.first_page(start, _ALL)
+            end = own.kvs[-1].key + b"\0" if own.more else _ALL
+            try:
+                theirs = self._client.range(
+                    start, end, limit=len(own.kvs) + 1, revision=own.revision, timeout=READ_SECONDS
+                )
+            except RequestError as error:
+                if error.code == Code.FUTURE_REV:
+                    return f"only kvnode has reached revision {own.revision}"
+                if error.code != Code.COMPACTED:
+                    raise
+                if self._catch_up().header.revision > self._replica.machine.revision:
+                    return f"etcd has gone beyond revision {own.revision} without kvnode"
+                continue
+            for pair in zip_longest(own.kvs, theirs.kvs):
+                if pair[0] != pair[1]:
+                    key = min(one.key for one in pair if one is not None)
+                    return f"the key {key[:200]!r} differs at revision {own.revision}"
+            if not own.more:
+                return ""
+            start = end
+
+    def _read_own(self, start: bytes, end: bytes, limit: int) -> RangeResult:
+        with self._replica.locked() as store:
+            return read_range(store, start, end, limit)
+
+    # --- leases, users and members
+
+    def _fact_difference(self) -> str:
+        """These have no revisions. So a fact differs only if it does so in every round."""
+        only_etcd, only_own = self._unshared_facts()
+        for _ in range(ROUNDS - 1):
+            if not only_etcd and not only_own:
+                break
+            etcd_again, own_again = self._unshared_facts()
+            only_etcd &= etcd_again
+            only_own &= own_again
+        for store, facts in (("etcd", only_etcd), ("kvnode", only_own)):
+            for fact in facts:
+                text = f"the lease {fact:x}" if isinstance(fact, int) else fact
+                return f"only {store} has {text[:400]}"
+        return ""
+
+    def _unshared_facts(self) -> tuple[set[Fact], set[Fact]]:
+        theirs = set(self._etcd_facts())
+        self._catch_up()
+        with self._replica.locked() as store, ReadTxn(store) as txn:
+            check_names(store)
+            own = {*_stored_facts(txn), *map(_member_fact, self._setup.table.members.values())}
+        return theirs - own, own - theirs
+
+    def _etcd_facts(self) -> Iterator[Fact]:
+        client = self._client
+        auth = client.auth_status()  # an entry, so etcd is now as far as the replica was
+        yield _auth_fact(auth.enabled, auth.auth_revision)
+        yield from (lease.id for lease in client.leases(timeout=READ_SECONDS).leases)
+        yield from map(_member_fact, live_members(client))
+        for user in client.user_list().users:
+            yield _user_fact(user, client.user_get(user).roles)
+        for role in client.role_list().roles:
+            granted = client.role_get(role).permissions
+            yield _role_fact(role, [(one.type, one.key, one.range_end) for one in granted])
+
+
+def _stored_facts(txn: ReadTxn) -> Iterator[Fact]:
+    yield from (int.from_bytes(key, "big", signed=True) for key, _ in txn.items(TREE_LEASES))
+    buckets = auth_buckets(txn)
+    auth = {name: int.from_bytes(value, "big") for name, value in buckets[b"auth"].items()}
+    yield _auth_fact(bool(auth[b"authEnabled"]), auth[b"authRevision"])
+    for name, record in buckets[b"authUsers"].items():
+        yield _user_fact(name.decode(), authpb.User.FromString(record).roles)
+    for name, record in buckets[b"authRoles"].items():
+        granted = [
+            (authpb.Permission.Type.Name(one.permType), one.key, one.range_end)
+            for one in authpb.Role.FromString(record).keyPermission
+        ]
+        yield _role_fact(name.decode(), granted)
+
+
+def _auth_fact(enabled: bool, revision: int) -> str:
+    return f"authentication {'on' if enabled else 'off'} at auth revision {revision}"
+
+
+def _member_fact(member: Member) -> str:
+    return f"the member {member.name!r} at {sorted(member.peer_urls)}"
+
+
+def _user_fact(name: str, roles: Iterable[str]) -> str:
+    return f"the user {name!r} with the roles {sorted(roles)}"
+
+
+def _role_fact(name: str, permissions: list[tuple[str, bytes, bytes]]) -> str:
+    if name == "root":  # etcd reports a permission for all keys, whatever is stored
+        return "the role 'root'"
+    return f"the role {name!r} with the permissions {sorted(set(permissions))}"

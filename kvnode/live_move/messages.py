@@ -1,0 +1,111 @@
+"""Carries the messages of a move in etcd's log, as alarm requests.
+
+Those pass the fence, and change no key. `Fence` and `Lift` are ordinary ones. Any other message is
+a *note*: a request to clear the alarm NONE, which has no effect. It has one more field, which etcd
+keeps because protobuf keeps unknown fields:
+
+    1000  JSON: [version, name, fields], such as [1, "Go", {"fence": 42}]
+
+Invariant: no entry of a stranger makes the decoder fail.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields
+
+from kvnode.base.codes import Kind
+from kvnode.base.errors import CallerError
+from kvnode.base.fence import MANUAL_FENCE, is_fence
+from kvnode.base.wire import protos
+from kvnode.base.wire.protobuf_wire import MessageType
+from kvnode.client.operations.cluster import ALARM_ACTIONS
+from kvnode.etcd_files.replay import AUTH_KINDS, maybe_request
+from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
+from kvnode.live_move.protocol import Abort, Change, Fence, Go, Informed, Lift, Vote
+from kvnode.state.quota import ALARM_CORRUPT
+
+VERSION = 1
+_REQUEST = MessageType(**protos.AlarmRequest.numbers, note=1000)
+_RAISE = ALARM_ACTIONS["ACTIVATE"]
+_CLEAR = ALARM_ACTIONS["DEACTIVATE"]
+
+
+@dataclass(frozen=True)
+class RollCall:
+    """Asks all migrators for a comparison with etcd that begins at the index `since` or later."""
+
+    number: int
+    since: int
+
+
+@dataclass(frozen=True)
+class Answer:
+    """A migrator has caught up with the roll call `number`."""
+
+    number: int
+    member: int
+    origin: str
+    has_compared: bool
+    obstacle: str
+    """Why it must not move, or ""."""
+
+
+Note = RollCall | Answer | Vote | Go | Abort | Informed
+_NOTES = {kind.__name__: kind for kind in (RollCall, Answer, Vote, Go, Abort, Informed)}
+
+
+def is_attempt(kind: int, member_id: int) -> bool:
+    """Returns whether an alarm is the fence of an attempt."""
+    return kind == ALARM_CORRUPT and is_fence(member_id) and member_id != MANUAL_FENCE
+
+
+def encode_message(message: Fence | Lift | Note) -> bytes:
+    """Returns an etcdserverpb.AlarmRequest."""
+    if isinstance(message, Fence | Lift):
+        action = _RAISE if isinstance(message, Fence) else _CLEAR
+        return _REQUEST.encode(action=action, memberID=message.alarm, alarm=ALARM_CORRUPT)
+    note = json.dumps([VERSION, type(message).__name__, asdict(message)])
+    return _REQUEST.encode(action=_CLEAR, memberID=MANUAL_FENCE, note=note)
+
+
+def maybe_message(entry: EtcdEntry) -> Fence | Lift | Change | Note | None:
+    """Returns what an entry means for the move."""
+    if entry.type != ENTRY_NORMAL:
+        return Change("the members changed")
+    try:
+        request = maybe_request(entry)
+    except CallerError:
+        return Change("a newer etcd wrote")
+    if request and request.kind in AUTH_KINDS:
+        return Change("users or roles changed")
+    if not request or request.kind != Kind.ALARM:
+        return None
+    alarm = read_message(request.body, _REQUEST)
+    action, kind, member_id = map(alarm.integer, ("action", "alarm", "memberID"))
+    if is_attempt(kind, member_id):
+        changes: dict[int, Fence | Lift] = {_RAISE: Fence(member_id), _CLEAR: Lift(member_id)}
+        return changes.get(action)
+    return _maybe_note(alarm.string("note")) if action == _CLEAR else None
+
+
+def _maybe_note(text: bytes) -> Note | None:
+    """A program of another version gets no answer to its roll call, so it raises no fence."""
+    with suppress(ValueError, TypeError, KeyError, RecursionError):
+        version, name, values = json.loads(text)
+        note: Note = _NOTES[name](**values)
+        has_types = all(type(values[one.name]).__name__ == one.type for one in fields(note))
+        if version == VERSION and has_types:
+            return note
+    return None
+
+
+def has_effect(entry: EtcdEntry) -> bool:
+    """Returns whether a program may wait for this entry. Nobody waits for a list of the alarms."""
+    if maybe_message(entry):
+        return True
+    request = maybe_request(entry)
+    if request and request.kind == Kind.ALARM:
+        return read_message(request.body, _REQUEST).integer("action") != ALARM_ACTIONS["GET"]
+    return request is not None

@@ -1,0 +1,332 @@
+"""The migrator: follows one etcd member, and takes the steps that live_move/protocol chooses.
+
+Caller: cli/commands/migrate.
+
+Invariants:
+  1. The replica stays just before a fence until that attempt is aborted. Then it applies the fence
+     and all after it, so it refuses the writes that etcd has refused.
+  2. Once the snapshot is imported, no step waits for a response of etcd.
+  3. The command that stops etcd never runs after the switch, when it might stop kvnode.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from kvnode import __version__
+from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.failpoint import hit
+from kvnode.client.client import Client
+from kvnode.etcd_files.data_directory import etcd_folders, is_running
+from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry
+from kvnode.etcd_files.wal_tail import LogGapError, WalTail, read_owner
+from kvnode.live_move.comparison import Comparer
+from kvnode.live_move.directory import (
+    START_AGAIN,
+    Evidence,
+    MoveDirectory,
+    Record,
+    Setup,
+    short_hash,
+)
+from kvnode.live_move.messages import Answer, RollCall
+from kvnode.live_move.move_log import DECISION_SECONDS, FENCED_POLL_SECONDS, MoveLog, Sender
+from kvnode.live_move.protocol import Abort, Informed, Lift, Phase, Stage, Step, Vote, next_step
+from kvnode.live_move.rehearsal import Rehearsal
+from kvnode.live_move.replica import Replica, require_room
+from kvnode.live_move.source import import_snapshot
+from kvnode.live_move.status import ANOTHER_DIRECTORY
+
+POLL_SECONDS = 0.05
+INFORM_SECONDS = 1.0
+"""How long etcd keeps running for a migrator that has not learned of the decision."""
+SLOW_STOP_SECONDS = 5.0
+
+Say = Callable[[str], None]
+
+
+@dataclass(frozen=True)
+class Options:
+    """The flags of `kvnode migrate --follow`."""
+
+    source_data_dir: str
+    source_wal_dir: str
+    data_dir: str
+    wal_dir: str
+    snapshot: str
+    stop_command: str
+    start_command: str
+    quota_backend_bytes: int
+    compare_every: float
+
+
+def follow(options: Options, client: Client, say: Say) -> None:
+    """Runs a migrator until it has started kvnode. Errors: KvnodeError, OSError."""
+    directory = MoveDirectory(options.data_dir)
+    record = directory.maybe_read(Record)
+    if not record or record.stage != Stage.STARTED:
+        snap, wal = etcd_folders(options.source_data_dir, options.source_wal_dir)
+        with directory.lock():
+            if not directory.maybe_read(Setup):
+                say("Importing the snapshot")
+                import_snapshot(directory, options.snapshot, wal, client, options.wal_dir)
+            if directory.read(Record).stage not in (Stage.SWITCHED, Stage.STARTED):
+                with closing(Migrator(options, directory, client, say)) as migrator:
+                    migrator.run()
+            _start_kvnode(directory, snap, options.start_command)
+    say(f"Started kvnode on {directory.path}. This machine has moved.")
+
+
+def _run_command(command: str) -> int:
+    if not command:
+        raise CallerError("the move is decided: add --stop-command and --start-command")
+    return subprocess.run(command, shell=True, stdin=subprocess.DEVNULL).returncode
+
+
+def _start_kvnode(directory: MoveDirectory, snap: Path, command: str) -> None:
+    directory.release_member(owner=snap.stat())
+    hit("released")
+    if not directory.has_node() and (status := _run_command(command)):
+        raise CallerError(
+            f"--start-command failed with status {status}. The directory is complete: start "
+            "kvnode on it, or start the migrator again"
+        )
+    hit("start-command")
+    directory.write(replace(directory.read(Record), stage=Stage.STARTED))
+
+
+class Migrator:
+    """Takes an imported directory to the stage SWITCHED. Errors: KvnodeError, OSError."""
+
+    def __init__(
+        self, options: Options, directory: MoveDirectory, client: Client, say: Say
+    ) -> None:
+        self._options = options
+        self._directory = directory
+        self._say = say
+        self._setup = setup = directory.read(Setup)
+        self._record = directory.read(Record)
+        self._snap, self._wal = etcd_folders(options.source_data_dir, options.source_wal_dir)
+        is_same_log = self._wal.samefile(setup.source_wal)
+        if not is_same_log or read_owner(self._wal) != (setup.cluster, setup.member):
+            raise CallerError(f"{directory.path} has followed another etcd member. {START_AGAIN}")
+        self._replica = replica = Replica(directory, setup)
+        self._log = MoveLog(setup, replica.machine.applied_index, replica.fences)
+        self._rehearsal = Rehearsal(directory, replica, options.quota_backend_bytes, say)
+        self._comparer = Comparer(replica, setup, client, options.compare_every)
+        self._sender = Sender(client)
+        self._roll_call: RollCall | None = None
+        self._stage_since = time.monotonic()
+
+    def close(self) -> None:
+        self._comparer.close()
+        self._sender.close()
+        self._replica.close()
+
+    def run(self) -> None:
+        name = self._setup.names(self._setup.member)
+        self._say(f"Following member {name} from entry {self._log.tail.index}")
+        self._comparer.start()
+        try:
+            while self._record.stage != Stage.SWITCHED:
+                time.sleep(self.turn())
+        except (LogGapError, CorruptionError) as error:
+            if self._record.stage != Stage.FOLLOWING:
+                raise
+            raise CallerError(f"{error}. {START_AGAIN}") from None
+
+    def turn(self) -> float:
+        """Reads on in the log, and takes one step. Returns the seconds until the next turn."""
+        has_work = False
+        if self._record.stage != Stage.REFUSED:
+            has_work = self._follow_log()
+        # Before the end of the log, an attempt may look open although it is long over.
+        if self._log.tail.at_end or self._record.stage == Stage.REFUSED:
+            self._take(self._next_step())
+        if has_work or not self._log.tail.at_end:
+            return 0
+        is_urgent = self._record.stage != Stage.FOLLOWING and self._waited() < DECISION_SECONDS
+        return FENCED_POLL_SECONDS if is_urgent else POLL_SECONDS
+
+    # --- following
+
+    def _follow_log(self) -> bool:
+        """Returns whether the replica has work left."""
+        read_at = time.monotonic()
+        for entry, message in self._read_log():
+            if self._log.attempt.phase is Phase.OPEN:
+                self._apply_up_to(entry)
+            if isinstance(message, RollCall):
+                self._roll_call = message
+        self._sender.nudge(self._log)
+        if self._record.stage != Stage.FOLLOWING or self._log.attempt.phase is not Phase.OPEN:
+            return False
+        require_room(self._directory.path)
+        while not self._comparer.outcomes.empty():
+            self._rehearsal.on_outcome(self._comparer.outcomes.get())
+        self._rehearsal.on_turn(self._log, read_at)
+        return self._replica.tend()
+
+    def _read_log(self) -> Iterator[tuple[EtcdEntry, object]]:
+        try:
+            yield from self._log.read()
+        except (LogGapError, CorruptionError) as error:
+            if self._record.stage == Stage.FOLLOWING:
+                raise
+            self._store(Stage.REFUSED, str(error))
+
+    def _apply_up_to(self, entry: EtcdEntry) -> None:
+        if self._record.stage != Stage.FOLLOWING:
+            self._resume()
+        if entry.position > self._replica.machine.applied_index + 1:
+            # Refused writes can pile up under a fence, so they were not kept in memory.
+            skipped = WalTail(self._wal, self._replica.machine.applied_index)
+            while skipped.index < entry.position:
+                for earlier in skipped.read():
+                    if earlier.position < entry.position:
+                        self._apply(earlier)
+        self._apply(entry)
+
+    def _apply(self, entry: EtcdEntry) -> None:
+        if entry.type != ENTRY_NORMAL:
+            raise CallerError(f"etcd's members changed in entry {entry.position}. {START_AGAIN}")
+        if warning := self._replica.apply(entry):
+            self._rehearsal.on_warning(warning)
+
+    def _obstacle(self) -> str:
+        if not self._options.stop_command:
+            return "its migrator has no --stop-command and --start-command"
+        if not is_running(self._snap, self._wal):
+            return "its migrator does not see etcd's file locks, so it can't tell when etcd stops"
+        return self._rehearsal.obstacle()
+
+    def _answer(self, call: RollCall) -> None:
+        self._comparer.request(call.since)
+        outcome = self._rehearsal.last_outcome
+        has_compared = outcome.since >= call.since
+        obstacle = self._obstacle()
+        if has_compared:
+            self._replica.flush()  # so that little is left to flush under the fence
+            if outcome.error:
+                obstacle = obstacle or f"it could not compare with etcd: {outcome.error}"
+        hit("answering")
+        origin = short_hash(self._setup.origin, __version__)
+        self._sender.send(Answer(call.number, self._setup.member, origin, has_compared, obstacle))
+
+    # --- the steps
+
+    def _next_step(self) -> Step:
+        tokens = (
+            [] if self._record.stage == Stage.FOLLOWING else self._directory.read(Evidence).tokens
+        )
+        evidence = [self._setup.decode_evidence(token) for token in tokens]
+        return next_step(self._record.standing(self._setup), self._log.attempt, evidence)
+
+    def _take(self, step: Step) -> None:
+        attempt = self._log.attempt
+        match step:
+            case Step.FOLLOW if self._roll_call:
+                self._answer(self._roll_call)
+                self._roll_call = None
+            case Step.PREPARE:
+                self._prepare()
+            case Step.VOTE:
+                self._vote()
+            case Step.RESUME:
+                self._resume()
+            case Step.LIFT:
+                for alarm in attempt.alarms:
+                    self._sender.send(Lift(alarm))
+            case Step.ACCEPT:
+                if attempt.phase is Phase.GO and self._own_vote() not in attempt.votes:
+                    raise CallerError(ANOTHER_DIRECTORY)
+                self._store(Stage.GO)
+                self._say("Go: kvnode replaces etcd")
+            case Step.REFUSE:
+                self._store(Stage.REFUSED, attempt.harm or "too many others have refused")
+            case Step.CHECK:
+                self._check()
+            case Step.JOIN:
+                self._stop_etcd()
+                self._store(Stage.SWITCHED)
+            case Step.END if self._record.stage == Stage.REFUSED:
+                raise CallerError(
+                    f"kvnode is not started, because {self._record.why_refused}. To go on, see "
+                    f"`kvnode migrate --status --data-dir {self._directory.path}`"
+                )
+            case Step.END:
+                raise CallerError(ANOTHER_DIRECTORY)
+
+    def _store(self, stage: Stage, why_refused: str = "") -> None:
+        fence = self._log.attempt.fence if stage is Stage.READY else self._record.fence
+        hit(f"before-{stage}")
+        self._record = Record(stage, fence, why_refused)
+        self._directory.write(self._record)
+        self._stage_since = time.monotonic()
+        hit(f"after-{stage}")
+
+    def _waited(self) -> float:
+        return time.monotonic() - self._stage_since
+
+    def _prepare(self) -> None:
+        if obstacle := self._obstacle():
+            name = self._setup.names(self._setup.member)
+            self._sender.send(Abort(self._log.attempt.fence, f"{name}: {obstacle}"))
+            return
+        hit("sealing")
+        self._replica.seal()
+        self._store(Stage.READY)
+        self._say(f"Fenced at revision {self._replica.machine.revision}")
+
+    def _own_vote(self) -> Vote:
+        machine = self._replica.machine
+        state = short_hash(self._setup.origin, machine.applied_index, machine.state_hash)
+        return Vote(self._record.fence, self._setup.member, machine.revision, state)
+
+    def _vote(self) -> None:
+        if self._waited() > DECISION_SECONDS:
+            self._sender.send(Abort(self._record.fence, "no decision came in time"))
+        elif self._own_vote() not in self._log.attempt.votes:
+            self._sender.send(self._own_vote())
+        else:
+            hit("voted")
+
+    def _resume(self) -> None:
+        self._store(Stage.FOLLOWING)
+        self._say(f"Aborted: {self._log.attempt.why_aborted}")
+
+    def _check(self) -> None:
+        if self._log.attempt.informed != self._setup.member_ids and self._waited() < INFORM_SECONDS:
+            self._sender.send(Informed(self._record.fence, self._setup.member))
+            return
+        self._stop_etcd()
+        try:
+            harm = self._log.read_rest().harm_since(self._record.fence)
+        except (LogGapError, CorruptionError) as error:
+            harm = str(error)
+        if not is_running(self._snap, self._wal):  # or else the next turn stops it again
+            self._store(Stage.REFUSED if harm else Stage.SWITCHED, harm)
+
+    def _stop_etcd(self) -> None:
+        hit("stopping")
+        status = _run_command(self._options.stop_command)
+        hit("stop-command")
+        slow_at = time.monotonic() + SLOW_STOP_SECONDS
+        while is_running(self._snap, self._wal):
+            if time.monotonic() > slow_at:
+                if status:
+                    raise CallerError(
+                        f"--stop-command failed with status {status}, and etcd still runs. The "
+                        "move is decided: correct the command, and start the migrator again"
+                    )
+                self._say("Waiting for etcd to release its files")
+                slow_at += SLOW_STOP_SECONDS
+            time.sleep(FENCED_POLL_SECONDS)
+        self._say(
+            f"Stopped etcd, but the command had status {status}" if status else "Stopped etcd"
+        )

@@ -1,0 +1,120 @@
+"""etcd's log as the channel of a move: `MoveLog` reads its files, and `Sender` uses etcd's API.
+
+Invariant: a response of etcd never counts as a decision. Only the committed log does.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from queue import SimpleQueue
+from threading import Thread
+
+from kvnode.base.codes import Kind
+from kvnode.base.errors import KvnodeError, reason_of
+from kvnode.client.client import Client
+from kvnode.etcd_files.wal import EtcdEntry
+from kvnode.etcd_files.wal_tail import WalTail
+from kvnode.live_move.directory import Setup
+from kvnode.live_move.messages import Note, encode_message, has_effect, maybe_message
+from kvnode.live_move.protocol import Attempt, Lift, Phase
+
+FENCED_POLL_SECONDS = 0.005
+DECISION_SECONDS = 10.0
+"""Each program proposes an abort when a fence has stood for this long without a decision."""
+RESEND_SECONDS = 1.0
+NUDGE_SECONDS = 0.25
+_QUEUE_MAX = 8
+
+
+class MoveLog:
+    """Follows the log after the index `after`, where only the aborted `fences` stood.
+
+    Errors of all methods: LogGapError, CorruptionError, OSError.
+    """
+
+    def __init__(self, setup: Setup, after: int, fences: Collection[int] = ()) -> None:
+        self.tail = WalTail(Path(setup.source_wal), after)
+        phase = Phase.ABORTED if fences else Phase.OPEN
+        self.attempt = Attempt(setup.member_ids, phase, frozenset(fences), fence=after)
+
+    def read(self, is_stopped: bool = False) -> Iterator[tuple[EtcdEntry, object]]:
+        """Yields the next committed entries and their messages, after adding each to `attempt`."""
+        for entry in self.tail.read(is_stopped):
+            if message := maybe_message(entry):
+                self.attempt = self.attempt.after(entry.position, message)
+            yield entry, message
+
+    def read_all(self, is_stopped: bool = False) -> list[object]:
+        """Reads to the end, and returns the messages."""
+        messages: list[object] = []
+        while True:
+            messages += [message for _, message in self.read(is_stopped) if message]
+            if self.tail.at_end:
+                return messages
+
+    def read_rest(self) -> Attempt:
+        """Returns the state if all entries of a stopped etcd were committed, as they may be."""
+        self.read_all(is_stopped=True)
+        attempt = self.attempt
+        for entry in self.tail.waiting:
+            attempt = attempt.after(entry.position, maybe_message(entry))
+        return attempt
+
+    def awaited_index(self) -> int:
+        """Returns the last entry with an effect whose commit is still unknown, or 0."""
+        return next((one.position for one in reversed(self.tail.waiting) if has_effect(one)), 0)
+
+
+class Sender:
+    """Sends messages on a thread, so that an etcd without a quorum delays nobody.
+
+    A message may be lost. Call `send` in every turn, until the log has the message.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self.error = ""
+        """Why the last request failed."""
+        self._client = client
+        self._queue: SimpleQueue[list[bytes]] = SimpleQueue()
+        self._sent_at: dict[object, float] = {}
+        self._awaited = 0
+        self._awaited_since = 0.0
+        Thread(target=self._run, name="sender", daemon=True).start()
+
+    def send(self, message: Lift | Note) -> None:
+        """Sends a message, unless it has just been sent."""
+        now = time.monotonic()
+        self._sent_at = {one: at for one, at in self._sent_at.items() if now < at + RESEND_SECONDS}
+        if message not in self._sent_at:
+            self._sent_at[message] = now
+            self._put(encode_message(message))
+
+    def nudge(self, log: MoveLog) -> None:
+        """Makes an idle etcd write its commit index, if an entry waits for that."""
+        now = time.monotonic()
+        awaited = log.awaited_index()
+        if awaited != self._awaited:
+            self._awaited = awaited
+            self._awaited_since = now
+        elif awaited and now > self._awaited_since + NUDGE_SECONDS and self._queue.empty():
+            self._awaited_since = now
+            self._put()
+
+    def close(self) -> None:
+        self._queue.put([])
+
+    def _put(self, *requests: bytes) -> None:
+        # The empty request lists the alarms. That is an entry too, so it reveals earlier commits.
+        if self._queue.qsize() < _QUEUE_MAX:
+            self._queue.put([*requests, b""])
+
+    def _run(self) -> None:
+        while requests := self._queue.get():
+            try:
+                for request in requests:
+                    self._client.call(Kind.ALARM, request)
+                self.error = ""
+            except KvnodeError as error:
+                self.error = reason_of(error)

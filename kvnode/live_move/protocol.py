@@ -1,0 +1,256 @@
+"""The rules of a live move, without disk, network or clock.
+
+The programs put messages into etcd's log. `Attempt` is what its committed entries say, so all
+programs agree on it. `Standing` is what one migrator has stored. `next_step` combines the two.
+Callers: live_move/migrator, live_move/finisher, live_move/status.
+
+Invariants, which tests/unit/live_move/test_model.py checks in every order of events:
+  1. An attempt ends in GO or in ABORTED, whichever the log has first. GO needs an equal vote of
+     every member.
+  2. A program lifts a fence only in the phase ABORTED. Each attempt has its own fence, so a delayed
+     request can't lift a later one.
+  3. A member switches only if its stopped etcd has no harmful entry after the fence, committed or
+     not, or if a majority has switched. A committed entry is in the logs of a majority. So kvnode
+     gets a quorum only if etcd has acknowledged no change after the fence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from enum import Enum, StrEnum, auto
+
+# --- what the log says ----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Fence:
+    """Raises the CORRUPT alarm with this member ID."""
+
+    alarm: int
+
+
+@dataclass(frozen=True)
+class Lift:
+    """Clears that alarm. `alarm disarm` sends this too."""
+
+    alarm: int
+
+
+@dataclass(frozen=True)
+class Change:
+    """An entry that passes the fence, such as a new user. kvnode would lack it."""
+
+    what: str
+
+
+@dataclass(frozen=True)
+class Vote:
+    """A migrator has durably stored all entries before the index `fence`."""
+
+    fence: int
+    member: int
+    revision: int
+    state_hash: str
+
+
+@dataclass(frozen=True)
+class Go:
+    """Proposes to replace etcd."""
+
+    fence: int
+
+
+@dataclass(frozen=True)
+class Abort:
+    """Proposes to keep etcd."""
+
+    fence: int
+    why: str
+
+
+@dataclass(frozen=True)
+class Informed:
+    """A migrator has stored the decision to go, and no longer needs etcd's quorum."""
+
+    fence: int
+    member: int
+
+
+class Phase(Enum):
+    OPEN = auto()  # there is no fence
+    FENCED = auto()
+    ABORTED = auto()  # until all fences are lifted
+    GO = auto()  # for ever
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """The state of the move after some entry of etcd's log."""
+
+    members: frozenset[int]
+    phase: Phase = Phase.OPEN
+    alarms: frozenset[int] = frozenset()
+    """The fences that have to be lifted after an abort."""
+    fence: int = 0
+    """The index of the entry that began the latest attempt."""
+    votes: frozenset[Vote] = frozenset()
+    informed: frozenset[int] = frozenset()
+    harm: str = ""
+    """What has happened after the fence that forbids a switch."""
+    why_aborted: str = ""
+
+    @property
+    def missing(self) -> frozenset[int]:
+        """The members that have not voted."""
+        return self.members - {vote.member for vote in self.votes}
+
+    @property
+    def hashes(self) -> set[str]:
+        return {vote.state_hash for vote in self.votes}
+
+    def after(self, index: int, message: object) -> Attempt:
+        """Returns the state after the entry `index`. Other kinds of messages change nothing."""
+        match self.phase, message:
+            case Phase.OPEN, Fence(alarm):
+                return Attempt(self.members, Phase.FENCED, frozenset({alarm}), index)
+            case Phase.FENCED | Phase.ABORTED, Fence(alarm) if alarm not in self.alarms:
+                return replace(self._aborted("two attempts met"), alarms=self.alarms | {alarm})
+            case _, Lift(alarm) if alarm in self.alarms:
+                lifted = replace(self._harmed("the fence was lifted"), alarms=self.alarms - {alarm})
+                is_over = lifted.phase is Phase.ABORTED and not lifted.alarms
+                return replace(lifted, phase=Phase.OPEN) if is_over else lifted
+            case _, Change(what):
+                return self._harmed(f"{what} after the fence")
+            case Phase.FENCED, Vote(self.fence) as vote:
+                return replace(self, votes=self.votes | {vote})
+            case Phase.FENCED, Go(self.fence) if not self.missing and len(self.hashes) == 1:
+                return replace(self, phase=Phase.GO)
+            case _, Abort(self.fence, why):
+                return self._aborted(why)
+            case Phase.GO, Informed(self.fence, member):
+                return replace(self, informed=self.informed | {member})
+        return self
+
+    def _aborted(self, why: str) -> Attempt:
+        if self.phase is not Phase.FENCED:
+            return self
+        return replace(self, phase=Phase.ABORTED, why_aborted=why)
+
+    def _harmed(self, harm: str) -> Attempt:
+        return replace(self._aborted(harm), harm=self.harm or harm)
+
+    def has_aborted(self, fence: int) -> bool:
+        """Returns whether the attempt that began at this index has been aborted."""
+        is_over = self.phase in (Phase.OPEN, Phase.ABORTED)
+        return self.fence > fence or (self.fence == fence and is_over)
+
+    def harm_since(self, fence: int) -> str:
+        """Returns why a member with this log must not switch, or ""."""
+        return self.harm if self.fence == fence else "the fence is gone"
+
+
+def maybe_decision(attempt: Attempt, revision: int) -> Go | Abort | None:
+    """Returns what the finisher proposes once all have voted. `revision` is the fenced etcd's."""
+    if attempt.missing:
+        return None
+    if len(attempt.hashes) > 1:
+        return Abort(attempt.fence, "the migrators have different state hashes")
+    if any(vote.revision != revision for vote in attempt.votes):
+        return Abort(attempt.fence, f"the migrators are not at etcd's revision {revision}")
+    return Go(attempt.fence)
+
+
+# --- what a migrator does -------------------------------------------------------------------------
+
+
+class Stage(StrEnum):
+    FOLLOWING = auto()
+    READY = auto()  # it may have voted, so it applies nothing until it knows of an abort
+    GO = auto()
+    REFUSED = auto()  # its own log does not allow a switch
+    SWITCHED = auto()  # kvnode may run
+    STARTED = auto()
+
+
+@dataclass(frozen=True)
+class Standing:
+    """How far a member has come. That of another member is *evidence*."""
+
+    member: int
+    stage: Stage = Stage.FOLLOWING
+    fence: int = 0
+    """Its attempt. While it is FOLLOWING, all attempts up to this index were aborted."""
+
+
+class Verdict(StrEnum):
+    """Which store has to serve."""
+
+    ETCD = auto()
+    KVNODE = auto()
+    UNDECIDED = auto()
+
+
+class Step(Enum):
+    FOLLOW = auto()
+    PREPARE = auto()  # make the directory durable, then store READY
+    VOTE = auto()  # and propose an abort if no decision comes
+    RESUME = auto()  # store FOLLOWING
+    LIFT = auto()
+    ACCEPT = auto()  # store GO
+    REFUSE = auto()  # store REFUSED, and leave etcd running
+    CHECK = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
+    JOIN = auto()  # stop etcd, then store SWITCHED
+    START = auto()  # start kvnode, then store STARTED
+    END = auto()
+
+
+def _count(own: Standing, evidence: Collection[Standing], *stages: Stage) -> int:
+    """Counts the members that are known to have reached one of these stages in `own`'s attempt."""
+    known = (own, *evidence)
+    return len({one.member for one in known if one.fence == own.fence and one.stage in stages})
+
+
+def verdict(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -> Verdict:
+    """Returns what one machine can tell. KVNODE holds unless half of the members refuse later."""
+    if own.stage is Stage.FOLLOWING:
+        return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
+    if 2 * _count(own, evidence, Stage.SWITCHED, Stage.STARTED) > len(attempt.members):
+        return Verdict.KVNODE
+    is_aborted = attempt.has_aborted(own.fence) or any(
+        one.stage is Stage.FOLLOWING and one.fence >= own.fence for one in evidence
+    )
+    if is_aborted or 2 * _count(own, evidence, Stage.REFUSED) >= len(attempt.members):
+        return Verdict.ETCD
+    if own.stage is Stage.REFUSED or attempt.harm:
+        return Verdict.UNDECIDED
+    if attempt.phase is Phase.GO or _count(own, evidence, Stage.GO, Stage.SWITCHED, Stage.STARTED):
+        return Verdict.KVNODE
+    return Verdict.UNDECIDED
+
+
+def next_step(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -> Step:
+    """Returns what a migrator does next. A step may be repeated, or be cut short at any point."""
+    goes = verdict(own, attempt, evidence) is Verdict.KVNODE
+    match own.stage:
+        case Stage.FOLLOWING:
+            return _WHILE_FOLLOWING[attempt.phase]
+        case Stage.READY if attempt.has_aborted(own.fence):
+            return Step.RESUME
+        case Stage.READY:
+            return Step.ACCEPT if goes or attempt.phase is Phase.GO else Step.VOTE
+        case Stage.GO:
+            return Step.CHECK if goes else Step.REFUSE
+        case Stage.REFUSED if goes:
+            return Step.JOIN
+        case Stage.SWITCHED:
+            return Step.START
+    return Step.END
+
+
+_WHILE_FOLLOWING = {
+    Phase.OPEN: Step.FOLLOW,
+    Phase.FENCED: Step.PREPARE,
+    Phase.ABORTED: Step.LIFT,
+    Phase.GO: Step.END,  # another directory has voted for this member
+}

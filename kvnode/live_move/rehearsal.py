@@ -1,0 +1,145 @@
+"""What following has shown: the lag, the comparisons, and the limits that the data would meet.
+
+Callers: live_move/migrator collects it, and cli/commands/migrate prints `report`.
+
+Invariant: a difference is stored, and forbids the move even if later writes hide it.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT
+from kvnode.base.text.sizes import format_size
+from kvnode.live_move.comparison import Outcome
+from kvnode.live_move.directory import MoveDirectory, Progress
+from kvnode.live_move.move_log import MoveLog
+from kvnode.live_move.replica import Replica
+from kvnode.state.quota import is_well_below_quota, reaches_quota
+
+SAVE_SECONDS = 1.0
+PRINT_SECONDS = 10.0
+WARNINGS_MAX = 10
+
+
+def position(progress: Progress) -> str:
+    return f"Entry {progress.index}, revision {progress.revision}, lag {progress.lag_seconds:.1f} s"
+
+
+def warnings(progress: Progress) -> list[str]:
+    """Returns what may go wrong after a move, although it is allowed."""
+    if is_well_below_quota(progress.peak_bytes, progress.quota_bytes):
+        return progress.limit_warnings
+    return [*progress.limit_warnings, _small_quota(progress)]
+
+
+def _small_quota(progress: Progress) -> str:
+    return (
+        f"the quota of {format_size(progress.quota_bytes)} is too small, because the data took up "
+        f"to {format_size(progress.peak_bytes)} in kvnode. Give a larger --quota-backend-bytes to "
+        "kvnode and to the migrator"
+    )
+
+
+def report(progress: Progress) -> list[str]:
+    """Returns the lines that sum up the rehearsal."""
+    if progress.difference:
+        compared = f"kvnode differs from etcd, which forbids the move: {progress.difference}."
+    elif progress.comparisons:
+        compared = (
+            f"Keys, leases and users were equal in every comparison ({progress.comparisons} so "
+            f"far), last at revision {progress.compared_revision}."
+        )
+    else:
+        compared = "No comparison with etcd has succeeded yet."
+    return [
+        position(progress),
+        compared,
+        *(f"Warning: {text}." for text in warnings(progress)),
+        "The rehearsal saw no reads or watches, because etcd's log has only writes.",
+    ]
+
+
+class Rehearsal:
+    """Keeps the file `progress` current. A `quota_bytes` of 0 means that of etcd."""
+
+    def __init__(
+        self,
+        directory: MoveDirectory,
+        replica: Replica,
+        quota_bytes: int,
+        say: Callable[[str], None],
+    ) -> None:
+        self.last_outcome = Outcome(since=0)
+        self._directory = directory
+        self._replica = replica
+        self._quota_bytes = quota_bytes
+        self._say = say
+        self._progress = directory.read(Progress)
+        self._progress.quota_bytes = quota_bytes or self._progress.quota_bytes
+        self._saved_at = self._printed_at = float("-inf")
+        self._printed_index = 0
+        # The replica has all that etcd's log had at `_current_at`. It will have all that the log
+        # had at `_goal_at` once it reaches the index `_goal`.
+        self._current_at = self._goal_at = time.monotonic()
+        self._goal = 0
+
+    def obstacle(self) -> str:
+        """Returns why this replica must not replace etcd, or ""."""
+        if self._progress.difference:
+            return f"kvnode differs from etcd: {self._progress.difference}"
+        if self._replica.machine.alarms:
+            return "etcd has an alarm: see `kvnode alarm list`"
+        if reaches_quota(self._replica.used_bytes(), self._progress.quota_bytes):
+            return _small_quota(self._progress)
+        return ""
+
+    def on_warning(self, text: str) -> None:
+        known = self._progress.limit_warnings
+        if text not in known and len(known) < WARNINGS_MAX:
+            known.append(text)
+            self._say(f"Warning: {text}")
+            self.save()
+
+    def on_outcome(self, outcome: Outcome) -> None:
+        progress = self._progress
+        if outcome.error:
+            if outcome.error != self.last_outcome.error:
+                self._say(f"Could not compare with etcd: {outcome.error}")
+        else:
+            progress.comparisons += 1
+            progress.compared_revision = outcome.revision
+            progress.difference = progress.difference or outcome.difference
+            progress.quota_bytes = self._quota_bytes or outcome.quota_bytes or QUOTA_BYTES_DEFAULT
+            self.save()
+            result = outcome.difference or "keys, leases and users are equal"
+            self._say(f"Compared at revision {outcome.revision}: {result}")
+        self.last_outcome = outcome
+
+    def on_turn(self, log: MoveLog, read_at: float) -> None:
+        """Updates the figures after a read of the log that began at the monotonic `read_at`."""
+        index = self._replica.machine.applied_index
+        if index >= self._goal:
+            self._current_at = self._goal_at
+            if log.tail.at_end:
+                self._goal = log.awaited_index() or log.tail.index
+                self._goal_at = read_at
+        if read_at >= self._saved_at + SAVE_SECONDS:
+            self.save()
+            if read_at >= self._printed_at + PRINT_SECONDS and index != self._printed_index:
+                self._printed_at = read_at
+                self._printed_index = index
+                self._say(position(self._progress))
+
+    def save(self) -> None:
+        progress = self._progress
+        machine = self._replica.machine
+        self._saved_at = time.monotonic()
+        progress.index = machine.applied_index
+        progress.fences = self._replica.fences
+        progress.revision = machine.revision
+        progress.lag_seconds = round(self._saved_at - self._current_at, 3)
+        progress.written_at = time.time()
+        progress.peak_bytes = max(progress.peak_bytes, self._replica.used_bytes())
+        self._directory.write(progress)

@@ -1,0 +1,1 @@
+"""The move from a running etcd, and the way back."""
