@@ -44,6 +44,7 @@ cdef enum:
     PREFIX_BYTES = 5  # before each message: u8 compressed, u32 big-endian length
     STATUS_NONE = -1
     STATUS_UNKNOWN = 2  # gRPC's
+    HTTP_OK = 200
     FIXED_HEADERS = 6
     HEADERS_MAX = 16
     NO_COPY = NGHTTP2_NV_FLAG_NO_COPY_NAME | NGHTTP2_NV_FLAG_NO_COPY_VALUE
@@ -85,6 +86,7 @@ cdef class GrpcCall:
     cdef size_t message_got
     cdef bytes response
     cdef int http_status
+    cdef bint has_other_type  # the content-type is not gRPC's
     cdef int status
     cdef bytes text
     cdef readonly bint paused
@@ -175,6 +177,8 @@ cdef class GrpcCall:
             self.text = PyBytes_FromStringAndSize(<const char *> value, value_size)
         elif name_size == 7 and memcmp(name, b":status", 7) == 0:
             self.http_status = parse_status(value, value_size)
+        elif name_size == 12 and memcmp(name, b"content-type", 12) == 0:
+            self.has_other_type = value_size < 16 or memcmp(value, b"application/grpc", 16) != 0
 
     cdef int on_data(self, const uint8_t *p, size_t n) except -1:
         """Assembles messages from the bytes of DATA frames."""
@@ -183,6 +187,8 @@ cdef class GrpcCall:
             self.unread_bytes += n
         else:
             nghttp2_session_consume_stream(self.calls.session, self.id, n)
+        if self.http_status != HTTP_OK or self.has_other_type:
+            return 0  # a proxy's page, which `on_close` reports
         while n:
             if self.message is None:
                 size = min(n, PREFIX_BYTES - self.prefix_got)
@@ -218,8 +224,10 @@ cdef class GrpcCall:
             payload = b"the server accepts no more calls on this connection"
         elif status == STATUS_NONE:
             status = LOST
-            if self.http_status != 200 and self.http_status:
+            if self.http_status != HTTP_OK and self.http_status:
                 payload = b"the server responded with HTTP status %d" % self.http_status
+            elif self.has_other_type:
+                payload = b"the server responded with a web page or other content that is not gRPC"
             else:
                 payload = b"the call was reset with code %d" % code
         elif status == 0 and self.unary:
@@ -432,6 +440,9 @@ cdef class GrpcCalls:
 
     def receive(self, const uint8_t[::1] data not None) -> list:
         """Parses received bytes and returns their events. Errors: ValueError if not HTTP/2."""
+        if not self.got_settings and data.shape[0] >= 12 and memcmp(&data[0], b"HTTP/1.", 7) == 0:
+            status = parse_status(&data[9], 3)  # as in "HTTP/1.1 502"
+            raise ValueError(f"the server responded with HTTP status {status}, and not in HTTP/2")
         cdef ssize_t used = nghttp2_session_mem_recv(self.session, &data[0], data.shape[0])
         if self.error is not None:
             error = self.error

@@ -12,7 +12,7 @@ import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from kvnode._core.client.grpc_calls import LOST, UNPROCESSED
+from kvnode._core.client.grpc_calls import LOST, UNPROCESSED, GrpcCalls
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.links.grpc_channel import GrpcChannel
 from kvnode.loadgen.connections import GrpcLoadConnection
@@ -91,6 +91,32 @@ async def end_of_a_stream_without_a_reset() -> None:
 )
 def test_the_client(case: Callable[[], Coroutine[None, None, None]]) -> None:
     asyncio.run(case())
+
+
+@pytest.mark.parametrize("page", [b"<html>Bad Gateway</html>", bytes(5)])
+@pytest.mark.parametrize(
+    ("headers", "reason"),
+    [
+        ({":status": "502"}, b"HTTP status 502"),
+        ({":status": "403", "content-type": "application/grpc"}, b"HTTP status 403"),
+        ({":status": "200", "content-type": "text/html"}, b"a web page"),
+    ],
+)
+def test_a_proxys_page_is_no_message(headers: dict[str, str], reason: bytes, page: bytes) -> None:
+    calls = GrpcCalls(b"http", b"localhost")
+    calls.start(b"/method", "waiter", None, ()).send(b"", True)
+    server = H2Connection(H2Configuration(client_side=False))
+    server.initiate_connection()
+    server.receive_data(calls.next_output())
+    server.send_headers(FIRST_STREAM, list(headers.items()))
+    server.send_data(FIRST_STREAM, page, end_stream=True)
+    [(_, status, text)] = calls.receive(server.data_to_send())
+    assert status == LOST and reason in text
+
+
+def test_a_proxy_without_http2() -> None:
+    with pytest.raises(ValueError, match="HTTP status 502"):
+        GrpcCalls(b"http", b"localhost").receive(b"HTTP/1.1 502 Bad Gateway\r\n\r\n")
 
 
 def test_the_load_generator() -> None:
