@@ -16,8 +16,12 @@
 # WHO CAN READ THE PLAN: everyone who can read this repository, because the plan is an artifact. In a
 # public repository, that is everyone with an account. It holds all values of the files, including
 # any that you decrypt here. It also holds hashes of the stored values, which give away a weak
-# password. The comment has only keys and authors. Whoever can push a branch can read /shop/ itself,
-# with READ_PASSWORD. A pull request from a fork gets no secrets, so its check fails.
+# password. The comment has keys, authors, and the values that SHOWN names. Whoever can push a branch
+# can read /shop/ itself, with READ_PASSWORD. A pull request from a fork gets no secrets, so its
+# check fails.
+#
+# The check also fails if a pull request would delete many keys. To confirm that you mean it, put a
+# line such as "Max-Deletes: 12" into its description.
 #
 # If "publish" refuses the plan, open a new pull request. An empty commit is enough.
 name: Configuration
@@ -25,6 +29,7 @@ name: Configuration
 on:
   pull_request:
     branches: [main]
+    types: [opened, reopened, synchronize, edited]
   push:
     branches: [main]
   schedule:
@@ -42,6 +47,8 @@ env:
   CA: ${{ vars.KVNODE_CA }}
   WHEEL: ${{ vars.KVNODE_WHEEL }}
   GH_REPO: ${{ github.repository }}
+  # The keys whose values are not secret. All others are masked, also new ones.
+  SHOWN: web/port,web/languages
 
 jobs:
   plan:
@@ -72,12 +79,18 @@ jobs:
       - name: Validate
         run: kvnode validate config/
       - name: Plan
-        env: &reader
+        env:
           KVNODE_USER: ci-read
           KVNODE_PASSWORD: ${{ secrets.READ_PASSWORD }}
+          DESCRIPTION: ${{ github.event.pull_request.body }}
         run: |        # status 1 means that there are changes
-          kvnode diff config/ --prefix /shop/ --prune --save "$RUNNER_TEMP/shop.plan" \
-            -w markdown > "$RUNNER_TEMP/comment.md" || test $? = 1
+          limit=$(sed -nE 's/^\s*Max-Deletes:\s*([0-9]+)\s*$/\1/Ip' <<< "$DESCRIPTION" | tail -n 1)
+          kvnode diff config/ --prefix /shop/ --prune ${limit:+--max-deletes "$limit"} \
+            --save "$RUNNER_TEMP/shop.plan" --show-values-of "$SHOWN" -w markdown \
+            | tee "$RUNNER_TEMP/comment.md" > "$GITHUB_STEP_SUMMARY" || test $? = 1 || {
+            echo 'To pass --max-deletes N, put the line "Max-Deletes: N" into the description.'
+            exit 1
+          }
       # The name ties the plan to these files. A merge with other files finds no plan.
       - name: Name the plan
         run: echo "PLAN=plan-$(git rev-parse HEAD:config)" >> "$GITHUB_ENV"
@@ -124,11 +137,12 @@ jobs:
           MESSAGE: ${{ github.event.head_commit.message }}
         # Any branch can upload an artifact. So the plan must make the same changes as the merged
         # files would, with the flags of the step "Plan". `sed` drops the revision, which may differ.
+        # That step has already checked the number of deletions.
         run: |
           plan=$RUNNER_TEMP/shop.plan
           kvnode import --plan "$plan" --dry-run --show-values -w json | sed 1d > "$plan.planned"
-          kvnode diff config/ --prefix /shop/ --prune --show-values -w json | sed 1d > "$plan.merged" \
-            || test $? = 1
+          kvnode diff config/ --prefix /shop/ --prune --max-deletes 100% --show-values -w json \
+            | sed 1d > "$plan.merged" || test $? = 1
           if ! cmp -s "$plan.planned" "$plan.merged"; then
             echo "The plan does not match the merged files."
             exit 1
@@ -144,5 +158,9 @@ jobs:
       - *python
       - *install
       - name: Compare
-        env: *reader
-        run: kvnode diff config/ --prefix /shop/ --prune -w markdown | tee "$GITHUB_STEP_SUMMARY"
+        env:
+          KVNODE_USER: ci-read
+          KVNODE_PASSWORD: ${{ secrets.READ_PASSWORD }}
+        run: |
+          kvnode diff config/ --prefix /shop/ --prune --show-values-of "$SHOWN" -w markdown \
+            | tee "$GITHUB_STEP_SUMMARY"

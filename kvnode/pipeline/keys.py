@@ -30,12 +30,14 @@ def printable(data: bytes) -> str:
     return one_line(data.replace(b"\\", b"\\\\").decode(errors="backslashreplace"))
 
 
-class Exclusions:
-    """The keys that the patterns of --exclude match: `key in exclusions`.
+class KeyPatterns:
+    """The keys that some patterns match: `key in patterns`. Errors: OptionError.
 
     A pattern is a name below the prefix. `*` and `**` match any text, including slashes. A pattern
-    also matches everything below the folder that it names.
+    that ends with a slash matches everything in that folder.
     """
+
+    _NAME_ENDINGS: tuple[bytes, ...] = (b"",)
 
     def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
         if isinstance(patterns, Data):
@@ -46,17 +48,17 @@ class Exclusions:
         for pattern in self.as_given:
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise OptionError(
-                    f'cannot exclude "{printable(pattern)}": a pattern must not be '
+                    f'cannot match "{printable(pattern)}": a pattern must not be '
                     "empty, and * is its only wildcard"
                 )
             if pattern.startswith((b"./", b"!")) or pattern != pattern.strip():
                 raise OptionError(
-                    f'cannot exclude "{printable(pattern)}": write a name below '
+                    f'cannot match "{printable(pattern)}": write a name below '
                     "the prefix, without ./ or ! before it or spaces around it"
                 )
-            names = _spellings(key_below(prefix, pattern).removeprefix(prefix))
+            names = self._spellings(key_below(prefix, pattern).removeprefix(prefix))
             if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
-                names += _spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
+                names += self._spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
             for name in names:
                 first, *rest = re.split(rb"\*+", name)
                 self.patterns.append([prefix + first, *rest])
@@ -66,15 +68,21 @@ class Exclusions:
     def __contains__(self, key: bytes) -> bool:
         return self._match(key) is not None
 
+    def _spellings(self, pattern: bytes) -> list[bytes]:
+        """Expands the folder rules of a pattern into patterns with plain wildcards."""
+        before, any_folders, after = pattern.partition(b"**/")
+        if any_folders:  # as in git, this also matches no folder at all
+            rests = self._spellings(after)
+            return [before + middle + rest for middle in (b"", b"*/") for rest in rests]
+        if not pattern or pattern.endswith((b"/", b"*")):
+            return [pattern + b"*"]
+        return [pattern + ending for ending in self._NAME_ENDINGS]
 
-def _spellings(pattern: bytes) -> list[bytes]:
-    """Expands the folder rules of a pattern into patterns with plain wildcards."""
-    before, any_folders, after = pattern.partition(b"**/")
-    if any_folders:  # as in git, this also matches no folder at all
-        return [before + middle + rest for middle in (b"", b"*/") for rest in _spellings(after)]
-    if not pattern or pattern.endswith((b"/", b"*")):
-        return [pattern + b"*"]
-    return [pattern, pattern + b"/*"]
+
+class Exclusions(KeyPatterns):
+    """The keys of --exclude. Here it is safer to match more, so a name also stands for a folder."""
+
+    _NAME_ENDINGS = (b"", b"/*")
 
 
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args
+from kvnode.cli.pipeline.flags import shown_keys
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display
@@ -29,7 +30,7 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
 
     safeguards = safeguard_options(args)
     if args.dry_run:
-        display.diff(plan, args.show_values)
+        display.diff(plan, shown_keys(args, plan.prefix))
         plan.check(**safeguards)
         return
     again = "run the same command again to finish"

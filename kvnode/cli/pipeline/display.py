@@ -7,7 +7,6 @@ import json
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from difflib import unified_diff
 from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
@@ -16,6 +15,9 @@ from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, write_line
 from kvnode.cli.output.units import human_bytes
+from kvnode.cli.pipeline.comment import comment_lines
+from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, plan_text
+from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
     Change,
@@ -29,19 +31,13 @@ from kvnode.pipeline import (
     Usage,
     stamp_text,
 )
-from kvnode.pipeline.keys import common_length, printable
+from kvnode.pipeline.keys import printable
 
-_SIGNS = {"added": "+", "changed": "~", "deleted": "-"}
 _COLOURS = {"+": 32, "~": 33, "-": 31}
 _HISTORY_KEYS = 3
 _SHOWN_KEY_BYTES = 200
 _ALIGNED_KEYS = 1000  # `blame` aligns its columns in blocks of so many lines
 _ALIGNED_WIDTH_MAX = 60
-_DIFF_PAIRS_MAX = 250_000  # of lines; in the worst case, difflib takes cubic time
-_COMMENT_BYTES = 60_000  # GitHub refuses a comment of more than 65,536 characters
-_COMMENT_LINE_CHARACTERS = 300
-_COMMENT_VALUE_LINES = 40
-_COMMENT_WARNINGS = 10
 
 
 class Display(ProgressBar):
@@ -64,20 +60,19 @@ class Display(ProgressBar):
             report(f"Skipped: {problem}")
         _report_leased(plan.leased)
 
-    def diff(self, plan: Plan, show_values: bool) -> None:
+    def diff(self, plan: Plan, shown: ShownKeys) -> None:
         """Prints all changes of a plan."""
         if self._as_json:
-            _write_json_diff(plan, show_values)
+            _write_json_diff(plan, shown)
         elif self._as_markdown:
-            write_line("\n".join(_comment_lines(plan, show_values)))
+            write_line("\n".join(comment_lines(plan, shown)))
         else:
             for change, stamp in plan.stamped_changes():
                 self._write_signed(
-                    _SIGNS[change.action], printable(change.key) + _last_change_text(stamp)
+                    SIGNS[change.action], printable(change.key) + last_change_text(stamp)
                 )
-                if show_values:
-                    self._write_values(change, indent="    ")
-            write_line(_plan_text(plan))
+                self._write_values(change, shown, indent="    ")
+            write_line(plan_text(plan))
 
     def result(self, result: Result, undo_command: str | None) -> None:
         """Prints what was written. A failure to print must not look like a failure to write."""
@@ -118,7 +113,11 @@ class Display(ProgressBar):
             write_line(f"To undo: {undo_command}")
 
     def history(
-        self, history: History, values: Iterable[list[Change]] | None, if_empty: str
+        self,
+        history: History,
+        values: Iterable[list[Change]] | None,
+        shown: ShownKeys,
+        if_empty: str,
     ) -> None:
         """Prints each revision with its stamp and its first keys, or else the note `if_empty`.
 
@@ -132,7 +131,7 @@ class Display(ProgressBar):
         for gap in history.gaps:
             report(f"{'Warning' if gap.start and gap.end else 'Note'}: {gap.text}")
         if self._as_json:
-            _write_json_history(history, revisions)
+            _write_json_history(history, revisions, shown)
             return
         for one, changes in revisions:
             write_line(_heading(one.revision, one.stamp))
@@ -142,6 +141,7 @@ class Display(ProgressBar):
                 indent="  ",
                 end=f"; in all {_counts_text(one)}",
                 values=changes,
+                shown=shown,
             )
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
@@ -201,18 +201,19 @@ class Display(ProgressBar):
         indent: str = "",
         end: str = "",
         values: Sequence[Change] = (),
+        shown: ShownKeys = None,
     ) -> None:
         for (action, key), change in zip_longest(summary.first_keys[:count], values):
-            self._write_signed(_SIGNS[action], printable(key), indent)
+            self._write_signed(SIGNS[action], printable(key), indent)
             if change:
                 if change.previous is None and action != "added":
                     self._write_signed("-", "(the old value has been compacted)", f"{indent}    ")
-                self._write_values(change, f"{indent}    ")
+                self._write_values(change, shown, f"{indent}    ")
         if summary.total > count:
             write_line(f"{indent}... and {summary.total - count:,} more{end}")
 
-    def _write_values(self, change: Change, indent: str) -> None:
-        for sign, text in _value_lines(change):
+    def _write_values(self, change: Change, shown: ShownKeys, indent: str) -> None:
+        for sign, text in value_lines(change, shown):
             self._write_signed(sign, text, indent)
 
     def _write_signed(self, sign: str, text: str, indent: str = "") -> None:
@@ -228,63 +229,6 @@ def _heading(revision: int, stamp: Stamp | None) -> str:
         stamp_text.message_text(stamp),
     )
     return "  ".join([f"revision {revision}", *filter(None, parts)])
-
-
-def _last_change_text(stamp: Stamp | None) -> str:
-    return f"  (last changed {stamp_text.by_text(stamp)})" if stamp else ""
-
-
-def _plan_text(plan: Plan) -> str:
-    summary = plan.summary
-    return (
-        f"{summary.added:,} to add, {summary.changed:,} to change, {summary.deleted:,} "
-        f"to delete, {plan.unchanged:,} unchanged; compared at revision {plan.revision}"
-    )
-
-
-def _comment_lines(plan: Plan, show_values: bool) -> Iterator[str]:
-    """Yields a diff in Markdown that fits into the comment of a pull request.
-
-    All text from the source or the store is in one code block, where links, HTML and mentions have
-    no effect. It can't end that block, because it never starts a line.
-    """
-    yield f"**{_plan_text(plan)}**"
-    warnings = [*plan.warnings, *(f"skipped {problem}" for problem in plan.skipped)]
-    lines = [f"! Warning: {_shortened(text)}" for text in warnings[-_COMMENT_WARNINGS:]]
-    if len(warnings) > _COMMENT_WARNINGS:
-        lines.append(f"! ... and {len(warnings) - _COMMENT_WARNINGS:,} more warnings")
-    size = len("\n".join(lines).encode())
-    unlisted = plan.summary.total
-    for entry in _comment_entries(plan, show_values):
-        size += len(entry.encode()) + 1
-        if size > _COMMENT_BYTES:
-            break
-        lines.append(entry)
-        unlisted -= 1
-    if lines:
-        yield from ("", "```diff", *lines, "```")
-    if unlisted:
-        yield f"\n**{unlisted:,} more not shown.** Without `-w markdown`, `kvnode diff` lists all."
-
-
-def _comment_entries(plan: Plan, show_values: bool) -> Iterator[str]:
-    """Yields the text of each change. New keys come last, so that they can't hide a deletion."""
-    for action in ("deleted", "changed", "added"):
-        for change, stamp in plan.stamped_changes(only=action):
-            key = _shortened(printable(change.key))
-            lines = [f"{_SIGNS[action]} {key}{_last_change_text(stamp)}"]
-            values = [*_value_lines(change)] if show_values else []
-            lines += [
-                f"    {sign} {_shortened(text)}" for sign, text in values[:_COMMENT_VALUE_LINES]
-            ]
-            if len(values) > _COMMENT_VALUE_LINES:
-                lines.append(f"    ... and {len(values) - _COMMENT_VALUE_LINES:,} more lines")
-            yield "\n".join(lines)
-
-
-def _shortened(text: str) -> str:
-    more = len(text) - _COMMENT_LINE_CHARACTERS
-    return f"{text[:_COMMENT_LINE_CHARACTERS]}... ({more:,} more characters)" if more > 0 else text
 
 
 def _report_leased(count: int) -> None:
@@ -334,42 +278,19 @@ def _size_fields(name: str, size: Size) -> dict[str, object]:
     }
 
 
-def _value_lines(change: Change) -> Iterator[tuple[str, str]]:
-    """Yields (sign, text) for the lines that differ. Quotes and escapes reveal white space."""
-
-    def quoted_lines(value: bytes | None) -> list[str]:
-        if value is None:
-            return []
-        lines = value.splitlines(keepends=True) or [b""]
-        return [f'"{printable(line)}"' for line in lines]
-
-    old, new = quoted_lines(change.previous), quoted_lines(change.value)
-    if len(old) * len(new) > _DIFF_PAIRS_MAX:
-        same = common_length(old, new)
-        old, new = old[same:], new[same:]
-        while old and new and old[-1] == new[-1]:
-            del old[-1], new[-1]
-        if len(old) * len(new) > _DIFF_PAIRS_MAX:
-            yield from (("-", line) for line in old)
-            yield from (("+", line) for line in new)
-            return
-    for line in islice(unified_diff(old, new), 3, None):  # after the names and the first position
-        yield (" ", "...") if line.startswith("@") else (line[0], line[1:])
-
-
-def _write_json_diff(plan: Plan, show_values: bool) -> None:
+def _write_json_diff(plan: Plan, shown: ShownKeys) -> None:
     def row(change: Change, stamp: Stamp | None) -> dict[str, object]:
         fields: dict[str, object] = {"action": change.action, **_field("key", change.key)}
         if stamp:
             fields["last_change"] = {"revision": change.mod_revision, **stamp_text.as_json(stamp)}
-        return fields | _value_fields(change if show_values else None)
+        return fields | _value_fields(change, shown)
 
     head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
     _write_json_rows(head, "changes", starmap(row, plan.stamped_changes()))
 
 
 def _write_json_history(
-    history: History, revisions: Iterable[tuple[Revision, Sequence[Change]]]
+    history: History, revisions: Iterable[tuple[Revision, Sequence[Change]]], shown: ShownKeys
 ) -> None:
     fields: dict[str, object] = {"compacted": history.compacted}
     if history.gaps:
@@ -382,7 +303,7 @@ def _write_json_history(
             "revision": one.revision,
             **stamp_text.as_json(one.stamp),
             **_counts(one),
-            "first_keys": _first_keys(one, changes),
+            "first_keys": _first_keys(one, changes, shown),
         }
         for one, changes in revisions
     ]
@@ -420,13 +341,17 @@ def _field(name: str, data: bytes | None) -> dict[str, str]:
         return {f"{name}_b64": base64.b64encode(data).decode()}
 
 
-def _value_fields(change: Change | None) -> dict[str, str]:
-    return _field("previous", change.previous) | _field("value", change.value) if change else {}
+def _value_fields(change: Change | None, shown: ShownKeys) -> dict[str, str]:
+    if change is None or shown is None or change.key not in shown:
+        return {}
+    return _field("previous", change.previous) | _field("value", change.value)
 
 
-def _first_keys(summary: Summary, values: Sequence[Change] = ()) -> list[dict[str, str]]:
+def _first_keys(
+    summary: Summary, values: Sequence[Change] = (), shown: ShownKeys = None
+) -> list[dict[str, str]]:
     return [
-        {"action": action, **_field("key", key), **_value_fields(change)}
+        {"action": action, **_field("key", key), **_value_fields(change, shown)}
         for (action, key), change in zip_longest(summary.first_keys, values)
     ]
 

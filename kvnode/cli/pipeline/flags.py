@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import os
 import re
+from typing import TYPE_CHECKING
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, Flag, choice, number, switch, when
+from kvnode.cli.flags import Args, Flag, choice, number, refuse_both, switch, when
 from kvnode.cli.message_flag import MESSAGE
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
+
+if TYPE_CHECKING:
+    from kvnode.pipeline.keys import KeyPatterns
 
 WHEN_HELP = "a revision, or a time such as 2027-01-05T12:00Z or 2h (ago)"
 
@@ -33,6 +37,19 @@ def parse_documents(text: str | None) -> str | list[int] | None:
 def exclude_patterns(args: Args) -> list[bytes]:
     """Returns the patterns of --exclude."""
     return [] if args.exclude is None else os.fsencode(args.exclude).split(b",")
+
+
+def shown_keys(args: Args, prefix: bytes) -> KeyPatterns | None:
+    """Returns the keys whose values may be printed, or None without any of VALUE_FLAGS.
+
+    Errors: Fault or OptionError if the flags are wrong.
+    """
+    from kvnode.pipeline.keys import KeyPatterns, as_folder
+
+    refuse_both(args, "show-values", "show-values-of")
+    if args.show_values_of is not None:
+        return KeyPatterns(as_folder(prefix), os.fsencode(args.show_values_of).split(b","))
+    return KeyPatterns(b"", "*") if args.show_values else None
 
 
 PREFIX = Flag(
@@ -127,7 +144,16 @@ SOURCE_FLAGS = (
     Flag("source-cert", "Client certificate for that store", metavar="FILE"),
     Flag("source-key", "Private key for --source-cert", metavar="FILE"),
 )
-SHOW_VALUES = switch("show-values", "Show old and new values; they may be secret")
+VALUE_FLAGS = (
+    switch("show-values", "Show old and new values; they may be secret"),
+    Flag(
+        "show-values-of",
+        "Show only the values of these keys below the prefix, such as 'web/port,flags/*'",
+        default=None,
+        metavar="PATTERNS",
+        repeats=True,
+    ),
+)
 SAFEGUARD_FLAGS = (
     Flag(
         "max-deletes",
@@ -145,6 +171,6 @@ WRITE_FLAGS = (
     MESSAGE,
     *SAFEGUARD_FLAGS,
     switch("dry-run", "Print the diff and check the safeguards, but write nothing"),
-    SHOW_VALUES,
+    *VALUE_FLAGS,
     number("max-rate", "With --no-atomic, the maximum changes per second", default=None, least=1),
 )

@@ -10,7 +10,13 @@ from kvnode.cli.fault import Fault
 from kvnode.cli.flags import Args, Flag, number, positional, when
 from kvnode.cli.global_flags import client_command, output
 from kvnode.cli.output.stdio import report
-from kvnode.cli.pipeline.flags import SHOW_VALUES, TARGET_FLAGS, WHEN_HELP, exclude_patterns
+from kvnode.cli.pipeline.flags import (
+    TARGET_FLAGS,
+    VALUE_FLAGS,
+    WHEN_HELP,
+    exclude_patterns,
+    shown_keys,
+)
 from kvnode.cli.pipeline.resources import open_cluster, open_cluster_or_archive
 
 _HISTORY_ON_TERMINAL = 20  # revisions
@@ -34,7 +40,7 @@ _HISTORY_ON_TERMINAL = 20  # revisions
     ),
     when("since", f"Begin with {WHEN_HELP}", begins=True),
     when("until", "End with this revision or time"),
-    SHOW_VALUES,
+    *VALUE_FLAGS,
     *ARCHIVE_FLAGS,
 )
 def history(args: Args) -> None:
@@ -56,6 +62,7 @@ def history(args: Args) -> None:
     from kvnode import pipeline
 
     key = "".join(positional(args, 0, "history takes one key", "use --prefix for more", optional=1))
+    shown = shown_keys(args, args.prefix)
     with open_cluster_or_archive(args) as (store, display):
         limit = args.limit
         if limit is None and sys.stdout.isatty() and output(args).name == "simple":
@@ -73,8 +80,10 @@ def history(args: Args) -> None:
         )
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
-        values = pipeline.history_values(store, found) if args.show_values else None
-        display.history(found, values, f"no revision {nothing}{_scope_hint(key, args.prefix)}")
+        values = pipeline.history_values(store, found) if shown else None
+        display.history(
+            found, values, shown, f"no revision {nothing}{_scope_hint(key, args.prefix)}"
+        )
     reached_limit = bool(limit) and len(found.revisions) == limit
     if reached_limit and args.limit is None:
         report(f"Note: on a terminal the list stops after {limit} revisions; --limit 0 lists all")
@@ -122,4 +131,4 @@ def _scope_hint(key: str, prefix: bytes) -> str:
     """A key that was given as a folder matches nothing, and so does a folder given as a key."""
     if key:
         return "; for a folder, use --prefix"
-    return "" if prefix[-1:] in (b"", b"/") else "; for one key, leave out --prefix"
+    return "" if not prefix or prefix.endswith(b"/") else "; for one key, leave out --prefix"

@@ -22,13 +22,14 @@ from kvnode.cli.pipeline.flags import (
     PREFIX,
     REJECTS,
     SAFEGUARD_FLAGS,
-    SHOW_VALUES,
     SOURCE_FLAGS,
     TARGET_FLAGS,
+    VALUE_FLAGS,
     WHEN_HELP,
     WRITE_FLAGS,
     exclude_patterns,
     parse_documents,
+    shown_keys,
 )
 from kvnode.cli.pipeline.resources import CALL_SECONDS, open_cluster
 
@@ -74,7 +75,7 @@ def validate(args: Args) -> None:
     *TARGET_FLAGS,
     *SOURCE_FLAGS,
     *SAFEGUARD_FLAGS,
-    SHOW_VALUES,
+    *VALUE_FLAGS,
     when("at", f"Compare with the prefix as it was at {WHEN_HELP}"),
     *ARCHIVE_FLAGS,
     Flag(
@@ -122,7 +123,7 @@ def diff(args: Args) -> int:
             display.remarks(plan)
         else:
             plan = _plan_import(args, archive or client, display, args.at)
-        display.diff(plan, args.show_values)
+        display.diff(plan, shown_keys(args, plan.prefix))
         if plan.skipped:
             raise Fault("the diff is incomplete, because invalid records were skipped")
         try:

@@ -119,6 +119,7 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         "github.token": "",
         "github.repository": "shop/config",
         "github.event.pull_request.number": "7",
+        "github.event.pull_request.body": MESSAGE,
         "github.event.head_commit.message": MESSAGE,
     }
     shutil.copytree(ROOT / "examples/shop", tmp_path / "repository/config")
@@ -141,6 +142,7 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
         run("pull_request")
         assert "~ /shop/web/port  (last changed by root" in comment.read_text()
+        assert '- "hotfix"\n    + "8080"' in comment.read_text()
         assert "2 added, 1 changed" in run("push")
         stamp = root.get("/shop/web/port", stamps=True).stamp
         assert (stamp.author, stamp.message[:100]) == ("ci-write", MESSAGE[:100])
@@ -156,3 +158,10 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert "it is empty" in run("pull_request", "Plan")
         web.write_text("[")
         run("pull_request", "Validate")
+
+        web.unlink()
+        assert "2 of 3 keys would be deleted" in run("pull_request", "Plan")
+        for count, fails_at in (1, "Plan"), (2, ""):
+            context["github.event.pull_request.body"] = f"Why.\r\nMax-Deletes: {count}\r\n$(false)"
+            run("pull_request", fails_at)
+        assert "0 added, 0 changed, 2 deleted" in run("push")

@@ -375,6 +375,29 @@ def test_hostile_text_stays_in_the_comments_code_block(store: StoreUnderTest) ->
     store.refused("import c -w markdown", 128)
 
 
+@on_one_store
+def test_only_the_named_values_are_shown(store: StoreUnderTest) -> None:
+    store.put({"/p/port": "public", "/p/gone": "secret"})
+    before = store.revision
+    write_files(".", {"a.yml": "{port: 1, port2: secret, db: {password: secret}, f: {x: visible}}"})
+
+    def check(command: str, status: int = 0, formats: str = "simple json") -> None:
+        for format in formats.split():
+            flags = f"--show-values-of port,db --show-values-of '/p/f/*' -w {format}"
+            printed = store.run(f"{command} {flags}", status)
+            assert "public" in printed and "visible" in printed and "secret" not in printed
+            assert "/p/db/password" in printed and ("(masked)" in printed or format == "json")
+
+    check("diff a.yml --prefix /p --prune --save plan", 1, "simple json markdown")
+    check("import --plan plan --dry-run")
+    store.run("import --plan plan")
+    check("history --prefix /p --limit 1")
+    check(f"revert {before + 1} --prefix /p --dry-run")
+    check(f"rollback --at {before} --prefix /p --dry-run --max-deletes 3")
+    for wrong in "''", "port,", "'!db'", "port --show-values":
+        assert "secret" not in store.run(f"diff a.yml --show-values-of {wrong}", 128)
+
+
 # --- empty files ----------------------------------------------------------------------------------
 
 

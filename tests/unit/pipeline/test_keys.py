@@ -36,7 +36,7 @@ def test_a_pattern_may_repeat_a_prefix_without_a_leading_slash() -> None:
 
 @pytest.mark.parametrize("pattern", ["", "team?/**", "team[12]", "{a", "./team", " team", "!a"])
 def test_a_pattern_that_would_protect_nothing_is_refused(pattern: str) -> None:
-    with pytest.raises(PipelineError, match="cannot exclude"):
+    with pytest.raises(PipelineError, match="cannot match"):
         Exclusions(b"/app/", [pattern])
 
 

@@ -1,0 +1,106 @@
+"""Writes a plan in Markdown that fits into the comment of a pull request. Caller: display.
+
+Invariants:
+  1. All text from the source or the store is in one code block, where links, HTML and mentions have
+     no effect. It can't end that block, because it never starts a line.
+  2. A value loses its unchanged text first. Wherever a difference may be left out, the comment says
+     "not shown".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+
+from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, plan_text
+from kvnode.cli.pipeline.value_diff import (
+    GAP,
+    Line,
+    ShownKeys,
+    differing_parts,
+    shorten_unchanged,
+    value_lines,
+    without_middle,
+)
+from kvnode.pipeline import Plan
+from kvnode.pipeline.keys import printable
+
+_COMMENT_BYTES = 60_000  # GitHub refuses a comment of more than 65,536 characters
+_WARNINGS_MAX = 10
+_NAME_CHARACTERS_MAX = 600  # of a key or a warning
+# Beyond these two, a value's unchanged text is left out.
+_LONG_LINE_CHARACTERS = 300
+_LONG_VALUE_LINES = 40
+# Beyond these two, its differences are left out as well.
+_LINE_CHARACTERS_MAX = 2_000
+_VALUE_BYTES_MAX = 5_000  # for the old value, and again for the new one
+
+
+def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
+    """Yields the comment's text, in pieces of whole lines without the last newline."""
+    yield f"**{plan_text(plan)}**"
+    warnings = [*plan.warnings, *(f"skipped {problem}" for problem in plan.skipped)]
+    lines = [f"! Warning: {_short_name(text)}" for text in warnings[-_WARNINGS_MAX:]]
+    if len(warnings) > _WARNINGS_MAX:
+        lines.append(f"! ... and {len(warnings) - _WARNINGS_MAX:,} more warnings")
+    size = len("\n".join(lines).encode())
+    unlisted = plan.summary.total
+    for entry in _entries(plan, shown):
+        size += len(entry.encode()) + 1
+        if size > _COMMENT_BYTES:
+            break
+        lines.append(entry)
+        unlisted -= 1
+    if lines:
+        yield from ("", "```diff", *lines, "```")
+    if unlisted:
+        yield f"\n**{unlisted:,} more not shown.** Without `-w markdown`, `kvnode diff` lists all."
+
+
+def _entries(plan: Plan, shown: ShownKeys) -> Iterator[str]:
+    """Yields the text of each change. New keys come last, so that they can't hide a deletion."""
+    for action in ("deleted", "changed", "added"):
+        for change, stamp in plan.stamped_changes(only=action):
+            key = _short_name(printable(change.key))
+            values = _fitted(_condensed([*value_lines(change, shown)]))
+            yield "\n".join([f"{SIGNS[action]} {key}{last_change_text(stamp)}", *values])
+
+
+def _short_name(text: str) -> str:
+    return without_middle(text, _NAME_CHARACTERS_MAX // 2)
+
+
+def _condensed(lines: list[Line]) -> Iterator[Line]:
+    """Leaves out the unchanged text of a long value."""
+    has_many_lines = len(lines) > _LONG_VALUE_LINES
+    for is_unchanged, group in groupby(lines, lambda line: line[0] == " "):
+        block = list(group)
+        has_long_line = any(len(text) > _LONG_LINE_CHARACTERS for _, text in block)
+        if not has_many_lines and not has_long_line:
+            yield from block
+        elif not is_unchanged:
+            old = "\n".join(text for sign, text in block if sign == "-")
+            new = "\n".join(text for sign, text in block if sign == "+")
+            for sign, part in zip("-+", differing_parts(old, new), strict=True):
+                yield from ((sign, text) for text in part.splitlines())
+        elif has_many_lines:
+            yield GAP
+        else:
+            yield from ((sign, shorten_unchanged(text)) for sign, text in block)
+
+
+def _fitted(lines: Iterator[Line]) -> Iterator[str]:
+    """Yields the lines that fit. Each sign has its own room, so old lines can't hide new ones."""
+    room = dict.fromkeys("-+ ", _VALUE_BYTES_MAX)
+    is_cut = False
+    for sign, text in lines:
+        if room[sign] > 0:
+            line = f"    {sign} {without_middle(text, _LINE_CHARACTERS_MAX // 2)}"
+            room[sign] -= len(line.encode())
+            yield line
+        else:
+            is_cut = True
+            if room["-"] <= 0 and room["+"] <= 0:
+                break
+    if is_cut:
+        yield "    ... more lines not shown; run `kvnode diff` without `-w markdown`"

@@ -1,0 +1,49 @@
+"""The comment of a pull request shows each change of a long value, or says that it doesn't."""
+
+from __future__ import annotations
+
+import json
+import random
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode.cli.pipeline.comment import comment_lines
+from kvnode.pipeline import Change, Summary
+
+
+def comment(old: str, new: str, key: bytes = b"k") -> str:
+    change = Change(key, new.encode(), old.encode())
+    plan = Mock(summary=Summary(changed=1), unchanged=0, revision=1, warnings=[], skipped=[])
+    plan.stamped_changes = lambda only: [(change, None)] if only == "changed" else []
+    return "\n".join(comment_lines(plan, shown={key}))
+
+
+def side(text: str, sign: str) -> str:
+    return "".join(line for line in text.splitlines() if line.startswith(f"    {sign} "))
+
+
+@pytest.mark.parametrize("count", [25, 600])
+@pytest.mark.parametrize("indent", [None, 1])
+@pytest.mark.parametrize("seed", range(6))
+def test_each_changed_item_is_shown(count: int, indent: int | None, seed: int) -> None:
+    old = [f"host-{number}.example.com" for number in range(count)]
+    new = old.copy()
+    changed = {count - 1, *random.Random(seed).sample(range(count), 2 * seed)}
+    for number in changed:
+        new[number] = f"evil-{number}.example.com"
+    text = comment(json.dumps(old, indent=indent), json.dumps(new, indent=indent))
+    assert "not shown" not in text
+    assert all(old[at] in side(text, "-") and new[at] in side(text, "+") for at in changed)
+
+
+def test_one_character_of_a_long_word_and_the_end_of_a_key() -> None:
+    text = comment("a" * 9000, "a" * 5000 + "!" + "a" * 4000, key=b"k" * 9000 + b"/port")
+    assert "a!a" in text and "(4,941 unchanged characters)" in text and "k/port" in text
+
+
+def test_what_does_not_fit_is_admitted() -> None:
+    assert "not shown" not in comment("a", "b" * 1998)
+    assert "(102 characters not shown)" in comment("a", "b" * 2100)
+    text = comment("old\n" * 20_000, "new\n" * 20_000)
+    assert "new" in side(text, "+") and "more lines not shown" in text and len(text) < 12_000
