@@ -114,6 +114,8 @@ PAGE_BYTES = 8 * MIB  # what a client's read of a long range aims for
 PAGE_KEYS_MAX = 20_000
 PIPELINE_REQUESTS_MAX = 4  # reads or writes in flight
 PIPELINE_GUARD_BYTES = 4 * MIB  # further guards of a publication are merged
+TEMPLATE_FOLDER_ENTRIES_MAX = 10_000  # beside a template that computes the name of another
+TEMPLATE_FOLDER_BYTES_MAX = 64 * MIB
 
 # The console
 CONSOLE_PAGE_ENTRIES = 100  # one page of a folder, a search, revisions or leases

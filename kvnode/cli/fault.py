@@ -98,6 +98,12 @@ def hint_for(error: Exception) -> str:
 
 
 def _hint_for_outage(text: str) -> str:
+    if text.startswith("--discovery-srv"):
+        return "check the domain and the name servers, or give --endpoints instead"
+    if re.search(r"HTTP status 50[234]", text):
+        return (
+            "a proxy has answered, but it can't reach a node: check the proxy's log and the nodes"
+        )
     if "without CURVE keys" in text:
         return _hint_for_last_endpoint(text) or (
             "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "

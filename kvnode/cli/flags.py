@@ -17,7 +17,13 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from kvnode.base.text.times import format_time, parse_period, parse_when
+from kvnode.base.text.times import (
+    format_iso,
+    format_time,
+    maybe_meant_time,
+    parse_period,
+    parse_when,
+)
 from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
 from kvnode.cli.output.stdio import report
 
@@ -172,11 +178,17 @@ def seconds(names: str, help: str, default: float | None, allow_zero: bool = Fal
 def when(names: str, help: str, begins: bool = False, default: int | None = 0) -> Flag:
     """Returns a flag that accepts a revision or a time. Its value is an int or a datetime.
 
-    A time that was pasted from `history` gets a note, unless the flag `begins` a period.
+    A time that was pasted from `history` gets a note, unless the flag `begins` a period. So does a
+    revision that looks like a time.
     """
 
     def parse(text: str) -> object:
         value = parse_when(text)
+        if isinstance(value, int) and (meant := maybe_meant_time(value)):
+            report(
+                f"Note: {text} looks like a time, but a plain number is always a revision",
+                f"for that time, write {format_iso(meant)}",
+            )
         if not begins and not isinstance(value, int) and text == format_time(value):
             report(
                 f"Note: {text} is the start of that second, so it is before the changes that "
@@ -248,7 +260,8 @@ class Command(NamedTuple):
                     )
                 given.add(flag.name)
                 before = getattr(args, flag.name)
-                setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
+                is_added = flag.repeats and before != flag.default
+                setattr(args, flag.name, f"{before},{value}" if is_added else value)
         args.has_extra = bool(args.positional) and not self.usage
         if args.has_extra and is_own(name) and not args.help:
             from kvnode.cli.flag_suggestions import flags_for_argument

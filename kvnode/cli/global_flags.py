@@ -190,16 +190,17 @@ def command_timeout(args: Args, default: float) -> float:
 def endpoints(args: Args) -> list[str]:
     """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv.
 
-    Errors: Fault if there are none, or if one contains a password.
+    Errors: Fault if there are none, or if one contains a password. UnavailableError if DNS does not
+    respond, or lists no member.
     """
     from kvnode.client.endpoints import discover, refuse_logins
 
     if domain := setting(args, "discovery_srv"):
-        return discover(
-            domain,
-            setting(args, "discovery_srv_name", ""),
-            insecure=_is_on(args, "insecure_discovery", default=True) and not _wants_tls(args),
-        )
+        insecure = _is_on(args, "insecure_discovery", default=True) and not _wants_tls(args)
+        try:
+            return discover(domain, setting(args, "discovery_srv_name", ""), insecure=insecure)
+        except CallerError as error:  # Kubernetes and Consul drop the records of dead members
+            raise UnavailableError(f"--discovery-srv found no member: {error}") from None
     text = setting(args, "endpoints", DEFAULT_ENDPOINT)
     try:
         refuse_logins([text])

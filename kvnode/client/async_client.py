@@ -235,7 +235,8 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
         from kvnode.client.recipes.mirror import AsyncMirror
         from kvnode.client.recipes.mirror_cache import MirrorCache
 
-        file = MirrorCache(str(cache), as_bytes(prefix), self.endpoints) if cache else None
+        members = [endpoint.authority for endpoint in self.endpoints]
+        file = MirrorCache(str(cache), as_bytes(prefix), members) if cache else None
         return AsyncMirror(self._watches, prefix, file)._owned_by(self)
 
     def register(

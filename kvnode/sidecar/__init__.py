@@ -1,7 +1,11 @@
 """Configuration for programs that know nothing of kvnode. See docs/reference/sidecars.md.
 
-key_feed         a mirror that gives whole revisions, and caches only those that were usable
+key_feed         a mirror that gives whole revisions
 template         turns a revision into the text of a file
+template_files   holds the files of a template, so that an edit has no effect until SIGHUP
+conversions      the filters `bool`, `int` and others, which refuse bad input
+truth_checks     refuses a template's test of a text such as "false"
 rendered_files   checks and replaces such files, and reloads their program
+prefixes         reads several prefixes at one revision
 variables        turns a revision into environment variables
 """

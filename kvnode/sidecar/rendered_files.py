@@ -106,6 +106,13 @@ class RenderedFiles:
         if failures:
             raise CallerError("; ".join(failures))
 
+    def read_templates(self) -> None:
+        """Reads all templates again. If one is invalid, it logs that, and keeps all old ones."""
+        try:
+            self.templates = {path: Template(old.path) for path, old in self.templates.items()}
+        except CallerError as error:
+            _log.error("Error: %s; the earlier templates stay in use until the next SIGHUP", error)
+
     def keep(self, outage: UnavailableError, allow_empty: bool) -> None:
         """Warns that the files stay as they are.
 

@@ -6,8 +6,6 @@ A template reads keys through functions. With a mapping, Jinja2 would answer a m
 
 from __future__ import annotations
 
-import base64
-import json
 import os
 import socket
 from bisect import bisect_left
@@ -20,16 +18,18 @@ from typing import Any
 from kvnode.base.errors import CallerError
 from kvnode.base.extras import need
 from kvnode.client.results import KeyValue
+from kvnode.sidecar.conversions import CONVERSIONS, REQUIRED
 
 need("render", "jinja2", "`kvnode render`")
 
 # ruff: noqa: E402
-from jinja2 import FileSystemLoader, StrictUndefined, TemplateNotFound, TemplateSyntaxError
+from jinja2 import StrictUndefined, TemplateNotFound, TemplateSyntaxError
 from jinja2.sandbox import SandboxedEnvironment
 
-_REQUIRED = object()
+from kvnode.sidecar.template_files import TemplateFiles
+from kvnode.sidecar.truth_checks import CHECKS, guard_builtins
+
 _CAUSES: dict[type, str] = {
-    json.JSONDecodeError: "the value is not JSON: ",
     TemplateNotFound: "template not found: ",
     UnicodeDecodeError: "a template must be UTF-8: ",
 }
@@ -43,18 +43,15 @@ def _bytes(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def _env(name: str, default: object = _REQUIRED) -> object:
+def _env(name: str, default: object = REQUIRED) -> object:
     value = os.environ.get(str(name), default)
-    if value is _REQUIRED:
+    if value is REQUIRED:
         raise _MissingError(f"the environment variable {name} is not set")
     return value
 
 
-def _b64decode(text: str) -> str:
-    try:
-        return _text(base64.b64decode("".join(text.split()), validate=True))
-    except ValueError:
-        raise ValueError("the value is not base64") from None
+class _ShortText(str):
+    """Python shares one object among all texts such as "0", whose id then can't tell the key."""
 
 
 class _MissingError(Exception):
@@ -64,14 +61,13 @@ class _MissingError(Exception):
 class _TrackingEnvironment(SandboxedEnvironment):
     """Follows values through filters and lookups, so that an error can name their key."""
 
-    def __init__(self, folder: str) -> None:
-        super().__init__(
-            loader=FileSystemLoader(folder), undefined=StrictUndefined, keep_trailing_newline=True
-        )
+    def __init__(self, files: TemplateFiles) -> None:
+        super().__init__(loader=files, undefined=StrictUndefined, keep_trailing_newline=True)
         self.globals.update(env=_env, hostname=socket.gethostname)
-        self.filters.update(fromjson=json.loads, b64decode=_b64decode)
-        for name in ("fromjson", "b64decode", "trim", "int", "float"):
+        self.filters.update(CONVERSIONS | CHECKS)
+        for name in (*CONVERSIONS, *CHECKS, "trim", "lower", "upper"):
             self.filters[name] = partial(self._convert, self.filters[name])
+        guard_builtins(self)
         self.forget()
 
     def forget(self) -> None:
@@ -81,6 +77,8 @@ class _TrackingEnvironment(SandboxedEnvironment):
 
     def note(self, key: bytes, value: Any) -> Any:
         """Records that a value comes from `key`, and returns the value."""
+        if type(value) is str and len(value) <= 1:
+            value = _ShortText(value)
         self.last_key = key
         self._origins[id(value)] = key, value
         return value
@@ -110,12 +108,12 @@ class _KeyFunctions:
         self._prefix = prefix
         self._values = {kv.key: kv.value for kv in kvs}
 
-    def key(self, name: str, default: object = _REQUIRED) -> object:
+    def key(self, name: str, default: object = REQUIRED) -> object:
         """Returns the value of a key."""
         key = self._whole(name)
         if key in self._values:
             return self._value(key)
-        if default is _REQUIRED:
+        if default is REQUIRED:
             raise _MissingError(f"the key {_text(key)!r} does not exist")
         return default
 
@@ -150,19 +148,21 @@ class _KeyFunctions:
 
 
 class Template:
-    """A template file, which may include files below its folder. It is read again if it changes.
+    """A template file, which may include files below its folder. All are read once, here.
 
     Errors: CallerError if it can't be read or parsed.
     """
 
     def __init__(self, path: str) -> None:
         self.path = path
-        folder, self._name = os.path.split(os.path.abspath(path))
-        self._jinja = _TrackingEnvironment(folder)
+        folder, name = os.path.split(os.path.abspath(path))
+        files = TemplateFiles(folder)
+        self._jinja = _TrackingEnvironment(files)
         if not os.path.isfile(path):
             raise CallerError(f"template not found: {path} is not a file")
         try:
-            self._jinja.get_template(self._name)
+            files.read(self._jinja, name)
+            self._template = self._jinja.get_template(name)
         except Exception as error:
             raise self._explain(error) from None
 
@@ -170,8 +170,7 @@ class Template:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
         keys = _KeyFunctions(prefix, kvs, self._jinja)
         try:
-            template = self._jinja.get_template(self._name)
-            return _bytes(template.render(key=keys.key, keys=keys.keys, folders=keys.folders))
+            return _bytes(self._template.render(key=keys.key, keys=keys.keys, folders=keys.folders))
         except Exception as error:  # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error) from None
         finally:

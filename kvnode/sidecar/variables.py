@@ -1,4 +1,4 @@
-"""Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/formats/.
+"""Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/.
 
 Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE.
 """
@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
 from fnmatch import translate
+from string import punctuation
 
 from kvnode.base.errors import CallerError
 
@@ -34,7 +36,14 @@ _SPARE_BYTES = 4096
 """Room for the program's path, and for the interpreter of a script."""
 _POINTER_BYTES = 8
 _FAULTS_MAX = 20
-_SPACE_OR_PUNCTUATION = re.compile(rb"[ -/:-@\[-`{-~]")
+_LIST_ITEM = re.compile(rb"/([0-9]{1,9})(?:/|\Z)|\[([0-9]{1,9})\]")  # hosts/0, or Spring's hosts[0]
+_SEPARATORS = f" {punctuation}".encode()
+_TO_UNDERSCORES = bytes.maketrans(_SEPARATORS, b"_" * len(_SEPARATORS))
+
+
+def variable_name(name: bytes) -> bytes:
+    """Returns the variable for a key's name below its prefix. It may not be a valid one."""
+    return name.lstrip(b"/").translate(_TO_UNDERSCORES).upper()
 
 
 def as_variables(
@@ -54,7 +63,7 @@ def as_variables(
     for key, value in pairs:
         if key.endswith(b"/") and not value:
             continue  # Consul marks a folder like this
-        name = _SPACE_OR_PUNCTUATION.sub(b"_", key[len(prefix) :].lstrip(b"/")).upper()
+        name = variable_name(key.removeprefix(prefix))
         shown = name.decode("latin-1")
         if not re.fullmatch(rb"[A-Z_]\w*", name):
             faults.append(f"{_show(key)}: a name must be ASCII, and must not start with a digit")
@@ -71,6 +80,40 @@ def as_variables(
             faults[_FAULTS_MAX:] = ["... and more"]
         raise CallerError("\n".join(["these keys can't be variables:", *faults]))
     return variables
+
+
+def layered_variables(
+    prefixes: Iterable[bytes], pairs: Collection[tuple[bytes, bytes]], allow: Collection[str]
+) -> dict[bytes, bytes]:
+    """Like `as_variables`, for several prefixes. A later one replaces the earlier ones' settings.
+
+    A setting is a variable or a whole numbered list. Otherwise a shorter list would keep the last
+    items of the one that it replaces.
+    """
+    variables: dict[bytes, bytes] = {}
+    setting_of: dict[bytes, bytes] = {}
+    for prefix in prefixes:
+        own = {key: value for key, value in pairs if key.startswith(prefix)}
+        layer = as_variables(prefix, own.items(), allow)
+        list_of = _lists_by_variable(key.removeprefix(prefix) for key in own)
+        settings = {name: list_of.get(name, name) for name in layer}
+        replaced = set(settings.values())
+        kept = {name: variables[name] for name in variables if setting_of[name] not in replaced}
+        variables = kept | layer
+        setting_of |= settings
+    return variables
+
+
+def _lists_by_variable(names: Iterable[bytes]) -> dict[bytes, bytes]:
+    """Finds the folders whose entries are 0, 1 and so on: hosts/0/ip gives {HOSTS_0_IP: HOSTS}."""
+    numbers: dict[bytes, set[int]] = defaultdict(set)
+    folders = {}
+    for name in names:
+        if item := _LIST_ITEM.search(name):
+            folder = folders[variable_name(name)] = variable_name(name[: item.start()])
+            numbers[folder].add(int(item[1] or item[2]))
+    lists = {folder for folder, found in numbers.items() if max(found) == len(found) - 1}
+    return {name: folder for name, folder in folders.items() if folder in lists}
 
 
 def check_size(command: list[str], variables: Mapping[bytes, bytes]) -> None:

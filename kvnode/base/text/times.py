@@ -10,6 +10,7 @@ a time needs its zone, a period needs its unit, and a plain number is always a r
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 from kvnode.base.text.durations import parse_duration
@@ -19,6 +20,7 @@ When = int | datetime | timedelta | str
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
+_YEAR = timedelta(days=365)
 # `fromisoformat` alone reads 12.5 as 12:00:00.5, and any character as the T.
 _TIME = (
     r"(?a)(\d{4}-?(?:\d\d-?\d\d|W\d\d-?\d))(?:[T ](\d\d(?::?\d\d(?::?\d\d(?:[.,]\d+)?)?)?)"
@@ -59,6 +61,20 @@ def parse_when(text: str) -> int | datetime:
     if not -1 << 63 <= int(text) < 1 << 63:
         raise ValueError("value out of range")
     return int(text)
+
+
+def maybe_meant_time(number: int) -> datetime | None:
+    """Returns the time that a number may stand for, from ten years ago to a year ahead.
+
+    It knows Unix times in seconds, milliseconds, microseconds and nanoseconds, and 202701051200.
+    A bare date such as 20270105 is left out, because many stores reach that revision.
+    """
+    readings = [from_ms(number * 1000 // per_second) for per_second in (1, 10**3, 10**6, 10**9)]
+    digits = str(number)
+    with suppress(ValueError):
+        readings.append(datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}Z"))
+    now = datetime.now(UTC)
+    return next((time for time in readings if now - 10 * _YEAR < time < now + _YEAR), None)
 
 
 def _parse_time(text: str, expected: str) -> datetime:

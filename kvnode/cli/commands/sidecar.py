@@ -9,31 +9,41 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
-from kvnode.base.errors import UnavailableError
+from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
-from kvnode.cli.global_flags import client_command, connect_with, warn_if_unavailable
+from kvnode.cli.global_flags import (
+    client_command,
+    connect,
+    connect_with,
+    login,
+    setting,
+    urls,
+    warn_if_unavailable,
+)
 from kvnode.cli.output.stdio import report
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
+from kvnode.client.endpoints import parse_endpoints
+from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
 from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.key_feed import KeyFeed
-from kvnode.sidecar.variables import as_variables, check_size
+from kvnode.sidecar.prefixes import read_prefixes, require_keys
+from kvnode.sidecar.variables import check_size, layered_variables
+
+T = TypeVar("T")
 
 # A shell uses the same two statuses.
 EXIT_CANNOT_RUN = 126
 EXIT_NOT_FOUND = 127
 STDOUT = "-"
 
-_FEED = (
-    Flag("prefix", "The folder of keys to read", default=None, metavar="PREFIX"),
-    switch("allow-empty", "Accept a prefix without keys, and an empty result"),
-)
+_ALLOW_EMPTY = switch("allow-empty", "Accept a prefix without keys, and an empty result")
 
 
 def _mode(text: str) -> int:
@@ -44,7 +54,8 @@ def _mode(text: str) -> int:
 
 @client_command(
     "TEMPLATE FILE [TEMPLATE FILE]...",
-    *_FEED,
+    Flag("prefix", "The folder of keys to read", default=None, metavar="PREFIX"),
+    _ALLOW_EMPTY,
     switch("allow-stale", "If the store is down, keep the files, warn, and exit with 0"),
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", metavar="CHECK"),
@@ -69,7 +80,8 @@ def render(args: Args) -> None:
 
     With `--prefix /web/`, `{{ key("db/host") }}` in a template becomes the value of /web/db/host.
     `key("port", 80)` has a default. A template can also call `keys("servers")`, `folders("sites")`,
-    `env("ZONE")` and `hostname()`.
+    `env("ZONE")` and `hostname()`. Values are text, so write `{% if key("debug") | bool %}`.
+    Templates are read at the start, and with --follow again at each SIGHUP.
 
     You can give several pairs of a template and a file. They are rendered from the same revision,
     and share one --check and one --reload, which name them {file1}, {file2} and so on. After a
@@ -80,7 +92,7 @@ def render(args: Args) -> None:
 
     sources, paths = _templates_and_files(args)
     _check_placeholders(args, len(paths))
-    prefix = _prefix(args)
+    prefix = _folder(_prefix_flag(args))
     templates = [Template(source) for source in sources]
     files = RenderedFiles(
         dict(zip(map(Path, paths), templates, strict=True)),
@@ -90,25 +102,29 @@ def render(args: Args) -> None:
         mode=args.mode,
     )
 
-    async def run(client: AsyncClient) -> None:
-        async with client:
-            feed = KeyFeed(client, prefix, cache="", allow_empty=args.allow_empty)
-            if args.follow:
-                _on_hangup(feed.wake)
-                await _wait_open(feed)
-                return await files.follow(feed, args.settle)
-            try:
-                await feed.open()
-            except UnavailableError as outage:
-                if not args.allow_stale:
-                    raise
-                return files.keep(outage, args.allow_empty)
+    async def follow() -> None:
+        _on_hangup(files.read_templates)
+        async with await _outlast_outage(new_client) as client:
+            feed = KeyFeed(client, prefix, args.allow_empty)
+            _on_hangup(files.read_templates, feed.wake)
+            await _outlast_outage(feed.open)
+            await files.follow(feed, args.settle)
+
+    async def once() -> None:
+        async with await new_client() as client, KeyFeed(client, prefix, args.allow_empty) as feed:
             if paths == [STDOUT]:
                 sys.stdout.buffer.write(await render_text(templates[0], feed, feed.take()))
             else:
                 await files.update(feed)
 
-    has_finished = _run(run(connect_with(AsyncClient, args)))
+    new_client = _client_factory(args)
+    try:
+        has_finished = _run(follow() if args.follow else once())
+    except UnavailableError as outage:
+        if not args.allow_stale:
+            raise
+        with _printing_the_log():
+            return files.keep(outage, args.allow_empty)
     if not has_finished and not args.follow:
         raise KeyboardInterrupt
 
@@ -160,13 +176,18 @@ def _check_placeholders(args: Args, file_count: int) -> None:
         )
 
 
-async def _wait_open(feed: KeyFeed) -> None:
-    """Waits for the end of an outage. A refusal, such as a wrong password, is raised."""
+def _client_factory(args: Args) -> Callable[[], Awaitable[AsyncClient]]:
+    """Asks for a missing password now. With --discovery-srv, the rest can meet an outage of DNS."""
+    login(args)
+    return lambda: in_thread(lambda: connect_with(AsyncClient, args))
+
+
+async def _outlast_outage(attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeats `attempt` until an outage ends. A refusal, such as a wrong password, is raised."""
     last_error = ""
     while True:
         try:
-            await feed.open()
-            return
+            return await attempt()
         except UnavailableError as error:
             if last_error != str(error):
                 last_error = str(error)
@@ -176,7 +197,14 @@ async def _wait_open(feed: KeyFeed) -> None:
 
 @client_command(
     "-- COMMAND...",
-    *_FEED,
+    Flag(
+        "prefix",
+        "The folders of keys to read; a later one wins",
+        default=None,
+        metavar="PREFIX",
+        repeats=True,
+    ),
+    _ALLOW_EMPTY,
     Flag(
         "cache",
         "Keep the keys in this file, and start from it if the store is down",
@@ -195,28 +223,58 @@ def exec_command(args: Args) -> None:
     # See which variables a program would get
     kvnode exec --prefix /shop/ -- env
 
+    # Put a service's own settings over the shared ones
+    kvnode exec --prefix /shared/ --prefix /shop/ -- ./server
+
     # Start a server, with the last known keys if the store is down
     kvnode exec --prefix /shop/ --cache shop.cache -- ./server --port 80
 
     The key /shop/db/host becomes DB_HOST. The program replaces this process, so it gets its signals
-    and sets its exit status.
+    and sets its exit status. All prefixes are read at the same revision.
     """
     if not args.positional:
         raise Fault("exec takes the command to run, after --", EXIT_ARGS)
-    prefix = _prefix(args)
-    variables = _inherited_variables()
-
-    async def read(client: AsyncClient) -> None:
-        async with client, KeyFeed(client, prefix, args.cache, args.allow_empty) as feed:
-            contents = feed.take()
-            pairs = sorted((kv.key, kv.value) for kv in contents.kvs)
-            variables.update(as_variables(prefix, pairs, args.allow.split(",")))
-            check_size(args.positional, variables)
-            await feed.accept(contents)
-
+    prefixes = [_folder(text) for text in _prefix_flag(args).split(",")]
+    if len(prefixes) > 1 and not all(prefixes):
+        raise Fault("one of the prefixes is empty", EXIT_ARGS, "is a variable of the shell unset?")
+    cache = _maybe_cache(args, prefixes)
     with _printing_the_log():
-        asyncio.run(read(connect_with(AsyncClient, args)))
+        try:
+            with connect(args) as client:
+                contents = read_prefixes(client, prefixes)
+        except UnavailableError as outage:
+            if cache is None:
+                raise
+            variables = _environment(args, prefixes, cache.fall_back(outage))
+        else:
+            variables = _environment(args, prefixes, contents)
+            if cache:  # only usable keys are saved, so a bad one can't stop a start in an outage
+                cache.save(contents)
     _become(args.positional, variables)
+
+
+def _maybe_cache(args: Args, prefixes: list[bytes]) -> MirrorCache | None:
+    """Returns the file of --cache. It must be usable while DNS is down too."""
+    if not args.cache:
+        return None
+    if domain := setting(args, "discovery_srv"):
+        cluster = [f"SRV {domain} {setting(args, 'discovery_srv_name', '')}".rstrip()]
+    else:
+        try:
+            cluster = [endpoint.authority for endpoint in parse_endpoints(urls(args))]
+        except CallerError as error:
+            raise Fault(str(error), EXIT_ARGS) from None
+    return MirrorCache(args.cache, b",".join(prefixes), cluster)
+
+
+def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[bytes, bytes]:
+    """Returns all variables of the program. Errors: CallerError if the keys are not usable."""
+    if not args.allow_empty:
+        require_keys(prefixes, contents)
+    pairs = sorted((kv.key, kv.value) for kv in contents.kvs)
+    variables = _inherited_variables() | layered_variables(prefixes, pairs, args.allow.split(","))
+    check_size(args.positional, variables)
+    return variables
 
 
 def _inherited_variables() -> dict[bytes, bytes]:
@@ -274,10 +332,11 @@ def register(args: Args) -> None:
     itself after an outage.
     """
     name, address = positional(args, 2, "register takes a service's name and its HOST:PORT")
+    new_client = _client_factory(args)
 
-    async def run(client: AsyncClient) -> None:
-        _on_hangup(lambda: None)  # with SIG_IGN, the checks would ignore it too
-        async with client:
+    async def run() -> None:
+        _on_hangup()  # with SIG_IGN, the checks would ignore it too
+        async with await _outlast_outage(new_client) as client:
             try:
                 entry = client.register(
                     name,
@@ -298,19 +357,28 @@ def register(args: Args) -> None:
                     await in_thread(lambda: warn_if_unavailable(args))
                 await asyncio.Event().wait()
 
-    _run(run(connect_with(AsyncClient, args)))
+    _run(run())
 
 
-def _prefix(args: Args) -> bytes:
-    """A prefix is a folder, as for `import`."""
+def _prefix_flag(args: Args) -> str:
     if args.prefix is None:
         raise Fault("--prefix is missing", EXIT_ARGS, '--prefix "" means all keys')
-    return os.fsencode(args.prefix and args.prefix.removesuffix("/") + "/")
+    return str(args.prefix)
 
 
-def _on_hangup(action: Callable[[], None]) -> None:
+def _folder(prefix: str) -> bytes:
+    """A prefix is a folder, as for `import`."""
+    return os.fsencode(prefix and prefix.removesuffix("/") + "/")
+
+
+def _on_hangup(*actions: Callable[[], None]) -> None:
     """Service managers send SIGHUP to ask for a reload, so it must not end a lasting command."""
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, action)
+
+    def act() -> None:
+        for action in actions:
+            action()
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, act)
 
 
 def _run(work: Coroutine[Any, Any, None]) -> bool:

@@ -25,7 +25,7 @@ from typing import Any, Self, TypeVar, overload
 from weakref import WeakSet
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
+from kvnode.base.errors import CompactedError, StoreReplacedError, UnavailableError
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.concurrency.resource import AsyncResource
@@ -134,8 +134,6 @@ class AsyncMirror(MirrorView, AsyncResource):
     thread. A closed mirror keeps its contents, and its `changes` iterators end.
     """
 
-    _saves_changes = True
-
     def __init__(self, watches: WatchStream, prefix: Data, cache: MirrorCache | None) -> None:
         self._revision = 0
         self._kvs: dict[bytes, KeyValue | None] = {}  # None marks a key that is being deleted
@@ -194,7 +192,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._started = asyncio.Event()
         self._task = self._link.spawn(self._follow(loaded))
         self._task.add_done_callback(self._on_stopped)
-        if self._cache and self._saves_changes:
+        if self._cache:
             self._saver = self._link.spawn(self._save_changes(self._cache))
         if self._stale:
             self._started.set()
@@ -314,24 +312,13 @@ class AsyncMirror(MirrorView, AsyncResource):
         try:
             header = await self._load(CACHE_WAIT_SECONDS if timeout is None else timeout)
         except UnavailableError as outage:
-            try:
-                kvs, self._revision, self._current_at = await in_thread(self._cache.load)
-            except CallerError as error:
-                raise UnavailableError(f"{outage}; and {error}") from None
+            cached = await in_thread(partial(self._cache.fall_back, outage))
+            kvs, self._revision, self._current_at = cached
             self._kvs = {kv.key: kv for kv in kvs}
             self._count = len(kvs)
             self._stale = True
-            logging.getLogger("kvnode").warning(
-                "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
-                self._name,
-                self._cache.path,
-                self._revision,
-                _in_words(self.age),
-                outage,
-            )
             return None
-        if self._saves_changes:
-            await self._save(self._take())
+        await self._save(self._take())
         return header
 
     def _take(self) -> Contents:
@@ -371,18 +358,6 @@ def _deletion(key: bytes, revision: int) -> Event:
         key=key, value=b"", create_revision=0, mod_revision=revision, version=0, lease=0, stamp=None
     )
     return Event(type="DELETE", kv=kv, prev_kv=None)
-
-
-def _in_words(seconds: float) -> str:
-    """Returns text such as 3d4h, 2h0m, 5m10s or 7s."""
-    minutes, rest = divmod(round(seconds), 60)
-    hours, minutes = divmod(minutes, 60)
-    days, hours = divmod(hours, 24)
-    if days:
-        return f"{days}d{hours}h"
-    if hours:
-        return f"{hours}h{minutes}m"
-    return f"{minutes}m{rest}s" if minutes else f"{rest}s"
 
 
 class AsyncChanges(AsyncIterator[Event]):

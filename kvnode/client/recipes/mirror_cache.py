@@ -1,4 +1,4 @@
-"""The file from which a mirror starts while the store is down. Caller: mirror.
+"""The file from which a mirror or `kvnode exec` starts while the store is down.
 
     line 1    "kvnode cache 1", where 1 is the format
     line 2    the CRC-32 of everything after this line, in hexadecimal
@@ -18,14 +18,14 @@ import json
 import logging
 import os
 import struct
+import time
 import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.files.safe_paths import locate
-from kvnode.client.endpoints import Endpoint
 from kvnode.client.results import KeyValue
 
 FORMAT = 1
@@ -49,13 +49,28 @@ def _encode_record(kv: KeyValue) -> bytes:
     return head + kv.key + kv.value
 
 
-class MirrorCache:
-    """The cache file at `path`, for one prefix of the cluster at `endpoints`."""
+def _in_words(seconds: float) -> str:
+    """Returns text such as 3d4h, 2h0m, 5m10s or 7s."""
+    minutes, rest = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days}d{hours}h"
+    if hours:
+        return f"{hours}h{minutes}m"
+    return f"{minutes}m{rest}s" if minutes else f"{rest}s"
 
-    def __init__(self, path: str, prefix: bytes, endpoints: Iterable[Endpoint]) -> None:
+
+class MirrorCache:
+    """The cache file at `path`, for one prefix of the cluster at `endpoints`.
+
+    endpoints: the HOST:PORT of each member, or else a name for the SRV records that list them.
+    """
+
+    def __init__(self, path: str, prefix: bytes, endpoints: Iterable[str]) -> None:
         self.path = os.path.abspath(path)
         self._prefix = prefix.decode(errors="surrogateescape")
-        self._endpoints = sorted({endpoint.authority for endpoint in endpoints})
+        self._endpoints = sorted(set(endpoints))
         self._failure = ""
 
     def save(self, contents: Contents) -> None:
@@ -81,6 +96,22 @@ class MirrorCache:
                 logging.getLogger("kvnode").warning(
                     "cannot write the cache %s: %s", self.path, error.strerror
                 )
+
+    def fall_back(self, outage: UnavailableError) -> Contents:
+        """Reads the file, and warns of its age. Errors: UnavailableError if it can't be used."""
+        try:
+            contents = self.load()
+        except CallerError as error:
+            raise UnavailableError(f"{outage}; and {error}") from None
+        logging.getLogger("kvnode").warning(
+            "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
+            self._prefix,
+            self.path,
+            contents.revision,
+            _in_words(max(0.0, time.time() - contents.time)),
+            outage,
+        )
+        return contents
 
     def load(self) -> Contents:
         """Reads the file. Errors: CallerError, which says why it can't be used."""

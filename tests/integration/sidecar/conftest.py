@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -41,3 +42,10 @@ def store(
     with Client(target.url, timeout=60) as client:
         client.delete("", prefix=True)
         yield StoreUnderTest(target.url, client, capfd, target.server.name == "etcd")
+
+
+@pytest.fixture
+def become(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Gets the command and the variables that `exec` would start."""
+    monkeypatch.setattr("kvnode.cli.commands.sidecar._become", mock := Mock())
+    return mock

@@ -18,7 +18,6 @@ import pytest
 
 from kvnode import AsyncClient, CallerError, Client, RequestError, UnavailableError, put
 from kvnode.base.backoff import Backoff
-from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.recipes import mirror
 from kvnode.client.recipes.mirror_cache import MirrorCache
 from kvnode.sidecar import rendered_files
@@ -64,7 +63,7 @@ def watching(url: str, check: str = "", reload: str = "", settle: float = 0) -> 
     """Runs the loop of `render --follow` on a client's thread."""
 
     async def start() -> None:
-        feed = await KeyFeed(client._async, b"/app/", "", False)
+        feed = await KeyFeed(client._async, b"/app/", False)
         file = rendered_files.RenderedFiles({OUT: Template("in.j2")}, check, reload, 60, None)
         feed._link.spawn(file.follow(feed, settle))
 
@@ -346,7 +345,7 @@ def test_settling_waits_for_a_pause_but_not_forever(store: StoreUnderTest) -> No
     async def run() -> None:
         async with (
             AsyncClient(store.url, 60) as client,
-            KeyFeed(client, b"/app/", "", False) as feed,
+            KeyFeed(client, b"/app/", False) as feed,
         ):
             feed.take()
             waiting = asyncio.ensure_future(feed.wait_change(600, 600))
@@ -376,21 +375,21 @@ def test_watching_waits_survives_compaction_and_sighup_and_ends_at_sigterm(
         f"{RENDER} --follow --command-timeout 2s --check '{check}'",
     ) as render:
         render.wait_line("waiting for the store")
+        Path("in.j2").write_text('b={{ key("a") }}\n')
         for value in "23":
             store.put({"/app/a": value, "other": ""})
             store.client.compact(store.revision)
             with TcpProxy(target.port, port=port):
                 wait_text("out", f"a={value}\n")
         with TcpProxy(target.port, port=port):
-            OUT.unlink()
             os.kill(render.pid, signal.SIGHUP)
-            wait_text("out", "a=3\n")
+            wait_text("out", "b=3\n")
             store.put({"/app/a": "hang"})
             wait_until(lambda: text_of("pid"), "the check runs")
             os.kill(render.pid, signal.SIGTERM)
             assert render.wait_end() == 0
     assert not alive(int(text_of("pid")))
-    assert (OUT.read_text(), sorted(os.listdir())) == ("a=3\n", ["in.j2", "out", "pid"])
+    assert (OUT.read_text(), sorted(os.listdir())) == ("b=3\n", ["in.j2", "out", "pid"])
 
 
 # --- exec and export ------------------------------------------------------------------------------
@@ -517,13 +516,6 @@ def test_exported_properties(store: StoreUnderTest) -> None:
 # --- the cache ------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def become(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    """Gets the command and the variables that `exec` would start."""
-    monkeypatch.setattr("kvnode.cli.commands.sidecar._become", mock := Mock())
-    return mock
-
-
 def test_the_cache_has_the_last_good_revision_and_its_age(
     store: StoreUnderTest, become: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -597,7 +589,7 @@ def test_a_mirror_starts_stale_and_catches_up(
     store: StoreUnderTest, target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def cached() -> dict[bytes, bytes]:
-        kvs = MirrorCache("cache", b"/app/", parse_endpoints(url)).load().kvs
+        kvs = MirrorCache("cache", b"/app/", [f"127.0.0.1:{port}"]).load().kvs
         return {kv.key: kv.value for kv in kvs}
 
     monkeypatch.setattr(mirror, "SAVE_PAUSE_SECONDS", 600)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import shlex
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -98,7 +99,7 @@ def test_no_flag_is_a_known_synonym_of_another() -> None:
 
 def test_a_name_has_one_meaning() -> None:
     names = [name for _, flag, _ in ROWS for name in re.findall(r"-[a-z-]+", flag)]
-    assert [name for name in names if names.count(name) > 1] == []
+    assert [name for name in names if names.count(name) > 1] == ["--prefix"] * 2  # one, or a list
     assert set(names) & by_spelling(GLOBAL).keys() == {"-w", "--write-out"}
 
 
@@ -168,6 +169,17 @@ def test_all_durations_have_the_same_form() -> None:
                 for wrong in "-1s", "5", "", "9" * 400 + "s":
                     with pytest.raises(ValueError, match="must be"):
                         flag.parse(wrong)
+
+
+def test_a_revision_that_looks_like_a_time_gets_a_note(capsys: pytest.CaptureFixture[str]) -> None:
+    now = datetime.now(UTC).replace(microsecond=0)
+    unix = int(now.timestamp())
+    for flag in OWN_FLAGS["--since"], OWN_FLAGS["--until"], OWN_FLAGS["--at"]:
+        for number in unix, unix * 1000, unix * 10**9, int(f"{now:%Y%m%d%H%M%S}"):
+            assert flag.parse(str(number)) == number
+            assert flag.parse(capsys.readouterr().err.split()[-1]) == now
+        for number in 0, -5, 20270105, 1_000_000_042, 2**63 - 1:
+            assert flag.parse(str(number)) == number and not capsys.readouterr().err
 
 
 def test_a_subcommand_may_follow_flags(bare: Run) -> None:
@@ -248,7 +260,7 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
         ("backup restore --timeline a", "`kvnode backup restore NAME`"),
         ("backup verify --timeline a", "`kvnode backup verify NAME`"),
         ("import - -m a --message b", "--message is given twice"),
-        ("exec --prefix /base/ --prefix /shop/ -- false", "--prefix is given twice"),
+        ("render a b --prefix /base/ --prefix /shop/", "--prefix is given twice"),
         ("render a b --watch", "mean --follow?"),
         ("register a h:1 --interval 1s", "mean --every?"),
         ("backup folder", "--archive PLACE"),

@@ -1,0 +1,1 @@
+"""The tests of kvnode/sidecar/ that need no server."""

@@ -1,0 +1,140 @@
+"""Truth and conversions in a template, and when its files are read."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from kvnode import CallerError
+from kvnode.sidecar import template_files
+from kvnode.sidecar.rendered_files import RenderedFiles
+from kvnode.sidecar.template import Template
+from tests.support.files.pipeline_sources import write_files
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def template(text: str) -> Template:
+    """In `text`, v is the value of the key a."""
+    Path("in.j2").write_text('{% set v = keys()["a"] %}' + text)
+    return Template("in.j2")
+
+
+def render(template: Template, value: str) -> str:
+    kvs = [SimpleNamespace(key=key, value=value.encode()) for key in (b"/p/a", b"/p/b")]
+    return template.render(b"/p/", kvs).decode()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{% if v %}x{% endif %}",
+        "{% if false %}{% elif v | lower %}x{% endif %}",
+        "{% if true and v %}x{% endif %}",
+        "{% for one in [v] if one %}x{% endfor %}",
+        "{% macro m(one) %}{{ 1 if one }}{% endmacro %}{{ m(v) }}",
+        "{{ not v.split(',')[0] }}",
+        "{{ not key('a') | tojson | fromjson }}",
+        "{{ v or 1 }}",
+        "{{ v and 1 }}",
+        "{{ v | default(1, true) }}",
+        "{{ keys().values() | select | list }}",
+        "{{ keys().items() | rejectattr(1) | list }}",
+        "{{ keys().values() | select('eq', false) | list }}",
+        "{{ v == false }}",
+        "{{ true != v }}",
+        "{{ v is false }}",
+        "{% include 'part' %}",
+    ],
+)
+def test_false_text_is_never_true(text: str) -> None:
+    Path("part").write_text("{{ not v }}")
+    made = template(text)
+    for value in "false", "No", "OFF\n", "0":
+        with pytest.raises(CallerError, match=r":1: the text .*`\| bool`.*'/p/a'"):
+            render(made, value)
+    for value in "", "none of these":
+        render(made, value)
+
+
+@pytest.mark.parametrize(
+    ("expression", "value", "result"),
+    [
+        ("1 if v | bool else 2", "False\n", "2"),
+        ("v | bool | int", "on", "1"),
+        ("key('missing', false) | bool", "", "False"),
+        ("v | fromjson | bool", "0", "False"),
+        ("'' or v", "0", "0"),
+        ("v == '0' and v != ''", "0", "True"),
+        ("v | default(1)", "0", "0"),
+        ("[v] | select('ne', '') | list | tojson", "0", '["0"]'),
+        ("v | int", " -010\n", "-10"),
+        ("v | int(base=16)", "0xff", "255"),
+        ("v | float | int", "1.5", "1"),
+    ],
+)
+def test_good_input(expression: str, value: str, result: str) -> None:
+    assert render(template("{{ " + expression + " }}"), value) == result
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("bool", ["", "2", "null"]),
+        ("int", ["", "80 MB", "1.5", "0x10", "1e3"]),
+        ("float", ["", "1,5", "nan", "1e999"]),
+        ("fromjson", ["", "NaN", "[1e999]"]),
+        ("b64decode", ["a", "ä"]),
+    ],
+)
+def test_bad_input_needs_a_default(name: str, values: list[str]) -> None:
+    strict, lenient = template("{{ v | " + name + " }}"), template("{{ v | " + name + "(7) }}")
+    for value in *values, "secret!":
+        with pytest.raises(CallerError, match=r"the value is not .*'/p/a'") as caught:
+            render(strict, value)
+        assert "secret" not in str(caught.value) and render(lenient, value) == "7"
+    with pytest.raises(CallerError, match="'typo' is undefined"):
+        render(template("{{ typo | " + name + "(7) }}"), "")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{% if v %}{% include './sub/part' %}{% endif %}",
+        "{% include ['late', 'sub/part'] %}",
+        "{% extends 'sub/part' %}",
+        "{% include 'sub/' ~ v %}{% include 'late' ignore missing %}",
+    ],
+)
+def test_an_edit_has_no_effect(text: str) -> None:
+    write_files(".", {"sub/part": "{% include 'inner' %}", "inner": "old", "image": b"\xff"})
+    made = template(text)
+    write_files(".", {"in.j2": "half", "inner": "half", "late": "half"})
+    Path("sub/part").unlink()
+    assert render(made, "part") == "old"
+
+
+def test_templates_are_replaced_together(caplog: pytest.LogCaptureFixture) -> None:
+    write_files(".", {"a": "old", "b": "{% include 'part' %}", "part": "old"})
+    files = RenderedFiles({Path(f"{name}.out"): Template(name) for name in "ab"}, "", "", 1, None)
+    for part, result in ("{% if", "old"), ("new", "new"):
+        write_files(".", {"a": "new", "part": part})
+        files.read_templates()
+        assert [render(one, "") for one in files.templates.values()] == [result] * 2
+    assert "part:1" in caplog.text
+
+
+@pytest.mark.parametrize(("limit", "most"), [("ENTRIES", 2), ("BYTES", 3)])
+def test_the_limits_of_a_folder(monkeypatch: pytest.MonkeyPatch, limit: str, most: int) -> None:
+    monkeypatch.setattr(template_files, f"TEMPLATE_FOLDER_{limit}_MAX", most)
+    Path("part").write_text("abc")
+    template("{% include v %}")
+    Path("more").write_text("d")
+    template("{% include 'part' %}")
+    with pytest.raises(CallerError, match="their own folder"):
+        template("{% include v %}")
