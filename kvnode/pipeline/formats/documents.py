@@ -266,7 +266,7 @@ class _YamlParser:
             line = _line_of(event)
             name = self._build(event, depth)
             if isinstance(name, Map | bytes):
-                raise DocumentError(line, "a name must be text; put {{...}} in quotes")
+                raise DocumentError(line, "a name must be text, and text with {{...}} needs quotes")
             tree = self._build(self._next(), depth)
             # Only a bare << merges. In quotes or through an alias, it is an ordinary name.
             is_merge = name == "<<" and isinstance(event, yaml.ScalarEvent) and not event.style

@@ -35,9 +35,17 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
             out.return_to_file(entry.file)
         try:
             name = text.encode(errors="surrogateescape" if depth is None else "strict")
+            if "/" in text and not _is_meant_as_path(entry, entry_depth, shape):
+                out.warn_of_slash(entry)
             _add_entry(entry, folder + name, entry_depth, shape, out)
         except UnicodeEncodeError:
             out.reject(entry.line, "a \\u escape is not a valid character")
+
+
+def _is_meant_as_path(entry: Entry, depth: int | None, shape: Shape) -> bool:
+    """That holds for a whole key, and for a JSON record, which has no other way into a folder."""
+    is_whole_key = depth == 1 and entry.name.startswith("/")
+    return is_whole_key or (depth == shape.json_depth and isinstance(entry.value, Map))
 
 
 def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: Collector) -> None:

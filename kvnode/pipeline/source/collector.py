@@ -10,7 +10,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
@@ -89,6 +89,8 @@ class Collector:
         self.file = -1  # the number of the file that records and problems belong to
         self.layers = Layers()  # all documents, if they are to be merged or checked
         self.layered_files: set[int] = set()  # the numbers of the files in `layers`
+        self.settings_files: set[int] = set()  # those in YAML, JSON, TOML, env or properties
+        self._files_with_slashes: set[int] = set()
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
@@ -183,6 +185,10 @@ class Collector:
         """Notes that a part of the source comes from a pipe."""
         self.contents.piped = True
 
+    def mark_settings(self) -> None:
+        """Notes that the current file has the names of settings, and not whole keys."""
+        self.settings_files.add(self.file)
+
     def mark_revision(self, revision: int) -> None:
         """Notes the revision at which a store was read."""
         self.contents.revision = revision
@@ -219,6 +225,22 @@ class Collector:
     def warn(self, line: int, text: str) -> None:
         """Reports something about input that is accepted."""
         self.contents.warnings.append(str(Problem(self.file_names[self.file], line, text)))
+
+    def warn_of_slash(self, entry: Entry) -> None:
+        """Reports the first name with a slash in each file."""
+        if self.file not in self._files_with_slashes:
+            self._files_with_slashes.add(self.file)
+            self.warn(
+                entry.line,
+                f"the slash in the name {entry.name} makes a folder, so an export gives a nested "
+                "map; to keep such names, store their map as one value with --json-depth, or the "
+                "file with --format files",
+            )
+
+    def add_hint(self, text: str) -> None:
+        """Adds advice to the last problem."""
+        last = self.contents.problems.pop()
+        self.contents.problems.append(replace(last, reason=f"{last.reason}; {text}"))
 
     def finish(self) -> SourceContents:
         """Returns all that was collected. Errors: SourceError."""

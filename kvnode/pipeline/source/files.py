@@ -31,6 +31,8 @@ _STDIN = "-"
 _BUFFER_BYTES = 256 << 10
 _EMPTY = re.compile(rb"(?:\s|#[^\r\n]*|---|null)*+")
 """What a program without any data writes, perhaps below a comment."""
+_TEMPLATE = re.compile(rb"\{\{[^{}]++\}\}|\{%[^{}%]++%\}")
+"""An action of a Go template, as Traefik and Helm run them, or of Jinja."""
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
 FORMATS = ("jsonl", *_TREES, "env", "properties", "files", *_DUMPS)
@@ -155,6 +157,18 @@ def _read_options(path: str) -> Shape:
     return make_shape(options)
 
 
+def _template_remark(data: bytes) -> str:
+    """Returns advice if a file seems to be a template, or ""."""
+    found = _TEMPLATE.search(data)
+    if not found:
+        return ""
+    line = data.count(b"\n", 0, found.start()) + 1
+    return (
+        f"line {line} looks like a Go or Jinja template. kvnode does not run it, and Traefik runs "
+        "templates only in its own files; unless your program expects it, import the rendered file"
+    )
+
+
 class _FileReader:
     def __init__(self, files: Files, shape: Shape, out: Collector) -> None:
         self._files = files
@@ -191,14 +205,26 @@ class _FileReader:
             if out.record_count == count_before:
                 out.mark_empty(b"")
         else:
-            data = data.removeprefix(detection.BOM)
-            with out.parsing(data):
-                self._parse(data, format, name)
+            self._read_text(data.removeprefix(detection.BOM), format, name)
 
-    def _parse(self, data: bytes, format: str, name: str) -> None:
+    def _read_text(self, data: bytes, format: str, name: str) -> None:
         out = self._out
         if not self._files.format and format in ("yaml", "json"):
             format = detection.by_content(data) or format
+        problems_before = len(out.contents.problems)
+        with out.parsing(data):
+            self._parse(data, format, name)
+        if format in _DUMPS:
+            return
+        out.mark_settings()
+        if remark := _template_remark(data):
+            if len(out.contents.problems) > problems_before:
+                out.add_hint(remark)
+            else:
+                out.warn(0, remark)
+
+    def _parse(self, data: bytes, format: str, name: str) -> None:
+        out = self._out
         stem = name.rpartition(".")[0].removesuffix("/")
         if self._shape.file_names is False:
             stem = ""
@@ -280,4 +306,6 @@ class _FileReader:
                 assignments.read_properties(data, b"", scratch)
             elif format == "jsonl":
                 jsonl.check_syntax(data, scratch)
+        if scratch.contents.problems and (remark := _template_remark(data)):
+            scratch.add_hint(remark)
         self._out.add_problems_of(scratch)

@@ -17,6 +17,7 @@ from kvnode.pipeline.keys import Exclusions, as_folder
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
+from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.store_reader import open_reader
@@ -66,6 +67,7 @@ def read_source(
     )
     _read(source, exclusions, out)
     contents = out.finish()
+    contents.warnings.extend(collision_warnings(out))
     if validator is not None:
         check_schema(validator, out)
     return contents

@@ -1,0 +1,86 @@
+"""Input that is imported as it is, but may not do what its author expects."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kvnode.pipeline import Files, SourceError, validate
+from tests.support.files.pipeline_sources import write_files
+from tests.support.paths import ROOT
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize("override", [False, True])
+@pytest.mark.parametrize(
+    ("name", "text", "effect"),
+    [
+        ("b.yml", "server.max-size: secret", "`kvnode exec` refuses"),
+        ("b.properties", "server.max_size=secret", "`kvnode exec` refuses"),
+        ("b.env", "SERVER_MAX_SIZE=secret", "`kvnode exec` refuses"),
+        ("b.yml", "server: {maxSize: secret}", "Spring reads only one"),
+    ],
+)
+def test_names_that_collide(name: str, text: str, effect: str, override: bool) -> None:
+    write_files(".", {"a.yml": "server:\n  max-size: 1", name: text})
+    found = validate(["a.yml", name], prefix="/p", override=override)
+    [warning] = found.warnings
+    assert found.keys == 2 and warning.startswith(f"{name}:1: /p/") and "secret" not in warning
+    assert "collides with /p/server/max-size from a.yml:2" in warning and effect in warning
+
+
+@pytest.mark.parametrize(("count", "last"), [(20, "same way"), (22, "2 more names collide")])
+def test_many_collisions(count: int, last: str) -> None:
+    Path("a.yml").write_text("".join(f"a.{n}: 1\na_{n}: 1\n" for n in range(count)))
+    assert validate("a.yml").warnings[-1].endswith(last)
+
+
+@pytest.mark.parametrize("override", [False, True])
+def test_a_name_with_a_slash(override: bool) -> None:
+    Path("a.yml").write_text("labels:\n  example.org/team: a\n  example.org/tier: b\n/p/whole: 1")
+    [warning] = validate("a.yml", override=override).warnings
+    assert warning.startswith("a.yml:2: the slash in the name example.org/team")
+    for advice in {"json_depth": 1}, {"format": "files"}:
+        assert not validate(Files("a.yml", **advice)).warnings
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.yml", 'rule: Host(`{{ env "secret" }}`)'),
+        ("a.yml", "router{{ $i }}: 1"),
+        ("a.toml", "rule = '{{ .secret }}'"),
+    ],
+)
+def test_a_template_that_parses(name: str, text: str) -> None:
+    Path(name).write_text(f"\n{text}")
+    [warning] = validate(name).warnings
+    assert "line 2 looks like a Go" in warning and "secret" not in warning
+    assert not validate(Files(name, format="files")).warnings
+
+
+@pytest.mark.parametrize("format", [None, "files"])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.yml", "http:\n  {{range $i := until 3}}\n  a: 1\n  {{end}}"),
+        ("a.yml", 'a: 1\nport: {{ env "PORT" }}'),
+        ("a.toml", "[http]\n{{- if true }}\na = 1\n{{ end }}"),
+    ],
+)
+def test_a_template_that_does_not_parse(name: str, text: str, format: str | None) -> None:
+    Path(name).write_text(text)
+    with pytest.raises(SourceError, match="line 2 looks like a Go"):
+        validate(Files(name, format=format))
+
+
+def test_ordinary_input_gets_no_warning() -> None:
+    rows = '{"key": "a/b", "value": "{{ x }}"}\n{"key": "a.b", "value": ""}'
+    write_files("c", {"rows.jsonl": rows, "eu/a.json": '{"a":{"b":[{"c/d":{}}]}}'})
+    for folder in "c", *(ROOT / "examples" / name for name in ("dns", "shop", "traefik")):
+        assert not validate(folder).warnings
