@@ -1,7 +1,7 @@
 """Fetches and builds pinned versions of third-party clients, and caches them in build/clients.
 
-The sources are in tests/ecosystem/{go,go_old,coredns,python,node,java,rust}. The tests in this
-folder and tests/faults/processes/test_clientv3_kill.py run the results.
+The sources are in tests/ecosystem/{go,go_old,coredns,python,node,java,spring,rust}.
+The tests in this folder and tests/faults/processes/test_clientv3_kill.py run the results.
 
 Invariants:
 1. A program is rebuilt only when its files or its tool's version change. A stamp file holds their
@@ -222,11 +222,11 @@ def go_binding(program: str, folder: Path) -> Path:
     return folder / "program"
 
 
-def java() -> list[str]:
-    """Builds the Java suite and returns the command that runs it."""
+def java(name: str, main_class: str) -> list[str]:
+    """Builds the Java program in the folder `name`, and returns the command that runs it."""
     machine, compiler, maven = tool("java"), tool("javac"), tool("mvn")
     version = build([compiler, "-version"], HERE)
-    source = HERE / "java"
+    source = HERE / name
 
     def make(folder: Path) -> None:
         paths = folder / "classpath"
@@ -248,6 +248,7 @@ def java() -> list[str]:
                 "--release",
                 "17",
                 "-Xlint:all,-processing",
+                "-parameters",
                 "-cp",
                 paths.read_text(),
                 "-d",
@@ -257,8 +258,13 @@ def java() -> list[str]:
             folder,
         )
 
-    folder = cached("java", source, version, make)
-    return [machine, "-cp", f"{folder / 'classes'}:{(folder / 'classpath').read_text()}", "Suite"]
+    folder = cached(name, source, version, make)
+    return [
+        machine,
+        "-cp",
+        f"{folder / 'classes'}:{(folder / 'classpath').read_text()}",
+        main_class,
+    ]
 
 
 def _cargo() -> tuple[str, str]:
