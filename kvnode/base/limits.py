@@ -121,3 +121,7 @@ CONSOLE_PREVIEW_BYTES = 2 * MIB  # values that are read for the previews of one 
 CONSOLE_SCAN_KEYS = 20_000  # this and the next end one step of a search
 CONSOLE_SCAN_BYTES = 16 * MIB
 CONSOLE_LEASES_MAX = 1000  # searched for locks; also the keys shown for one lease
+
+# `kvnode cert`
+CA_VALID_DAYS = 3650  # no other certificate may last longer
+COMMON_NAME_BYTES_MAX = 64  # RFC 5280

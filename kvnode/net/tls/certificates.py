@@ -14,7 +14,6 @@ serial number, regardless of the list's signer and age.
 from __future__ import annotations
 
 import datetime
-import ipaddress
 import logging
 import os
 import re
@@ -28,7 +27,6 @@ from typing import Any, TypeVar
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from OpenSSL import SSL
 
@@ -40,6 +38,7 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
 from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, subject_of
+from kvnode.net.tls.issuing import alternative_names, encode_key, new_key
 from kvnode.net.tls.transport import (
     CertificateError,
     TlsError,
@@ -76,7 +75,7 @@ def _files(options: TlsOptions) -> dict[str, str]:
     return {kind: path for kind, path in named.items() if path}
 
 
-def _certificates_in(path: str) -> list[x509.Certificate]:
+def certificates_in(path: str) -> list[x509.Certificate]:
     """Returns the certificates in a PEM file, or none for "". Errors: OSError, ConfigError."""
     try:
         return x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
@@ -88,7 +87,7 @@ def expiries_of(options: TlsOptions) -> dict[str, float]:
     """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
     Errors: OSError, ConfigError."""
     return {
-        kind: min(one.not_valid_after_utc.timestamp() for one in _certificates_in(path))
+        kind: min(one.not_valid_after_utc.timestamp() for one in certificates_in(path))
         for kind, path in _files(options).items()
         if kind in ("server", "ca", "client")
     }
@@ -242,9 +241,9 @@ class Certificates:
         """Yields the reasons why others would refuse this node's certificate, with remedies."""
         path = self.options.cert_file
         ca_file = self.options.trusted_ca_file
-        issuers = set(map(issuer_of, _certificates_in(path)))
+        issuers = set(map(issuer_of, certificates_in(path)))
         # Clients may trust a CA that this node does not know. Then only the chain is checked.
-        known = not issuers.isdisjoint(map(subject_of, _certificates_in(ca_file)))
+        known = not issuers.isdisjoint(map(subject_of, certificates_in(ca_file)))
         context = self._new_context()
         require_certificate(context, ca_file if known else path)
         if error := _rehearse(context, self._new_context()):
@@ -253,7 +252,7 @@ class Certificates:
     def ambiguous_authorities(self) -> Iterator[str]:
         """Yields a warning if OpenSSL may select the wrong CA for others' certificates."""
         path = self.options.trusted_ca_file
-        names = [subject_of(one) for one in set(_certificates_in(path))]
+        names = [subject_of(one) for one in set(certificates_in(path))]
         if len(set(names)) < len(names):
             yield (
                 f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
@@ -331,8 +330,8 @@ def check_separation(clients: TlsOptions, members: TlsOptions) -> None:
         )
         return
     pairs = product(
-        _certificates_in(members.trusted_ca_file),
-        _certificates_in(clients.trusted_ca_file if clients.used else ""),
+        certificates_in(members.trusted_ca_file),
+        certificates_in(clients.trusted_ca_file if clients.used else ""),
     )
     if any(starmap(_vouches_for, pairs)):
         log.warning(
@@ -359,7 +358,7 @@ class SeparationWarning:
             return
         if (state := file_state(self.path)) != self.file_state:
             with suppress(OSError, ConfigError):  # the gateways report a file that can't be used
-                self.authorities = _certificates_in(self.path)
+                self.authorities = certificates_in(self.path)
                 self.file_state = state
         if any(starmap(_have_same_key, product(chain, self.authorities))):
             self.may_warn = False
@@ -415,7 +414,7 @@ def self_signed(options: TlsOptions) -> None:
     os.makedirs(os.path.dirname(cert), mode=0o700, exist_ok=True)
     addresses = [parse_url(url, SCHEMES) for url in options.urls]
     hosts = {"localhost" if address.is_unix else address.host for address in addresses}
-    secret = ec.generate_private_key(ec.SECP256R1())
+    secret = new_key()
     subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvnode")])
     years = datetime.timedelta(days=365 * options.validity_years)
     certificate = (
@@ -428,21 +427,11 @@ def self_signed(options: TlsOptions) -> None:
         .not_valid_after(now + years)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-        .add_extension(x509.SubjectAlternativeName(map(_name_of, sorted(hosts))), critical=False)
+        .add_extension(alternative_names(hosts), critical=False)
         .sign(secret, hashes.SHA256())
     )
-    pem = serialization.Encoding.PEM
-    private = secret.private_bytes(
-        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    for path, data in ((key, private), (cert, certificate.public_bytes(pem))):
+    public = certificate.public_bytes(serialization.Encoding.PEM)
+    for path, data in ((key, encode_key(secret)), (cert, public)):
         with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as out:
             out.write(data)
     log.warning("created a self-signed certificate: %s", cert)
-
-
-def _name_of(host: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)

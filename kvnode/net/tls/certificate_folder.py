@@ -1,0 +1,218 @@
+"""The folder in which `kvnode cert` keeps two CAs, and the certificates that they have signed.
+
+    ca.crt, ca.key              the CA of the client port
+    peer-ca.crt, peer-ca.key    the CA of the peer port
+    members/NAME/               server.crt, peer.crt, their keys, and copies of both CAs' .crt
+    users/NAME/                 client.crt, its key, and a copy of ca.crt
+
+Invariants:
+  1. No key is overwritten, not even by two runs at once.
+  2. Nothing is written until all certificates have been signed.
+  3. A key is durable before its certificate. So a second run finishes an interrupted one.
+  4. Only a certificate that this folder's CA has signed is replaced.
+  5. A user's certificate can't act as a member, and a member's can't log in as a user.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from kvnode.base.connections.peer_certificate import common_name
+from kvnode.base.errors import ConfigError
+from kvnode.base.files.atomic_file import atomic_file, sync_and_close
+from kvnode.base.files.safe_paths import locate
+from kvnode.base.limits import CA_VALID_DAYS
+from kvnode.net.tls.certificate_names import names_of
+from kvnode.net.tls.certificates import certificates_in
+from kvnode.net.tls.issuing import Authority, PrivateKey, encode_key, new_key
+
+
+class _Kind(NamedTuple):
+    """A kind of certificate. In its `pattern`, the star is the name of a member or a user."""
+
+    pattern: str
+    ca: str
+    uses: tuple[x509.ObjectIdentifier, ...]
+
+
+_SERVER = _Kind("members/*/server.crt", "ca", (ExtendedKeyUsageOID.SERVER_AUTH,))
+_CLIENT = _Kind("users/*/client.crt", "ca", (ExtendedKeyUsageOID.CLIENT_AUTH,))
+_PEER = _Kind("members/*/peer.crt", "peer-ca", _SERVER.uses + _CLIENT.uses)
+_KINDS = (_SERVER, _PEER, _CLIENT)
+
+
+class Outcome(NamedTuple):
+    """What happens to a certificate."""
+
+    action: str
+    """It is "created", "renewed", "replaced" or "kept"."""
+    path: Path
+    certificate: x509.Certificate
+
+
+class CertificateFolder:
+    """Collects changes until `write`. New certificates of members and users last for `valid_for`.
+
+    Names must be valid file names. All methods may raise ConfigError and OSError.
+    """
+
+    def __init__(self, path: Path, valid_for: timedelta) -> None:
+        self._path = path
+        self._now = datetime.now(UTC)
+        self._end = self._now + valid_for
+        self._authorities: dict[str, Authority] = {}
+        self._new_keys: dict[Path, PrivateKey] = {}
+        self._outcomes: dict[Path, Outcome] = {}
+
+    def add_member(self, name: str, hosts: set[str]) -> None:
+        """Creates what a member lacks, and the CAs if this is the first member."""
+        for kind in (_SERVER, _PEER):
+            is_unused = not any(self._files(one) for one in _KINDS if one.ca == kind.ca)
+            if is_unused and not self._ca_path(kind.ca).exists():
+                self._key_for(self._ca_path(kind.ca), may_create=True)
+            self._add(kind, name, hosts)
+
+    def add_user(self, name: str) -> None:
+        """Creates what a user lacks. It creates no CA, because no member would trust that."""
+        self._add(_CLIENT, name, set())
+
+    def renew(self, names: Collection[str]) -> None:
+        """Renews the certificates of these members and users. Without names, it renews all of
+        them and the CAs. It needs no keys but those of the CAs."""
+        found = {path: kind for kind in _KINDS for path in self._files(kind)}
+        unknown = sorted(set(names) - {path.parent.name for path in found})
+        if unknown or not found:
+            raise ConfigError(f"{self._path} has no member or user {', '.join(unknown)}".rstrip())
+        for path, kind in found.items():
+            if names and path.parent.name not in names:
+                continue
+            authority = self._authority(kind.ca, renew=not names)
+            old = self._read_own(path, kind.ca)
+            name = common_name(names_of(old))
+            if name != path.parent.name or _uses_of(old) != kind.uses:
+                raise ConfigError(f"{path} was made for another name or purpose: remove it")
+            new = authority.sign(name, old.public_key(), hosts_of(old), kind.uses, self._end)
+            self._outcomes[path] = Outcome("renewed", path, new)
+
+    def write(self) -> Iterator[Outcome]:
+        """Writes the changes, and yields each certificate once it is durable."""
+        for path, key in self._new_keys.items():
+            _write_key(path, key)
+        for outcome in self._outcomes.values():
+            if outcome.action != "kept":
+                _write_public(outcome.path, outcome.certificate.public_bytes(Encoding.PEM))
+            yield outcome
+        for kind in _KINDS:
+            if kind.ca in self._authorities:
+                original = self._ca_path(kind.ca)
+                for path in self._files(kind):
+                    _write_public(path.with_name(original.name), original.read_bytes())
+
+    def _files(self, kind: _Kind) -> list[Path]:
+        return sorted(self._path.glob(kind.pattern))
+
+    def _ca_path(self, ca: str) -> Path:
+        return self._path / f"{ca}.crt"
+
+    def _add(self, kind: _Kind, name: str, hosts: set[str]) -> None:
+        authority = self._authority(kind.ca)
+        path = self._path / kind.pattern.replace("*", name)
+        key = self._key_for(path, may_create=True).public_key()
+        new = authority.sign(name, key, hosts, kind.uses, self._end)
+        outcome = Outcome("created", path, new)
+        if path.exists():
+            old = self._read_own(path, kind.ca)
+            # The extensions have the hosts, and the ID of the key.
+            is_same = (old.subject, *old.extensions) == (new.subject, *new.extensions)
+            if is_same and old.not_valid_after_utc > self._now:
+                outcome = Outcome("kept", path, old)
+            else:
+                outcome = Outcome("replaced", path, new)
+        self._outcomes[path] = outcome
+
+    def _authority(self, ca: str, renew: bool = False) -> Authority:
+        """Loads a CA once. Even without `renew`, it is renewed if it would expire too early."""
+        if ca not in self._authorities:
+            path = self._ca_path(ca)
+            self._authorities[ca] = Authority(ca, self._key_for(path, may_create=False))
+            old = self._read_own(path, ca) if path.exists() else None
+            if old is None or renew or old.not_valid_after_utc < self._end:
+                new = self._authorities[ca].sign_itself(self._now + timedelta(days=CA_VALID_DAYS))
+                self._outcomes[path] = Outcome("renewed" if old else "created", path, new)
+        return self._authorities[ca]
+
+    def _key_for(self, certificate_path: Path, may_create: bool) -> PrivateKey:
+        path = certificate_path.with_suffix(".key")
+        if path not in self._new_keys:
+            if os.path.lexists(path):
+                return _read_key(path)
+            if not may_create:
+                raise ConfigError(
+                    f"the CA's key {path} is missing: put it back, or check --certs-dir. "
+                    "New CAs are created only in a new folder, with --members"
+                )
+            self._new_keys[path] = new_key()
+        return self._new_keys[path]
+
+    def _read_own(self, path: Path, ca: str) -> x509.Certificate:
+        certificate, *others = certificates_in(str(path))
+        if others or not self._authorities[ca].has_signed(certificate):
+            raise ConfigError(
+                f"{path} was not made by `kvnode cert` with {self._path / ca}.key: "
+                "put the right files back, or name a new folder with --certs-dir"
+            )
+        return certificate
+
+
+def hosts_of(certificate: x509.Certificate) -> set[str]:
+    """Returns the host names and IP addresses in a certificate. Errors: ValueError."""
+    return {host for _, host in names_of(certificate)["subjectAltName"]}
+
+
+def _uses_of(certificate: x509.Certificate) -> tuple[x509.ObjectIdentifier, ...]:
+    values = (extension.value for extension in certificate.extensions)
+    return next((tuple(one) for one in values if isinstance(one, x509.ExtendedKeyUsage)), ())
+
+
+def _read_key(path: Path) -> PrivateKey:
+    try:
+        key = load_pem_private_key(path.read_bytes(), password=None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        key = None
+    if not isinstance(key, PrivateKey):
+        raise ConfigError(
+            f"{path} is not an unencrypted ECDSA key, and is never overwritten: move it away, "
+            "or name a new folder with --certs-dir"
+        )
+    return key
+
+
+def _write_key(path: Path, key: PrivateKey) -> None:
+    with locate(path, follow_last=False, make_folders=True) as place:
+        fd = place.open(os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+        try:
+            with open(fd, "wb") as file:
+                file.write(encode_key(key))
+                sync_and_close(file)
+        except BaseException:
+            os.unlink(place.name, dir_fd=place.folder)
+            raise
+        place.sync_folder()
+
+
+def _write_public(path: Path, data: bytes) -> None:
+    old = path.read_bytes() if path.exists() else b""
+    if b"PRIVATE KEY" in old:  # some programs want both in one file
+        raise ConfigError(f"{path} holds a key, so it is not overwritten: move it away")
+    if old != data:
+        with atomic_file(path, shared=True, keep_access=True, mode=0o644) as file:
+            file.write(data)
