@@ -231,6 +231,14 @@ def login(args: Args) -> tuple[str, str]:
     return name, password
 
 
+def acting_user(args: Args) -> str:
+    """Returns the user of the login, the token or the certificate, or "" if that is unknown."""
+    from kvnode.client.reads.readable_keys import user_name
+
+    name, _ = login(args)
+    return name or user_name(setting(args, "auth_jwt_token", ""), setting(args, "cert", ""))
+
+
 def credentials(args: Args) -> Credentials:
     """Returns the TLS and CURVE settings."""
     from kvnode.client.credentials import Credentials

@@ -95,6 +95,12 @@ def prefix_end(prefix: bytes) -> bytes:
     return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else b"\0"
 
 
+def as_folder(prefix: Data) -> bytes:
+    """Adds the final slash that a prefix lacks, so that /app never includes /app2/x."""
+    prefix = as_bytes(prefix)
+    return prefix + b"/" if prefix and not prefix.endswith(b"/") else prefix
+
+
 def prefix_range(prefix: Data) -> tuple[bytes, bytes]:
     """Returns (key, range_end) for all keys with a prefix. An empty prefix matches all keys."""
     key = as_bytes(prefix)

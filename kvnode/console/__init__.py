@@ -8,7 +8,7 @@ docs/guides/use-the-console.md.
     history            revisions, undoing and sizes, through kvnode.pipeline
     cluster, traffic   the members, and the charts from their metrics
     leases             leases and locks
-    access, key_names  which keys the user may read; how the page spells a key
+    access             which keys the user may read
     text_checks        matching for searches, and the check of JSON and YAML
     open_browser       opens the page
     static/            the page: app.js routes to the views, and api.js calls this server

@@ -6,69 +6,21 @@ a folder that the user's roles cover. The store still checks every request.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from contextlib import suppress
 from math import inf
-from pathlib import Path
-from typing import Any, NamedTuple
-
-import jwt
-from cryptography import x509
+from typing import Any
 
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError, UnavailableError
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
+from kvnode.client.reads.readable_keys import EVERYTHING, KeySpan, granted_spans, within
 
 Json = dict[str, Any]
-NO_END = b"\0"
 PROBE_SECONDS = 3.0
 _PROBES_MAX = 3
 _FAR_FUTURE = (1 << 63) - 1
-
-
-class KeySpan(NamedTuple):
-    """The keys in [start, end). As in etcd's API, the end may be NO_END."""
-
-    start: bytes
-    end: bytes
-
-    @classmethod
-    def of_key(cls, key: bytes) -> KeySpan:
-        return cls(key, key + b"\0")
-
-    def ends_after(self, key: bytes) -> bool:
-        return self.end == NO_END or key < self.end
-
-
-EVERYTHING = KeySpan(*prefix_range(b""))
-
-
-def _end_order(end: bytes) -> tuple[bool, bytes]:
-    return end == NO_END, end
-
-
-def merge(spans: Iterable[KeySpan]) -> list[KeySpan]:
-    """Returns sorted spans that cover the same keys, and that neither touch nor overlap."""
-    merged: list[KeySpan] = []
-    for span in sorted(spans):
-        if merged and (merged[-1].ends_after(span.start) or merged[-1].end == span.start):
-            merged[-1] = KeySpan(merged[-1].start, max(merged[-1].end, span.end, key=_end_order))
-        else:
-            merged.append(span)
-    return merged
-
-
-def user_name(token: str, certificate_path: str) -> str:
-    """Returns the user that a JWT or a certificate names, or "". A simple token names nobody."""
-    with suppress(jwt.InvalidTokenError, OSError, ValueError, IndexError):
-        if token:
-            claims = jwt.decode(token.strip(), options={"verify_signature": False})
-            return str(claims.get("username", ""))
-        subject = x509.load_pem_x509_certificate(Path(certificate_path).read_bytes()).subject
-        return str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
-    return ""
 
 
 class ReadAccess:
@@ -112,11 +64,7 @@ class ReadAccess:
             self._readable = self._look_up()
             self._is_known = True
         first, end = prefix_range(prefix)
-        parts = (
-            KeySpan(max(first, start, span.start), min(end, span.end, key=_end_order))
-            for span in self._readable
-        )
-        return [part for part in parts if part.ends_after(part.start)]
+        return within(self._readable, KeySpan(max(first, start), end))
 
     def covers(self, prefix: bytes) -> bool:
         """Returns whether all keys with a prefix are readable."""
@@ -147,14 +95,7 @@ class ReadAccess:
             if error.code != Code.PERMISSION_DENIED:
                 raise
             if self._user:  # without a name, each folder just has to be tried
-                return merge(
-                    KeySpan(grant.key, grant.range_end)
-                    if grant.range_end
-                    else KeySpan.of_key(grant.key)
-                    for role in self._client.user_get(self._user).roles
-                    for grant in self._client.role_get(role).permissions
-                    if grant.type != "WRITE"
-                )
+                return granted_spans(self._client, self._user)
         return [EVERYTHING]
 
 

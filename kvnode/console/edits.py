@@ -14,12 +14,12 @@ from typing import Literal
 from kvnode.base.codes import Code
 from kvnode.base.errors import AppliedError, CallerError, RequestError
 from kvnode.base.limits import PUBLISH_CHANGES_MAX
+from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import Condition, Operation, RangeGuard
 from kvnode.console import text_checks
 from kvnode.console.access import Json
-from kvnode.console.key_names import Key, name_of
 from kvnode.console.keys import with_value
 
 _TOO_LARGE = "this change is too large to carry a message; make it without one"

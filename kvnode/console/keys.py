@@ -7,31 +7,23 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import partial
 from itertools import groupby, islice
-from typing import NamedTuple
 
 from kvnode.base import limits
+from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.client import Client
-from kvnode.client.messages import prefix_end
+from kvnode.client.reads.folders import FolderEntry, folder_entries
+from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.client.results import KeyValue, RangeResult, Stamp
 from kvnode.console import text_checks
-from kvnode.console.access import Json, KeySpan, ReadAccess, maybe_unchanged
-from kvnode.console.key_names import Key, name_of
+from kvnode.console.access import Json, ReadAccess, maybe_unchanged
 from kvnode.pipeline import stamp_text
 from kvnode.pipeline.store_reader import StoreReader
 
 FIRST = Key(b"")
 _PREVIEW_BYTES = 200
 _PREVIEWS_PER_READ = 10
-
-
-class _FolderEntry(NamedTuple):
-    """A key of a folder, or a subfolder. For a subfolder, `stored` is None."""
-
-    key: bytes
-    stored: KeyValue | None
-    keys: int
 
 
 class KeyBrowser:
@@ -49,12 +41,11 @@ class KeyBrowser:
         if unchanged:
             return unchanged
         count, revision = self._count(spans)
-        parts = (
-            part
-            for span in self._access.spans(path, start)
-            for part in self._entries(path, span, revision)
-        )
-        entries = list(islice(_join(parts), limits.CONSOLE_PAGE_ENTRIES + 1))
+        read = partial(self._client.range, revision=revision, serializable=True, stamps=True)
+        # One more entry starts the next page, and the key after it shows that it is complete.
+        page_keys = limits.CONSOLE_PAGE_ENTRIES + 2
+        found = folder_entries(read, path, self._access.spans(path, start), page_keys)
+        entries = list(islice(found, limits.CONSOLE_PAGE_ENTRIES + 1))
         page = entries[: limits.CONSOLE_PAGE_ENTRIES]
         rest = entries[limits.CONSOLE_PAGE_ENTRIES :]
         previews = self._previews(page, revision) if values else {}
@@ -117,38 +108,7 @@ class KeyBrowser:
             revision = revision or found.revision
         return count, revision
 
-    def _entries(self, folder: bytes, span: KeySpan, revision: int) -> Iterator[_FolderEntry]:
-        """Yields the entries of a folder within a span, in parts. It skips over large subfolders.
-
-        Each response counts the keys up to the end of the span. So the difference between two
-        responses is the number of keys that were skipped.
-        """
-
-        def read(start: bytes, limit: int) -> RangeResult:
-            return self._client.range(
-                start,
-                span.end,
-                limit=limit,
-                revision=revision,
-                keys_only=True,
-                serializable=True,
-                stamps=True,
-            )
-
-        page = read(span.start, limits.CONSOLE_PAGE_ENTRIES + 2)
-        while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
-            yield from entries
-            last = entries[-1]
-            unread = page.count - len(page.kvs)
-            start = last.key + b"\0" if last.stored else prefix_end(last.key)
-            if not unread or not span.ends_after(start):
-                yield last._replace(keys=unread)
-                return
-            # Read few keys while most of them belong to subfolders.
-            page = read(start, min(2 * len(entries), limits.CONSOLE_PAGE_ENTRIES))
-            yield last._replace(keys=unread - page.count)
-
-    def _previews(self, page: list[_FolderEntry], revision: int) -> dict[bytes, Json]:
+    def _previews(self, page: list[FolderEntry], revision: int) -> dict[bytes, Json]:
         """Returns the start of each key's value. It stops early if the values are large."""
         previews: dict[bytes, Json] = {}
         reader = StoreReader(self._client, revision, serializable=True)
@@ -160,20 +120,6 @@ class KeyBrowser:
                     return previews
                 previews |= {key: _preview(one.value) for key, one in reader.find(keys).items()}
         return previews
-
-
-def _entry_of(folder: bytes, stored: KeyValue) -> _FolderEntry:
-    slash = stored.key.find(b"/", len(folder))
-    if slash < 0:
-        return _FolderEntry(stored.key, stored, keys=1)
-    return _FolderEntry(stored.key[: slash + 1], stored=None, keys=1)
-
-
-def _join(parts: Iterator[_FolderEntry]) -> Iterator[_FolderEntry]:
-    """Adds up the neighbouring parts of each subfolder."""
-    for _, group in groupby(parts, lambda part: part.key):
-        first, *others = group
-        yield first._replace(keys=first.keys + sum(part.keys for part in others))
 
 
 def describe_stamp(stamp: Stamp | None) -> Json | None:
@@ -197,7 +143,7 @@ def _describe(stored: KeyValue) -> Json:
     }
 
 
-def _describe_entry(entry: _FolderEntry, previews: dict[bytes, Json]) -> Json:
+def _describe_entry(entry: FolderEntry, previews: dict[bytes, Json]) -> Json:
     if entry.stored is None:
         return {"path": name_of(entry.key), "count": entry.keys}
     return _describe(entry.stored) | previews.get(entry.key, {})

@@ -18,10 +18,10 @@ from kvnode.base.limits import (
     CONSOLE_SCAN_BYTES,
     CONSOLE_SCAN_KEYS,
 )
+from kvnode.base.text.key_names import name_of
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, TimeToLiveResult
 from kvnode.console.access import Json, ReadAccess
-from kvnode.console.key_names import name_of
 from kvnode.pipeline.store_reader import StoreReader
 
 _KEYS_PER_LEASE = 5

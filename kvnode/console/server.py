@@ -38,13 +38,13 @@ from starlette.types import Message, Receive, Scope, Send
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
 from kvnode.base.limits import MIB
+from kvnode.base.text.key_names import Key, key_of
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.console.access import Json, ReadAccess
 from kvnode.console.cluster import ClusterRoutes
 from kvnode.console.edits import EditRoutes
 from kvnode.console.history import HistoryRoutes
-from kvnode.console.key_names import Key, key_of
 from kvnode.console.keys import KeyBrowser
 from kvnode.console.leases import LeaseRoutes
 

@@ -9,12 +9,6 @@ from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import OptionError, one_line
 
 
-def as_folder(prefix: Data) -> bytes:
-    """Adds the final slash that a prefix lacks, so that /app never includes /app2/x."""
-    prefix = as_bytes(prefix)
-    return prefix + b"/" if prefix and not prefix.endswith(b"/") else prefix
-
-
 def key_below(prefix: bytes, name: bytes) -> bytes:
     """Returns the key for a name in a source. `prefix` is empty or ends with a slash.
 
@@ -83,3 +77,9 @@ def common_length(first: Sequence[object], second: Sequence[object]) -> int:
         if one != other:
             return index
     return min(len(first), len(second))
+
+
+def common_folder(first: bytes, last: bytes) -> bytes:
+    """Returns the deepest folder that holds both keys, or b"" if there is none."""
+    common = first[: common_length(first, last)]
+    return common[: common.rfind(b"/") + 1]

@@ -34,17 +34,14 @@ def ui(args: Args) -> None:
     It works with kvnode and etcd, and runs until you press Ctrl-C. The address that it prints has a
     secret token. Anybody on this machine who knows it can act as your user.
     """
-    from kvnode.console import access, open_browser, server
+    from kvnode.console import open_browser, server
 
     credentials = global_flags.credentials(args)
     connect = partial(global_flags.connect, args, timeout=_CALL_SECONDS)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with ExitStack() as stack:
         listener = stack.enter_context(server.listen(args.port))
-        user, _ = global_flags.login(args)
-        if not user:
-            token = global_flags.setting(args, "auth_jwt_token", "")
-            user = access.user_name(token, credentials.cert)
+        user = global_flags.acting_user(args)
         console = stack.enter_context(server.Console(connect, credentials, user, args.read_only))
         try:
             console.check()  # a wrong password ends the command

@@ -11,7 +11,7 @@ from kvnode.base.errors import reason_of
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data
+from kvnode.client.messages import Data, as_folder
 from kvnode.client.results import Stamp
 from kvnode.pipeline.changes import (
     Action,
@@ -30,7 +30,7 @@ from kvnode.pipeline.errors import (
     check_switches,
     check_when,
 )
-from kvnode.pipeline.keys import Exclusions, as_folder, printable
+from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.comparison import Comparison, Target
 from kvnode.pipeline.planning.deletion_limits import MaxDeletes, check_limit, check_prune
 from kvnode.pipeline.planning.empty_files import check_empty_files, empty_file_warnings

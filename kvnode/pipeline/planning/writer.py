@@ -37,7 +37,7 @@ from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
 from kvnode.pipeline.changes import Change, ChangeSetDigest, Result, Summary, count_changes
 from kvnode.pipeline.errors import ConflictError, PipelineError
-from kvnode.pipeline.keys import Exclusions, common_length
+from kvnode.pipeline.keys import Exclusions, common_folder
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
 from kvnode.pipeline.progress import Progress
@@ -91,8 +91,6 @@ class ChangeWriter:
             self._finished = True
             revisions = sorted(self._revisions)
             first, last = min(self._outer_keys, default=b""), max(self._outer_keys, default=b"")
-            common = first[: common_length(first, last)]
-            common_folder = common[: common.rfind(b"/") + 1]
             return Result(
                 **vars(deepcopy(self.written)),
                 unchanged=unchanged,
@@ -100,7 +98,7 @@ class ChangeWriter:
                 revisions=revisions,
                 revision=revisions[-1] if revisions else comparison.revision,
                 previous_revision=revisions[0] - 1 if revisions else comparison.revision,
-                prefix=prefix or common_folder,
+                prefix=prefix or common_folder(first, last),
                 digest=self._digest.text(self._identity),
                 message_lost=bool(self._message and revisions and not self._can_publish),
             )

@@ -19,13 +19,13 @@ from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data
+from kvnode.client.messages import Data, as_folder
 from kvnode.pipeline.errors import OptionError, PipelineError
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.assignments import encode_env, encode_properties
 from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.formats.jsonl import encode_line
-from kvnode.pipeline.keys import Exclusions, as_folder, key_below, printable
+from kvnode.pipeline.keys import Exclusions, key_below, printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast

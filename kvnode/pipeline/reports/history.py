@@ -12,11 +12,11 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError
 from kvnode.base.text.times import When, just_before
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_bytes, key_range
+from kvnode.client.messages import Data, as_bytes, as_folder, key_range
 from kvnode.client.results import Event, KeyValue, Stamp
 from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
-from kvnode.pipeline.keys import Exclusions, as_folder, common_length
+from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime

@@ -9,7 +9,8 @@ import jwt
 import pytest
 
 from kvnode import Client, Credentials
-from kvnode.console.access import KeySpan, ReadAccess, merge, user_name
+from kvnode.client.reads.readable_keys import KeySpan, merge, user_name
+from kvnode.console.access import ReadAccess
 from kvnode.console.leases import LeaseRoutes
 from tests.support.servers.authority import Authority
 from tests.support.servers.console import WAIT_SECONDS, Console

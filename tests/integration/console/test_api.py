@@ -12,8 +12,8 @@ import pytest
 from kvnode import Client, Code, RequestError, delete, put
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
+from kvnode.base.text.key_names import name_of
 from kvnode.base.wire import protos
-from kvnode.console.key_names import name_of
 from tests.support.servers.console import Console
 from tests.support.waiting import wait_until
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from kvnode import Client
+from kvnode.base.text.key_names import Key
 from kvnode.client.results import RangeResult
 from kvnode.console.access import ReadAccess
-from kvnode.console.key_names import Key
 from kvnode.console.keys import KeyBrowser
 from tests.support.servers.console import WAIT_SECONDS, fill
 

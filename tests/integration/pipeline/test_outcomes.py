@@ -18,10 +18,10 @@ import pytest
 import kvnode
 from kvnode import AppliedError, Client, RequestError, UncertainError, pipeline
 from kvnode.base.codes import Code
+from kvnode.base.text.key_names import Key
 from kvnode.cli.main import run
 from kvnode.console.access import ReadAccess
 from kvnode.console.history import HistoryRoutes
-from kvnode.console.key_names import Key
 from kvnode.pipeline import spool
 from tests.integration.pipeline.losses import WAIT_SECONDS, Loss, losing
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store

@@ -1,12 +1,12 @@
-r"""How the page spells a key: as text that a person can read and type, and that loses no byte.
+r"""How the console and `kvnode ls` spell a key: as readable text that loses no byte.
 
 A backslash is doubled. Whatever a reader could not see is written as \xNN for each byte:
   - bytes that are not UTF-8, and characters that are blank or have no width;
   - a space, unless it stands alone between two other characters;
   - accents that are not in Unicode's usual form, NFC. They look exactly like those that are.
 
-The slash never changes, and each part between slashes is spelled by itself. So the page can split a
-name into folders.
+The slash never changes, and each part between slashes is spelled by itself. So a name can be split
+into folders.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NewType
 from unicodedata import combining, is_normalized
 
 Key = NewType("Key", bytes)
-"""A parameter of this type arrives as a name. Other bytes, such as values, travel as base64."""
+"""In the console, such a parameter arrives as a name. Other bytes travel as base64."""
 
 _UNSEEN = re.compile(
     r"(?<![^/ ]) | (?![^/ ])"
@@ -40,7 +40,9 @@ def key_of(name: str) -> Key:
     def unescape(escape: re.Match[bytes]) -> bytes:
         return bytes([int(escape[1], 16)]) if escape[1] else b"\\"
 
-    return Key(re.sub(rb"\\(?:\\|x([0-9a-fA-F]{2}))", unescape, name.encode()))
+    return Key(
+        re.sub(rb"\\(?:\\|x([0-9a-fA-F]{2}))", unescape, name.encode(errors="surrogateescape"))
+    )
 
 
 def _spell_part(part: str) -> str:

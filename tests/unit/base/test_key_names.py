@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.console.key_names import key_of, name_of
+from kvnode.base.text.key_names import key_of, name_of
 
 PARTS = st.sampled_from([b"\\", b"x", b"41", b"/", b" ", *map(str.encode, "\u202eée\u0301\u3164")])
 

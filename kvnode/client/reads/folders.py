@@ -1,0 +1,70 @@
+"""Lists one level of a folder. Callers: the console, `kvnode ls`.
+
+Invariant: an entry costs at most about one read, however many keys it holds. No value is read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import groupby
+from typing import NamedTuple
+
+from kvnode.client.messages import prefix_end
+from kvnode.client.reads.readable_keys import KeySpan
+from kvnode.client.results import KeyValue, RangeResult
+
+
+class FolderEntry(NamedTuple):
+    """A key of a folder, or a subfolder. For a subfolder, `stored` is None."""
+
+    key: bytes
+    stored: KeyValue | None
+    keys: int
+
+
+def folder_entries(
+    read: Callable[..., RangeResult], folder: bytes, spans: list[KeySpan], page_keys: int
+) -> Iterator[FolderEntry]:
+    """Yields the entries of a folder in order. `folder` is empty or ends with a slash.
+
+    read: `Client.range` at a fixed revision. Its errors are passed on.
+    spans: the parts of the folder to look at, in order.
+    page_keys: the most keys in one read.
+    """
+    return _join(part for span in spans for part in _parts(read, folder, span, page_keys))
+
+
+def _parts(
+    read: Callable[..., RangeResult], folder: bytes, span: KeySpan, page_keys: int
+) -> Iterator[FolderEntry]:
+    """Yields the entries of a folder within a span, in parts. It skips over large subfolders.
+
+    Each response counts the keys up to the end of the span. So the difference between two
+    responses is the number of keys that were skipped.
+    """
+    page = read(*span, limit=page_keys, keys_only=True)
+    while entries := list(_join(_entry_of(folder, stored) for stored in page.kvs)):
+        yield from entries
+        last = entries[-1]
+        unread = page.count - len(page.kvs)
+        start = last.key + b"\0" if last.stored else prefix_end(last.key)
+        if not unread or not span.ends_after(start):
+            yield last._replace(keys=unread)
+            return
+        # Read few keys while most of them belong to subfolders.
+        page = read(start, span.end, limit=min(2 * len(entries), page_keys), keys_only=True)
+        yield last._replace(keys=unread - page.count)
+
+
+def _entry_of(folder: bytes, stored: KeyValue) -> FolderEntry:
+    slash = stored.key.find(b"/", len(folder))
+    if slash < 0:
+        return FolderEntry(stored.key, stored, keys=1)
+    return FolderEntry(stored.key[: slash + 1], stored=None, keys=1)
+
+
+def _join(parts: Iterator[FolderEntry]) -> Iterator[FolderEntry]:
+    """Adds up the neighbouring parts of each subfolder."""
+    for _, group in groupby(parts, lambda part: part.key):
+        first, *others = group
+        yield first._replace(keys=first.keys + sum(part.keys for part in others))

@@ -1,0 +1,86 @@
+"""Finds the keys that a user may read. Callers: the console, `kvnode ls`.
+
+A store refuses a whole range if one key in it is forbidden. So they read a folder in parts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from kvnode.client.client import Client
+from kvnode.client.messages import prefix_range
+
+NO_END = b"\0"
+
+
+class KeySpan(NamedTuple):
+    """The keys in [start, end). As in etcd's API, the end may be NO_END."""
+
+    start: bytes
+    end: bytes
+
+    @classmethod
+    def of_key(cls, key: bytes) -> KeySpan:
+        return cls(key, key + b"\0")
+
+    def ends_after(self, key: bytes) -> bool:
+        return self.end == NO_END or key < self.end
+
+
+EVERYTHING = KeySpan(*prefix_range(b""))
+
+
+def _end_order(end: bytes) -> tuple[bool, bytes]:
+    return end == NO_END, end
+
+
+def merge(spans: Iterable[KeySpan]) -> list[KeySpan]:
+    """Returns sorted spans that cover the same keys, and that neither touch nor overlap."""
+    merged: list[KeySpan] = []
+    for span in sorted(spans):
+        if merged and (merged[-1].ends_after(span.start) or merged[-1].end == span.start):
+            merged[-1] = KeySpan(merged[-1].start, max(merged[-1].end, span.end, key=_end_order))
+        else:
+            merged.append(span)
+    return merged
+
+
+def within(spans: list[KeySpan], outer: KeySpan) -> list[KeySpan]:
+    """Returns the parts of the spans that lie in `outer`."""
+    parts = (
+        KeySpan(max(outer.start, span.start), min(outer.end, span.end, key=_end_order))
+        for span in spans
+    )
+    return [part for part in parts if part.ends_after(part.start)]
+
+
+def granted_spans(client: Client, user: str) -> list[KeySpan]:
+    """Returns what the roles of a user allow to read, in order. Errors: the client's."""
+    return merge(
+        KeySpan(grant.key, grant.range_end) if grant.range_end else KeySpan.of_key(grant.key)
+        for role in client.user_get(user).roles
+        for grant in client.role_get(role).permissions
+        if grant.type != "WRITE"
+    )
+
+
+def user_name(token: str, certificate_path: str) -> str:
+    """Returns the user that a JWT or a certificate names, or "". A simple token names nobody.
+
+    It also returns "" if neither the extra `server` nor `ui` is installed.
+    """
+    try:
+        import jwt
+        from cryptography import x509
+    except ImportError:
+        return ""
+    with suppress(jwt.InvalidTokenError, OSError, ValueError, IndexError):
+        if token:
+            claims = jwt.decode(token.strip(), options={"verify_signature": False})
+            return str(claims.get("username", ""))
+        with open(certificate_path, "rb") as file:
+            subject = x509.load_pem_x509_certificate(file.read()).subject
+        return str(subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)[0].value)
+    return ""
