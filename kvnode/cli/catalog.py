@@ -8,6 +8,7 @@ from kvnode.cli.flags import Command
 _TABLE = """
 Key-value
   get         etcdctl.kv:get          Reads a key, or a range of keys
+  ls          commands.ls:ls          Lists the keys and subfolders of a folder
   put         etcdctl.kv:put          Writes a key
   del         etcdctl.kv:delete       Deletes a key, or a range of keys
   txn         etcdctl.txn:txn         Compares keys, then reads or writes, in one step
@@ -50,6 +51,7 @@ Cluster
 
 Authentication
   auth     etcdctl.auth:auth     Enables or disables authentication
+  cert     commands.cert:cert    Creates and renews certificates for TLS
   role     etcdctl.auth:role     Manages roles and their permissions
   user     etcdctl.auth:user     Manages users and their roles
   session  etcdctl.auth:session  Ends the sessions of native clients

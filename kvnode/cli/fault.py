@@ -85,7 +85,8 @@ def status_for(error: Exception) -> int:
 def hint_for(error: Exception) -> str:
     """Returns the next step to take after an error from the client, or "" if there is none."""
     if isinstance(error, RequestError):
-        return _HINTS.get(error.code, "")
+        is_too_large = "received message larger than max" in error.text  # gRPC's limit has no code
+        return _HINTS.get(Code.REQUEST_TOO_LARGE if is_too_large else error.code, "")
     if isinstance(error, AppliedError):
         return "don't repeat the command; `kvnode get KEY --rev N` reads a key at revision N"
     if isinstance(error, UncertainError):

@@ -146,12 +146,29 @@ def number(
             value = int(text)
         except ValueError:
             raise ValueError("invalid syntax: give a whole number without a unit") from None
-        if not least <= value <= most:
-            bound = f"least {least}" if value < least else f"most {most}"
-            raise ValueError(f"value out of range: give at {bound}")
-        return value
+        return _in_range(value, least, most)
 
     return Flag(names, help, default, metavar="INT", parse=parse)
+
+
+def size(
+    names: str, help: str, default: int | None = None, least: int = 0, most: int = INT64_MAX
+) -> Flag:
+    """Returns a flag that accepts a size such as 4096, 256Mi or 1.5GiB. Its value is in bytes."""
+
+    def parse(text: str) -> int:
+        from kvnode.config.option_parsers import parse_size  # few command lines need it
+
+        return _in_range(parse_size(text), least, most)
+
+    return Flag(names, help, default, metavar="BYTES", parse=parse)
+
+
+def _in_range(value: int, least: int, most: int) -> int:
+    if not least <= value <= most:
+        bound = f"least {least}" if value < least else f"most {most}"
+        raise ValueError(f"value out of range: give at {bound}")
+    return value
 
 
 def parse_seconds(text: str, allow_zero: bool = False) -> float:
@@ -284,8 +301,9 @@ class Command(NamedTuple):
         from kvnode.cli.flag_suggestions import other_form, suggest_flag
 
         typed = word.partition("=")[0]  # the rest may be a password
-        if hint := other_form(name, typed.lstrip("-")):
+        if advice := other_form(name, typed.lstrip("-")):
             meant = ""
+            hint = advice
         else:
             names = [flag[2:] for flag in (*flags, "--help") if flag.startswith("--")]
             meant = suggest_flag(typed.lstrip("-"), names)
@@ -294,7 +312,7 @@ class Command(NamedTuple):
             return UsageFault(f"unknown flag: {typed}{meant}", hint=hint)
         if word[1].isdigit():
             hint = "put -- before an argument that starts with a dash"
-        elif not meant or "-- COMMAND" in self.usage:
+        elif not (meant or advice) or "-- COMMAND" in self.usage:
             hint += "; put -- before arguments that start with a dash"
         return UsageFault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
 

@@ -27,7 +27,7 @@ WIDTH = 80
 _NAME_WIDTH_MAX = 24  # a longer name gets a line of its own
 _FIRST_WEEK = {
     "Run a store": ("serve", "status", "backup"),
-    "Work with keys": ("put", "get", "del", "watch", "ui"),
+    "Work with keys": ("put", "get", "ls", "del", "ui"),
     "Publish files, and undo mistakes": ("diff", "import", "history", "revert", "rollback"),
 }
 _MORE = """\

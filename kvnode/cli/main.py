@@ -42,19 +42,6 @@ from kvnode.cli.global_flags import GLOBAL
 from kvnode.cli.output.stdio import discard_output, report
 
 _HELP_COMMANDS = ("help", *HELP_FLAGS, "-help")
-_SYNONYMS = {
-    "set": "put",
-    "ls": "get list",
-    "list": "get",
-    "create": "add grant",
-    "log": "history",
-    "health": "endpoint",
-    "restore": "snapshot backup",
-    "start": "serve",
-    "undo": "revert",
-    **dict.fromkeys(("rm", "remove", "delete"), "del delete remove revoke"),
-}
-"""What other programs call a command, and the commands that may be meant."""
 _WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user", "role", "auth"}
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
 
@@ -71,7 +58,7 @@ def run(arguments: Sequence[str], program: str = "kvnode") -> int:
         if name in _HELP_COMMANDS:
             status = _help(words)
         else:
-            name = _pick(name, COMMANDS, "kvnode")
+            name = _pick(name, COMMANDS)
             status = _run(name, words)
         sys.stdout.flush()
         return status
@@ -111,7 +98,7 @@ def _help(words: list[str]) -> int:
     elif words == ["--all"]:
         sys.stdout.write(all_commands())
     else:
-        return _run(_pick(words[0], COMMANDS, "kvnode"), ["--help", *words[1:]])
+        return _run(_pick(words[0], COMMANDS), ["--help", *words[1:]])
     return 0
 
 
@@ -150,7 +137,7 @@ def _dispatch(name: str, words: list[str]) -> int:
         if is_own(name) and not wants_help:  # as in `upgrade --finish`
             raise Fault(f"`kvnode {name}` needs a command: {' or '.join(found)}", EXIT_ARGS)
         raise HelpRequest(name)
-    word = _pick(words.pop(at), found, f"kvnode {name}")
+    word = _pick(words.pop(at), found, name)
     return found[word](f"{name} {word}", words)
 
 
@@ -236,18 +223,19 @@ def _command_at(
     return at if at < len(words) else None
 
 
-def _pick(word: str, names: Collection[str], where: str) -> str:
-    """Returns the name that equals `word`, or the only name that starts with it."""
+def _pick(word: str, names: Collection[str], group: str = "") -> str:
+    """Returns the name that equals `word`, or the only name that starts with it.
+
+    `names` are the commands, or the subcommands of a `group` such as "lease".
+    """
     if word in names:
         return word
     found = [name for name in names if name.startswith(word)]
     if len(found) == 1:
         return found[0]
-    from kvnode.base.text.suggestions import suggest
+    from kvnode.cli.command_suggestions import unknown_command
 
-    found = found or [name for name in _SYNONYMS.get(word, "").split() if name in names]
-    meant = f"; did you mean {' or '.join(found)}?" if found and word else suggest(word, names)
-    raise UsageFault(f'unknown command "{word}" for "{where}"{meant}', hint=f"see `{where} --help`")
+    raise unknown_command(word, names, group)
 
 
 def _fail(what: str, hint: str, status: int) -> int:

@@ -53,15 +53,16 @@ def parse_flag(value: object) -> bool:
     return BOOLEANS[text]
 
 
-_SIZE = re.compile(r"(\S+?)\s*([KMGkmg])[iI]?[bB]?")
+_SIZE = re.compile(r"(\S+?)\s*([KMGTPkmgtp])[iI]?[bB]?")
 _DECIMAL = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
-_UNIT_BYTES = {"B": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
+_UNIT_BYTES = {"B": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40, "P": 1 << 50}
 
 
 def parse_size(value: object) -> int:
     """Parses a number of bytes, or a size such as 64MiB, 256Mi or 1.5G.
 
-    K, M and G are powers of 1024. A fraction of a byte is rounded up, because 0 often means "off".
+    K, M, G, T and P are powers of 1024. A fraction of a byte is rounded up, because 0 often
+    means "off".
     """
     match = _SIZE.fullmatch(value) if isinstance(value, str) else None
     number, unit = match.groups() if match else (value, "B")

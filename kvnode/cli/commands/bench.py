@@ -28,11 +28,11 @@ from kvnode.cli.flags import (
     positional,
     refuse_both,
     seconds,
+    size,
     switch,
 )
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report, write_line
-from kvnode.config.option_parsers import parse_size
 
 if TYPE_CHECKING:
     from kvnode.loadgen.prefix_sandbox import PrefixSandbox
@@ -47,10 +47,6 @@ def _duration(names: str, help: str) -> Flag:
     return seconds(names, help, default=None, allow_zero=True)
 
 
-def _size(names: str, help: str) -> Flag:
-    return Flag(names, help, default=None, metavar="BYTES", parse=parse_size)
-
-
 _FIELDS = {
     "clients": number("clients", "Requests in flight, at most", default=None, least=1),
     "conns": number(
@@ -60,12 +56,12 @@ _FIELDS = {
     "total": number("total", "Send this many requests, without a warm-up", default=None, least=1),
     "duration": _duration("duration", "How long each measurement lasts"),
     "warm_up": _duration("warm-up", "How long the load runs before each measurement"),
-    "max_written": _size("max-written", "End a measurement when it has written this much"),
+    "max_written": size("max-written", "End a measurement when it has written this much"),
     "nodes": number("kubernetes-nodes", "Nodes of the Kubernetes cluster", default=None, least=1),
     "seed": number("seed", "Seed for the choice of requests and keys", default=None, least=0),
     "count": number("key-space-size", "Number of keys", default=None, least=1),
-    "key_size": _size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
-    "value_size": _size("val-size", "Size of the values"),
+    "key_size": size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
+    "value_size": size("val-size", "Size of the values"),
     "txn_ops": number("txn-ops", "Puts per transaction", default=None, least=1),
     "limit": number("limit", "Keys per range, or per page of a list", default=None, least=0),
     "keys_only": switch("keys-only", "Read keys without their values", default=None),

@@ -16,6 +16,7 @@ from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
 from kvnode.cli.global_flags import COMMAND_SECONDS, client_command, connect, output
 from kvnode.cli.output.stdio import report, write_line
+from kvnode.cli.terminal_notes import note_if_folder, note_undo, warn_if_dropped
 from kvnode.client import messages
 from kvnode.client.client import Client
 from kvnode.client.results import DeleteResult, PutResult, RangeResult
@@ -75,7 +76,7 @@ def get(args: Args) -> None:
     kvnode get greeting --at 2h
 
     A missing key prints nothing, and is not an error. With RANGE_END, it reads the keys from KEY up
-    to, but not including, RANGE_END. `--prefix ""` reads all keys.
+    to, but not including, RANGE_END. `--prefix ""` reads all keys. `kvnode ls` lists a folder.
     """
     options = _range_options(args)
     out = output(args, unsupported=["table"])
@@ -83,6 +84,8 @@ def get(args: Args) -> None:
         raise Fault("print-value-only is only for `--write-out=simple`", EXIT_ARGS)
     with connect(args) as client:
         response = _stream(client, options) if args.stream else client.range(**options)
+        if not response.count:
+            note_if_folder(args, client, "get", options["key"], options["range_end"])
     if args.count_only:
         out.show(response, str(response.count))
     else:
@@ -117,6 +120,7 @@ def _range_options(args: Args) -> dict[str, Any]:
     refuse_both(args, "keys-only", "count-only")
     serializable = is_serializable(args.consistency)
     key, end = _range_of(args)
+    warn_if_dropped(args, 2, "`kvnode get KEY RANGE_END` reads a range, and not a list of keys")
     order, target = _sort_options(args)
     for what, low, high in (
         ("Create", args.min_create_rev, args.max_create_rev),
@@ -225,6 +229,7 @@ def _put_options(args: Args, value: bytes) -> dict[str, Any]:
         raise Fault("put command needs only 1 argument when 'ignore-value' is set", EXIT_ARGS)
     if len(found) > 1:
         value = os.fsencode(found[1])
+        warn_if_dropped(args, 2, 'a value with spaces needs quotes: `kvnode put KEY "two words"`')
     elif not value and not args.ignore_value:
         raise Fault(_PUT_USAGE, EXIT_ARGS, 'an empty value is written as kvnode put KEY ""')
     return {
@@ -265,8 +270,8 @@ def delete(args: Args) -> None:
     # Delete the keys from a up to, but not including, f
     kvnode del a f --range
 
-    End a prefix with a slash: `--prefix /shop` also deletes /shop2/a. After a mistake, `kvnode
-    history` shows the revision, and `kvnode revert` brings the keys back.
+    End a prefix with a slash: `--prefix /shop` also deletes /shop2/a. On a terminal, it prints the
+    `kvnode revert` that brings the keys back. Otherwise `kvnode history` shows the revision.
     """
     options = _del_options(args)
     body = messages.delete_range_request(**options)
@@ -278,6 +283,10 @@ def delete(args: Args) -> None:
             lambda: DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)),
         )
         out.show(response, out.delete)
+        if response.deleted:
+            note_undo(args, client, options["key"], options["range_end"], response)
+        else:
+            note_if_folder(args, client, "del", options["key"], options["range_end"])
 
 
 def del_body(args: Args) -> bytes:

@@ -20,6 +20,7 @@ from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.formats import quote
 from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import report, write_line
+from kvnode.cli.terminal_notes import warn_if_dropped
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
@@ -56,6 +57,7 @@ def watch(args: Args) -> None:
     """
     out = output(args, unsupported=["table", "protobuf"])
     if args.interactive:
+        warn_if_dropped(args, 0, "with --interactive, type a line such as: watch KEY")
         _interactive(args, out)
         return
     span, words = _range_and_command(args)

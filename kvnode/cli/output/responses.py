@@ -22,12 +22,11 @@ class Output:
     """The values of -w and --hex. Raises Fault for a format that is unknown or `unsupported`."""
 
     def __init__(self, name: str, as_hex: bool, unsupported: Collection[str] = ()) -> None:
+        hint = f"use -w {' or '.join(one for one in FORMATS if one not in unsupported)}"
         if name not in FORMATS:
-            raise UsageFault(
-                "unsupported output format", EXIT_FEATURE, f"use -w {' or '.join(FORMATS)}"
-            )
+            raise UsageFault("unsupported output format", EXIT_FEATURE, hint)
         if name in unsupported:
-            raise UsageFault(f"{name} not supported as output format", EXIT_FEATURE)
+            raise UsageFault(f"{name} not supported as output format", EXIT_FEATURE, hint)
         self.name = name
         self.hex = as_hex
 

@@ -19,6 +19,11 @@ def report(text: str, hint: str = "") -> None:
     sys.stderr.write(hide_passwords(f"{text}\nHint: {hint}\n" if hint else f"{text}\n"))
 
 
+def is_terminal() -> bool:
+    """Returns whether both outputs go to a terminal, so that no script reads either of them."""
+    return sys.stdout.isatty() and sys.stderr.isatty()
+
+
 def discard_output() -> None:
     """Sends the rest of standard output to /dev/null, after a write to it has failed."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

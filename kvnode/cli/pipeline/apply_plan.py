@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args
+from kvnode.cli.pipeline.undo_hint import undo_command
 
 if TYPE_CHECKING:
     from kvnode.cli.pipeline.display import Display
@@ -24,7 +25,6 @@ def safeguard_options(args: Args) -> dict[str, Any]:
 
 def apply_plan(args: Args, plan: Plan, display: Display) -> None:
     """Writes a plan, and prints what was written, also after a failure. Errors: Fault."""
-    from kvnode.cli.pipeline.undo_hint import undo_command
     from kvnode.pipeline import PartialWriteError, UnknownOutcomeError
 
     safeguards = safeguard_options(args)
@@ -54,4 +54,7 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
         signal.signal(signal.SIGTERM, handler)
         result = plan.result
         if result and (succeeded or result.total or result.unknown):
-            display.result(result, undo_command(args, result))
+            undo = undo_command(
+                args, result.revisions, result.prefix, result.digest, atomic=not args.no_atomic
+            )
+            display.result(result, undo if result.total else None)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import sys
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
+from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, when
 from kvnode.cli.global_flags import client_command
+from kvnode.cli.output.responses import FORMATS
 from kvnode.cli.pipeline.flags import LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
 from kvnode.cli.pipeline.resources import open_cluster_or_archive
 
@@ -46,6 +48,10 @@ def export(args: Args) -> None:
     """
     from kvnode import pipeline
 
+    if args.write_out and args.write_out not in FORMATS:
+        raise Fault(
+            "-w formats only the summary", EXIT_ARGS, "choose with --format, as in --format yaml"
+        )
     bar_would_mix_with_data = args.output == "-" and sys.stdout.isatty()
     with open_cluster_or_archive(args, allows_bar=not bar_would_mix_with_data) as (store, display):
         exported = pipeline.export(

@@ -7,7 +7,7 @@ import re
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, Flag, choice, number, switch, when
+from kvnode.cli.flags import Args, Flag, choice, number, size, switch, when
 from kvnode.cli.message_flag import MESSAGE
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 
@@ -94,7 +94,7 @@ FILE_FLAGS = (
     switch("allow-links", "Follow links that lead out of the source"),
     switch("override", "Merge later files over earlier ones, as Helm does"),
     Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),
-    number(
+    size(
         "max-record-bytes",
         f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
         default=REQUEST_BYTES_DEFAULT,

@@ -266,7 +266,15 @@ def _source_faults(args: Args) -> Iterator[None]:
     except SourceError as error:
         unreadable = any(problem.unreadable for problem in error.problems)
         hint = ""
-        if not all(path == "-" or os.path.exists(path) for path in args.positional):
+        missing = [path for path in args.positional if path != "-" and not os.path.exists(path)]
+        if any(path.isdigit() for path in missing):
+            hint = (
+                "the arguments are files; `kvnode diff --at REVISION` shows what has changed "
+                "since then, and `kvnode history --since FIRST --until LAST` lists a span"
+            )
+        elif missing and args.prefix:
+            hint = "the arguments are files or folders on this machine"
+        elif missing:
             hint = "the arguments are files; name a folder of keys with --prefix PREFIX"
         elif any(path.endswith("plan") for path in args.positional):
             hint = "`kvnode import --plan FILE` publishes a saved plan"

@@ -1,4 +1,7 @@
-"""Builds the command that undoes a write, as one line for a shell. Caller: apply_plan."""
+"""Builds commands that a user can paste into a shell, above all the one that undoes a write.
+
+Callers: apply_plan, terminal_notes.
+"""
 
 from __future__ import annotations
 
@@ -8,22 +11,27 @@ from collections.abc import Iterable
 
 from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import GLOBAL
-from kvnode.pipeline import Result
-from kvnode.pipeline.errors import one_line
 
 _LEFT_OUT = ("password", "auth_jwt_token", "write_out")
 
 
-def undo_command(args: Args, result: Result) -> str | None:
-    """Returns the revert for a result, with the same connection flags but without secrets."""
-    if not result.total:
-        return None
-    words = ["kvnode", "revert", *_as_ranges(result.revisions)]
-    if result.prefix and b"\0" not in result.prefix:  # no argument can hold a NUL
-        words += ["--prefix", os.fsdecode(result.prefix)]
-    if args.no_atomic:
+def undo_command(
+    args: Args, revisions: list[int], prefix: bytes, digest: str, *, atomic: bool
+) -> str:
+    """Returns the revert for some revisions. `prefix` and `digest` may be empty."""
+    words = ["revert", *_as_ranges(revisions)]
+    if prefix and b"\0" not in prefix:  # no argument can hold a NUL
+        words += ["--prefix", os.fsdecode(prefix)]
+    if not atomic:
         words.append("--no-atomic")
-    words += ["--digest", result.digest]
+    if digest:
+        words += ["--digest", digest]
+    return command_line(args, *words)
+
+
+def command_line(args: Args, *arguments: str) -> str:
+    """Returns `kvnode ARGUMENTS` with the connection flags of `args`, but without secrets."""
+    words = ["kvnode", *arguments]
     for flag in GLOBAL:
         value = getattr(args, flag.name)
         if value is not None and flag.name not in _LEFT_OUT:
@@ -45,7 +53,7 @@ def _as_ranges(revisions: Iterable[int]) -> list[str]:
 
 def _quote(word: str) -> str:
     """A word that a terminal or a CI runner would obey gets the shell's escapes: $'a\\012b'."""
-    if one_line(word) == word:
+    if word.isprintable() and "##" not in word:
         return shlex.quote(word)
     escaped = (
         chr(byte) if bytes([byte]).isalnum() or byte in b"/.-_=" else f"\\{byte:03o}"

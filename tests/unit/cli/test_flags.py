@@ -14,6 +14,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flag_suggestions import MEANINGS
 from kvnode.cli.flags import Args, Flag, by_spelling, is_own
 from kvnode.cli.global_flags import GLOBAL
+from kvnode.config.options import OPTIONS
 from tests.support.clients.commands import Run
 from tests.support.paths import ROOT
 
@@ -91,6 +92,8 @@ def test_no_flag_is_a_known_synonym_of_another() -> None:
         "format",
         "output",
         "nodes",
+        "members",
+        "duration",
         "target",
     }
     assert {guess for guess in MEANINGS if f"--{guess}" in OWN_FLAGS} == with_own_concept
@@ -170,6 +173,15 @@ def test_all_durations_have_the_same_form() -> None:
                         flag.parse(wrong)
 
 
+def test_all_sizes_have_the_same_form() -> None:
+    is_size = re.compile(r"-(bytes|written|key-size|val-size)$").search
+    parsers = [flag.parse for name, flag in OWN_FLAGS.items() if is_size(name)]
+    parsers += [option.parse for name, option in OPTIONS.items() if is_size(name)]
+    assert {(parse("1.5MiB"), parse("256Ki")) for parse in parsers} == {(3 << 19, 256 << 10)}
+    for parse in OWN_FLAGS["--max-written"].parse, OPTIONS["quota-backend-bytes"].parse:
+        assert [*map(parse, ("1TiB", "1.5GiB", "256Mi"))] == [1 << 40, 3 << 29, 1 << 28]
+
+
 def test_a_subcommand_may_follow_flags(bare: Run) -> None:
     for typed, name in {
         "backup --archive a list": "backup list",
@@ -235,6 +247,7 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
         ("diff - --exclude '[a]'", "only wildcard"),
         ("blame --rev 3", "mean --at?"),
         ("export --to a.yml", "mean --output?"),
+        ("export -w yaml", "--format yaml"),
         ("export --format csv", "use --format"),
         ("import --from h:1", "mean --source-endpoints?"),
         ("import --from-key a", "mean --source-key?"),
@@ -285,6 +298,7 @@ def test_a_wrong_guess_gets_the_right_form(bare: Run, typed: str, advice: str) -
         ("del a --recursive", 1, "mean --prefix?"),
         ("watch a --since 5m", 1, "mean --rev?"),
         ("snapshot restore a --at 5m", 128, "`kvnode backup restore"),
+        ("diff 2 4 --prefix /shop/", 2, "--at REVISION"),
         ("diff shop/", 2, "--prefix PREFIX"),
     ],
 )

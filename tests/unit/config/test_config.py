@@ -305,7 +305,7 @@ def test_unknown_keys_in_a_file_cause_a_warning(tmp_path: Path) -> None:
         f'{file}: unknown key "nam" is ignored; did you mean name?',
         f'{file}: unknown key "3" is ignored',
         f'{file}: unknown key "client-transport-security: ca-file" is ignored; '
-        "did you mean cert-file?",
+        "did you mean trusted-ca-file?",
     ]
 
 

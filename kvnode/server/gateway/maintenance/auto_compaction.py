@@ -73,7 +73,7 @@ class HistoryMeter:
 
 
 async def compact_periodically(mode: str, kept: float, member: LocalMember) -> None:
-    """Run until cancelled. `mode` and `kept` come from the --auto-compaction flags."""
+    """Run until cancelled. `mode` and `kept` come from the --auto-compaction-* flags."""
     now = asyncio.get_running_loop().time
     codes: asyncio.Queue[int] = asyncio.Queue()
 

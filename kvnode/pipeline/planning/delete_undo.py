@@ -1,0 +1,67 @@
+"""Finds the arguments of the revert that undoes a plain delete. Caller: `kvnode del`.
+
+It reads the old values afterwards, from the history. So the delete is the same request as ever.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from kvnode.base import limits
+from kvnode.client.client import Client
+from kvnode.client.messages import prefix_end, prefix_range
+from kvnode.client.results import DeleteResult
+from kvnode.pipeline.changes import Change, ChangeSetDigest
+from kvnode.pipeline.keys import common_folder
+from kvnode.pipeline.store_reader import StoreReader
+
+
+class DeleteUndo(NamedTuple):
+    prefix: bytes
+    digest: str
+    """It is empty if the delete was too large to read back."""
+    atomic: bool
+
+
+def undo_of_delete(client: Client, key: bytes, range_end: bytes, done: DeleteResult) -> DeleteUndo:
+    """`done` is the response to a delete of that range, which has deleted at least one key.
+
+    Errors: CompactedReadError, and the client's, also if this user could not run the revert.
+    """
+    changes = None
+    if done.deleted <= limits.PUBLISH_CHANGES_MAX:
+        changes = _maybe_read_back(StoreReader(client, done.revision - 1), key, range_end)
+    if not changes:
+        last = key if range_end == prefix_end(key) else range_end
+        return DeleteUndo(common_folder(key, last), digest="", atomic=False)
+
+    folder = common_folder(changes[0].key, changes[-1].key)
+    client.range(*prefix_range(folder), count_only=True)  # a revert needs to read all of it
+    store = client.store_identity()
+    digest = ChangeSetDigest()
+    digest.add(done.revision, changes)
+    is_kvnode = bool(store.now_ms)
+    return DeleteUndo(folder, digest.text(store), atomic=is_kvnode or _fits_a_txn(changes))
+
+
+def _maybe_read_back(reader: StoreReader[Client], key: bytes, end: bytes) -> list[Change] | None:
+    """Returns the deletion of each key in the range, or None if no atomic write could hold them."""
+    changes = []
+    size = 0
+    for page in reader.pages(key, end):
+        deletions = [Change(stored.key, None, stored.value) for stored in page]
+        size += _size(deletions)
+        if size > limits.PUBLISH_BYTES_MAX:
+            return None
+        changes += deletions
+    return changes
+
+
+def _fits_a_txn(changes: list[Change]) -> bool:
+    """etcd needs a Txn, which has each key twice. This assumes its default limits."""
+    is_short = len(changes) <= limits.TXN_OPS_DEFAULT
+    return is_short and 2 * _size(changes) <= limits.REQUEST_BYTES_DEFAULT
+
+
+def _size(deletions: list[Change]) -> int:
+    return sum(len(one.key) + len(one.previous or b"") for one in deletions)
