@@ -6,7 +6,7 @@ set -eu
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
     mkfs.ext4:e2fsprogs chromium:chromium nginx:nginx age:age zstd:zstd curl:curl git:git \
-    node:nodejs openssl:openssl ssh-keygen:openssh-client /usr/sbin/locale-gen:locales; do
+    node:nodejs rsync:rsync openssl:openssl ssh-keygen:openssh-client /usr/sbin/locale-gen:locales; do
   command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 [ -n "$missing" ] || exit 0

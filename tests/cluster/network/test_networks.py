@@ -8,9 +8,11 @@ import pytest
 
 from tests.support.faults.netns import inside, missing, names_in
 from tests.support.faults.switch import Speed
+from tests.support.plugins.skips import need_programs
 
 FAULTS = Path(__file__).with_name("in_networks.py")
 SLOW = Path(__file__).with_name("in_slow_networks.py")
+SECURE = Path(__file__).with_name("in_secure_cluster.py")
 NEMESIS = Path(__file__).parents[1] / "consistency/test_nemesis.py"
 FAR_APART = Speed(50, round_trip_ms=80)
 
@@ -20,6 +22,12 @@ def _tools() -> None:
     if reason := missing():
         print(f"skipped: {reason}")
         pytest.skip(reason)
+
+
+@pytest.mark.slow(seconds=20)
+def test_the_guide_to_a_secure_cluster() -> None:
+    need_programs("rsync", "setpriv")
+    print(inside(SECURE, "test_the_guide"))
 
 
 @pytest.mark.slow(seconds=90)

@@ -185,7 +185,7 @@ def logged(text: str, node: MemberNode) -> None:
 
 @pytest.fixture
 def operator(tmp_path: Path) -> Iterator[Operator]:
-    need_programs("curl", "openssl")
+    need_programs("curl")
     made = Operator(tmp_path)
     try:
         made.start()
@@ -406,7 +406,7 @@ def test_a_certificate_has_expired(operator: Operator) -> None:
     assert "certificate verify failed: certificate has expired" in operator.run(
         "kvnode endpoint health --command-timeout 5s", check=False
     )
-    assert "notAfter" in operator.run(end_date)
+    assert "EXPIRED since" in operator.run(end_date)
     operator.ca.server()
     wait_until(lambda: "expired" not in operator.run(HEALTH_PAGES))
 

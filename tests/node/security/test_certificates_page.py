@@ -18,7 +18,6 @@ import pytest
 
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.support.clients.binding import HELLO, HELLO_OK, MESSAGE
-from tests.support.plugins.skips import need_programs
 from tests.support.servers.etcd import find
 from tests.support.servers.node import ROOT, _is_ready
 from tests.support.servers.process import Server, free_ports, move_ports
@@ -35,7 +34,7 @@ def test_members(tmp_path: Path) -> None:
     usual = (12379, 12380, 22379, 22380, 32379, 32380)
     text = move_ports(text, {port: ports.pop() for port in usual})
     first, keys, *_ = re.findall(r"^```sh\n(.*?)^```", CLIENTS_PAGE.read_text(), re.M | re.S)
-    made, common, *members, use, degraded = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
+    common, *members, use, degraded = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
 
     def run(script: str, status: int = 0) -> str:
         done = subprocess.run(
@@ -50,7 +49,7 @@ def test_members(tmp_path: Path) -> None:
         assert done.returncode == status, done.stderr
         return done.stdout + done.stderr
 
-    run(first + keys + made)
+    run(first + keys)
     native = f"tcp://127.0.0.1:{ports[0]}"
     servers = [
         Server(
@@ -71,13 +70,15 @@ def test_members(tmp_path: Path) -> None:
         list(pool.map(Server.start, servers))
         url = re.search(r"https://\S+", members[0])[0]  # type: ignore[index]
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(tmp_path / "ca.crt")
-        context.load_cert_chain(tmp_path / "alice.crt", tmp_path / "alice.key")
+        context.load_verify_locations(tmp_path / "certs/ca.crt")
+        context.load_cert_chain(
+            tmp_path / "certs/users/alice/client.crt", tmp_path / "certs/users/alice/client.key"
+        )
         page = urlopen(f"{url}/metrics", timeout=20, context=context).read().decode()
         assert 'kvnode_certificate_end_seconds{certificate="peer-server"}' in page
         assert "OK\ngreeting\nhello\n" in run(use)
         peer_port = int(re.search(r"peer-urls=\S+:(\d+)", members[0])[1])  # type: ignore[index]
-        context.load_verify_locations(tmp_path / "peer-ca.crt")
+        context.load_verify_locations(tmp_path / "certs/peer-ca.crt")
         with (
             socket.create_connection(("127.0.0.1", peer_port), 20) as raw,
             pytest.raises(ssl.SSLError, match="UNKNOWN_CA"),  # alice is not a member
@@ -92,7 +93,6 @@ def test_members(tmp_path: Path) -> None:
 
 
 def test_every_command(tmp_path: Path) -> None:
-    need_programs("openssl")
     text = CLIENTS_PAGE.read_text()
     ports = dict(zip((2379, 2382, 2380), free_ports(3), strict=True))
     text = move_ports(text, ports)
@@ -131,5 +131,5 @@ def test_every_command(tmp_path: Path) -> None:
     finally:
         if server is not None:
             server.stop()
-    assert outputs[:4] == ["", "", "OK\ngreeting\nhello\n", "greeting\nhello\n"]
+    assert outputs[1:4] == ["", "OK\ngreeting\nhello\n", "greeting\nhello\n"]
     assert outputs[4].endswith("Authentication Enabled\nOK\ngreeting\nhello, alice\n")
