@@ -30,6 +30,7 @@ from kvnode.cli.output.stdio import report
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.endpoints import parse_endpoints
+from kvnode.client.messages import as_folder
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
 from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.key_feed import KeyFeed
@@ -92,7 +93,7 @@ def render(args: Args) -> None:
 
     sources, paths = _templates_and_files(args)
     _check_placeholders(args, len(paths))
-    prefix = _folder(_prefix_flag(args))
+    prefix = as_folder(_prefix_flag(args))
     templates = [Template(source) for source in sources]
     files = RenderedFiles(
         dict(zip(map(Path, paths), templates, strict=True)),
@@ -234,7 +235,7 @@ def exec_command(args: Args) -> None:
     """
     if not args.positional:
         raise Fault("exec takes the command to run, after --", EXIT_ARGS)
-    prefixes = [_folder(text) for text in _prefix_flag(args).split(",")]
+    prefixes = [as_folder(text) for text in _prefix_flag(args).split(b",")]
     if len(prefixes) > 1 and not all(prefixes):
         raise Fault("one of the prefixes is empty", EXIT_ARGS, "is a variable of the shell unset?")
     cache = _maybe_cache(args, prefixes)
@@ -360,15 +361,10 @@ def register(args: Args) -> None:
     _run(run())
 
 
-def _prefix_flag(args: Args) -> str:
+def _prefix_flag(args: Args) -> bytes:
     if args.prefix is None:
         raise Fault("--prefix is missing", EXIT_ARGS, '--prefix "" means all keys')
-    return str(args.prefix)
-
-
-def _folder(prefix: str) -> bytes:
-    """A prefix is a folder, as for `import`."""
-    return os.fsencode(prefix and prefix.removesuffix("/") + "/")
+    return os.fsencode(args.prefix)
 
 
 def _on_hangup(*actions: Callable[[], None]) -> None:

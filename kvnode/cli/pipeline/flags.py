@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, Flag, choice, number, refuse_both, switch, when
+from kvnode.cli.flags import Args, Flag, choice, number, refuse_both, size, switch, when
 from kvnode.cli.message_flag import MESSAGE
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 
@@ -44,7 +44,8 @@ def shown_keys(args: Args, prefix: bytes) -> KeyPatterns | None:
 
     Errors: Fault or OptionError if the flags are wrong.
     """
-    from kvnode.pipeline.keys import KeyPatterns, as_folder
+    from kvnode.client.messages import as_folder
+    from kvnode.pipeline.keys import KeyPatterns
 
     refuse_both(args, "show-values", "show-values-of")
     if args.show_values_of is not None:
@@ -111,7 +112,7 @@ FILE_FLAGS = (
     switch("allow-links", "Follow links that lead out of the source"),
     switch("override", "Merge later files over earlier ones, as Helm does"),
     Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),
-    number(
+    size(
         "max-record-bytes",
         f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
         default=REQUEST_BYTES_DEFAULT,
