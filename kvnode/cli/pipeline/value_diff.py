@@ -21,7 +21,7 @@ ShownKeys = KeyPatterns | None
 GAP: Line = (" ", "...")
 _DIFF_PAIRS_MAX = 250_000  # of lines; in the worst case, difflib takes cubic time
 _WORD = re.compile(r"\w{1,32}\W{0,8}|\W")
-_WORDS_MAX = 20_000  # of both texts
+_WORD_PAIRS_MAX = 500_000  # of equal words; a search visits each pair
 _SEARCHES_MAX = 30
 _CONTEXT_CHARACTERS = 30
 
@@ -80,9 +80,10 @@ def differing_parts(old: str, new: str) -> tuple[str, str]:
 
 def _shared_runs(old: list[str], new: list[str]) -> Iterator[Match]:
     """Yields the longest runs of words that both have. `get_matching_blocks` has no bound."""
-    if len(old) + len(new) > _WORDS_MAX:
-        return
     matcher = SequenceMatcher(None, old, new)
+    places = matcher.b2j  # type: ignore[attr-defined]
+    if sum(len(places.get(word, ())) for word in old) > _WORD_PAIRS_MAX:
+        return
     spans = [(0, len(old), 0, len(new))]  # it grows during the loop
     for old_start, old_end, new_start, new_end in islice(spans, _SEARCHES_MAX):
         run = matcher.find_longest_match(old_start, old_end, new_start, new_end)
