@@ -10,7 +10,7 @@ from pathlib import Path
 from kvnode.client.client import Client
 from kvnode.storage.layout import RECEIVED, current_generation
 from kvnode.storage.log.state import parse_name
-from tests.support.servers.cluster import Cluster, applied
+from tests.support.servers.cluster import Cluster
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
@@ -30,8 +30,8 @@ def short_log_cluster(
 
 def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
     """Writes enough data to push all previously applied entries out of the node's log."""
-    before, _ = applied(node)
     with Client(node.endpoint, timeout=60) as client:
+        before = client.status().raft_applied_index
         for at in range(0, count, 20):
             items = [(b"%s/%06d" % (name, at + i), VALUE) for i in range(20)]
             client.put_batch(items)
