@@ -64,6 +64,7 @@ cdef class WatchHub:
     cdef uint32_t scan_sub
     cdef uint64_t slice_work
     cdef size_t slice_bytes
+    cdef size_t revision_bytes_max
     cdef uint64_t slice_spent
     cdef uint64_t slice_number
     cdef vector[WatcherGroup *] served
@@ -98,6 +99,7 @@ cdef class WatchHub:
     cdef WatcherGroup *lagging_group(self, int64_t cursor) except NULL
     cdef void park(self, Watcher *watcher, int64_t cursor) noexcept
     cdef void merge(self, WatcherGroup *group, WatcherGroup *into) noexcept
+    cdef int end_watcher(self, Watcher *watcher, int64_t compact_revision, bytes reason) except -1
     cdef int end_group(self, WatcherGroup *group, int64_t compact_revision, bytes reason) except -1
     # Slices.
     cdef bint head_busy(self) noexcept
@@ -114,6 +116,7 @@ cdef class WatchHub:
     ) except? -1 nogil
     cdef int end_scan(self) except -1
     cdef int fail_slice(self) except -1
+    cdef int end_largest_watchers(self) except -1
     cdef void clear_slice(self) noexcept
     cdef int end_slice(self) except -1
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1

@@ -10,6 +10,7 @@ class WatchHub:
         seed: int = 0,
         slice_work: int = ...,
         slice_bytes: int = ...,
+        revision_bytes_max: int = ...,
         fragment_bytes: int = ...,
         progress_us: int = ...,
         watchers_max: int = ...,

@@ -19,7 +19,7 @@ Without it, a slow reader would wait for a whole sweep each time that its stream
 
     watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
-              any --compacted or corrupt--> DEAD --client cancels--> freed
+              any --compacted, corrupt or too large--> DEAD --client cancels--> freed
 
 Watchers with the same interest and options share the bytes of their events. Only the header and the
 watch id are written for each of them.
@@ -39,6 +39,7 @@ Invariants:
 6. Progress R is sent only when the head's cursor is R + 1, no head slice is in progress, and the
    watchers that it covers are at the head.
 7. Downcalls into CallTransport make no upcalls.
+8. A slice exceeds revision_bytes_max by at most one turn's reading. Without streams, it is empty.
 
 The hub deliberately knows nothing of clocks, permissions or the scheduling of turns.
 """
@@ -108,6 +109,12 @@ cdef enum:
     WATCHER_BYTES = 136  # a Watcher and its entry in WatchStream.watchers
 
 ctypedef pair[int64_t, WatcherGroup *] GroupByCursor
+ctypedef pair[size_t, Watcher *] WatcherBySize
+
+LARGE_REVISION = (
+    "the events of one revision take too much memory: "
+    "raise --max-all-clients-bytes and --memory-limit-bytes"
+)
 
 
 cdef void free_stream(WatchStream *stream) noexcept:
@@ -153,6 +160,7 @@ cdef class WatchHub:
     seed: seeds the index and the jitter of progress ticks.
     slice_work, slice_bytes: a slice ends at the next main revision once it has done this much work
         (in units of about 100 ns) or holds this many bytes of events.
+    revision_bytes_max: if one revision's events take more memory, their largest watchers end.
     fragment_bytes: responses of this size or more are split for `fragment` watchers.
     progress_us: the interval of progress_notify.
     watchers_max, interest_bytes_max: limit the number of watchers and the total size of their keys.
@@ -165,6 +173,7 @@ cdef class WatchHub:
         uint64_t seed=0,
         uint64_t slice_work=WATCH_SLICE_WORK,
         size_t slice_bytes=WATCH_SLICE_BYTES,
+        size_t revision_bytes_max=SIZE_MAX,
         size_t fragment_bytes=1 << 21,
         uint64_t progress_us=600_000_000,
         size_t watchers_max=SIZE_MAX,
@@ -175,6 +184,7 @@ cdef class WatchHub:
         self.random = seed ^ 0x2545F4914F6CDD1D
         self.slice_work = slice_work
         self.slice_bytes = slice_bytes
+        self.revision_bytes_max = revision_bytes_max
         self.slice = WatchSlice(fragment_bytes)
         self.progress_us = progress_us
         self.watchers_max = watchers_max
@@ -239,6 +249,7 @@ cdef class WatchHub:
         assert self.watchers == census.alive == census.listed
         assert self.ids == census.ids <= self.watchers_max
         assert self.interest_bytes == census.interest_bytes <= self.interest_bytes_max
+        assert self.phase == IDLE or not self.streams.empty()  # invariant 8
         if self.phase == IDLE:
             assert self.slice.touched.empty() and self.next_watcher == NULL
             assert self.index.check() == census.interests.size(), "the index has unwatched keys"
@@ -344,11 +355,17 @@ cdef class WatchHub:
 
     cdef void close(self, WatchStream *stream) noexcept:
         """Frees a stream and its watchers."""
+        cdef WatcherGroup *group
         for entry in stream.watchers:
             self.kill(entry.second)
         self.ids -= stream.watchers.size()
         self.streams.erase(stream.call.number)
         free_stream(stream)
+        if self.streams.empty():  # no further turn would finish the slice
+            for group in self.served:
+                del group
+            self.served.clear()
+            self.clear_slice()
 
     # --- groups ---------------------------------------------------------------------------------
 
@@ -422,7 +439,6 @@ cdef class WatchHub:
 
     cdef int end_group(self, WatcherGroup *group, int64_t compact_revision, bytes reason) except -1:
         """Cancels the watchers of a group whose history is compacted or corrupt."""
-        cdef WatchHead head
         cdef Watcher *watcher
         cdef Watcher *rest = group.watchers.first
         while rest != NULL:
@@ -430,12 +446,14 @@ cdef class WatchHub:
             rest = rest.next[IN_GROUP]
             # A watcher at the head may be waiting for a revision that the compaction has spared.
             if not compact_revision or watcher.first < compact_revision:
-                self.kill(watcher)
-                head = canceled_head(watcher.id, reason)
-                head.compact_revision = compact_revision
-                # Like etcd, send no revision in the header.
-                self.send_control(watcher.stream, revision=0, head=head)
+                self.end_watcher(watcher, compact_revision, reason)
         return 0
+
+    cdef int end_watcher(self, Watcher *watcher, int64_t compact_revision, bytes reason) except -1:
+        cdef WatchHead head = canceled_head(watcher.id, reason)
+        head.compact_revision = compact_revision
+        self.kill(watcher)
+        return self.send_control(watcher.stream, revision=0, head=head)  # as in etcd
 
     # --- a slice: reading -----------------------------------------------------------------------
 
@@ -640,6 +658,34 @@ cdef class WatchHub:
         self.clear_slice()
         return 0
 
+    cdef int end_largest_watchers(self) except -1:
+        """Gives up a slice that outgrows the memory, and cancels the watchers that need the most.
+
+        They are told that the revision is compacted, because their clients then read the keys anew.
+        The next slice reads it again for the others.
+        """
+        cdef vector[WatcherBySize] sized
+        cdef size_t plain_bytes, bytes_with_prevs, size, largest = 0
+        cdef Watcher *watcher
+        cdef int64_t resume_at
+        for interest in self.slice.touched:
+            plain_bytes = self.slice.bytes_of(interest, prevs=False)
+            bytes_with_prevs = self.slice.bytes_of(interest, prevs=True)
+            watcher = interest.watchers[self.side].first
+            while watcher != NULL:
+                size = bytes_with_prevs if watcher.flags & W_PREV else plain_bytes
+                sized.push_back(WatcherBySize(size, watcher))
+                largest = max(largest, size)
+                watcher = watcher.next[IN_INTEREST]
+        for entry in sized:
+            if entry.first >= largest // 2:  # so a few attempts suffice, even for many watchers
+                watcher = entry.second
+                resume_at = max(self.scan_main + 1, watcher.group.cursor, watcher.first)
+                report_refused_call(LARGE_REVISION)
+                self.end_watcher(watcher, resume_at, LARGE_REVISION.encode())
+        self.clear_slice()
+        return 0
+
     cdef void clear_slice(self) noexcept:
         self.slice.clear(self.index)
         self.phase = IDLE
@@ -746,6 +792,8 @@ cdef class WatchHub:
                     raise DiskError("could not read watch events from the store")
                 elif rc == REC_OK:
                     self.end_scan()
+                elif self.slice.memory_bytes() > self.revision_bytes_max:
+                    self.end_largest_watchers()
             else:
                 if self.deliver(work - spent, &part):
                     self.end_slice()

@@ -68,6 +68,8 @@ cdef class WatchSlice:
     cdef size_t fragment_bytes
 
     cdef int touch(self, Interest *interest) except -1 nogil
+    cdef size_t memory_bytes(self) noexcept
+    cdef size_t bytes_of(self, const Interest *interest, bint prevs) noexcept
     cdef int add(
         self,
         const kv_store *ops,

@@ -210,6 +210,20 @@ cdef class WatchSlice:
         interest.hit_last = hit
         return 0
 
+    cdef size_t memory_bytes(self) noexcept:
+        return self.bytes.n + self.events.size() * sizeof(SliceEvent)
+
+    cdef size_t bytes_of(self, const Interest *interest, bint prevs) noexcept:
+        """Returns the size of the events that a touched interest has collected so far."""
+        cdef uint32_t hit = interest.hit_first
+        cdef size_t size = 0
+        cdef SliceEvent *event
+        while hit != NO_HIT:
+            event = &self.events[self.hits[hit].event]
+            size += event.prev.event.n if prevs else event.kv.event.n
+            hit = self.hits[hit].next
+        return size
+
     # --- sending --------------------------------------------------------------------------------
 
     cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1:

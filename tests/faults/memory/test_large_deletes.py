@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import delete, get
-from kvnode.base.errors import AppliedError, RequestError, UncertainError
+from kvnode.base.errors import AppliedError, CompactedError, RequestError, UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.support.faults.cgroups import memory_cgroup
@@ -77,6 +77,19 @@ def test_reading_and_clearing_large_values(client: Client) -> None:
     assert client.delete("k/", prefix=True).deleted == 250
 
 
+@pytest.mark.slow(seconds=10)
+def test_a_watch_that_starts_after_the_delete(client: Client) -> None:
+    fill(client, 0, 250, key_bytes=20, value_bytes=600_000)
+    revision = client.delete("k/", prefix=True).header.revision
+    with (
+        pytest.raises(CompactedError),
+        client.watch("k/", prefix=True, start_revision=revision, prev_kv=True) as watch,
+    ):
+        watch.take(timeout=30)
+    with client.watch("k/", prefix=True, start_revision=revision) as watch:
+        assert len(watch.take(timeout=30)) == 250
+
+
 @pytest.mark.slow(seconds=30)
 @pytest.mark.parametrize("watch_prev_kv", [False, True])
 @pytest.mark.parametrize("prev_kv", [False, True])
@@ -91,6 +104,9 @@ def test_generated_shapes(client: Client, seed: int, prev_kv: bool, watch_prev_k
         keys += filled[deleted:]
     with client.watch("k/", prefix=True, prev_kv=watch_prev_kv) as watch:
         while keys:
+            # The client pauses a watch while many events wait, and then no estimate counts it.
+            client.put("k/marker", "")
+            watch.take(timeout=30)
             count = delete_most(client, keys, prev_kv)
             seen: list[bytes] = []
             while len(seen) < count:

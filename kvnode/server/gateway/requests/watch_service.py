@@ -38,6 +38,14 @@ def progress_seconds(seconds: float) -> float:
     return max(PROGRESS_SECONDS_MIN, seconds) if seconds > 0 else PROGRESS_SECONDS_DEFAULT
 
 
+def revision_bytes_max(config: Config) -> int:
+    """Return the memory for the events of one revision. Their response takes as much again."""
+    size = config.gateway_clients_bytes * 3 // 4  # the memory guard evicts nobody for this much
+    if config.delete_bytes_max:
+        size = min(size, config.delete_bytes_max // 3)
+    return size
+
+
 class WatchService:
     """The Watch service of one gateway."""
 
@@ -58,6 +66,7 @@ class WatchService:
             seed=random_u64(),
             slice_work=WATCH_SLICE_WORK,
             slice_bytes=WATCH_SLICE_BYTES,
+            revision_bytes_max=revision_bytes_max(config),
             fragment_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
             watchers_max=config.gateway_clients_bytes // CLIENTS_BYTES_PER_WATCHER,
             interest_bytes_max=config.gateway_clients_bytes // 2,

@@ -210,6 +210,34 @@ def test_a_revision_larger_than_a_slice_is_one_response() -> None:
     assert sorted(len(r.events) for r in client.seen)[-2:] == [300, 300]
 
 
+@pytest.mark.parametrize(("bytes_max", "ends"), [(100_000, True), (400_000, False)])
+def test_a_revision_larger_than_the_memory_ends_only_its_largest_watchers(
+    bytes_max: int, ends: bool
+) -> None:
+    site = Site(slice_work=50, slice_bytes=500, revision_bytes_max=bytes_max)
+    keys = [b"a%03d" % i for i in range(300)]
+    site.write(*((key, b"v" * 1000) for key in keys))
+    large = created(site, WatchSpec(b"a", b"b", prev_kv=True))
+    small = created(site, WatchSpec(b"a", b"b"), WatchSpec(keys[0], prev_kv=True))
+    revision = site.write(*((key, None) for key in keys))
+    site.settle()
+    small.read()
+    assert sorted(len(r.events) for r in small.seen)[-2:] == [1, 300]
+    (message,) = site.calls.take(large.handle)
+    response = rpc_pb2.WatchResponse.FromString(message)
+    expected = (True, revision + 1, 0) if ends else (False, 0, 300)
+    assert (response.canceled, response.compact_revision, len(response.events)) == expected
+
+
+def test_the_last_stream_takes_its_unfinished_slice_along() -> None:
+    site = Site(slice_work=50, slice_bytes=500)
+    created(site, PREFIX)
+    site.write(*((b"a%03d" % i, b"v" * 20) for i in range(300)))
+    assert site.turn()
+    site.watches.finish_all(0, b"")
+    site.watches.check()
+
+
 def test_watcher_created_during_a_long_slice_gets_the_whole_revision() -> None:
     site = Site(slice_work=50, slice_bytes=500)
     client = created(site, PREFIX)
