@@ -80,7 +80,8 @@ class TcpProxy:
 
     `up` leads to the target and `down` comes back. `round_trip` is in seconds. A test may change
     the rates and the target at any time. While `refuses` is true, new connections are closed at
-    once. `connections` counts all connections so far, including those.
+    once. `connections` counts all connections so far, including those. The target sees them come
+    from the address `source`.
     """
 
     def __init__(
@@ -90,12 +91,14 @@ class TcpProxy:
         round_trip: float = 0.0,
         host: str = "127.0.0.1",
         port: int = 0,
+        source: str = "127.0.0.1",
     ) -> None:
         self.up = Lane(bytes_per_second, round_trip / 2)
         self.down = Lane(bytes_per_second, round_trip / 2)
         self.connections = 0
         self.refuses = False
         self.target = target
+        self._source = source
         self._clients: dict[socket.socket, asyncio.Task[None]] = {}
         self._error: Exception | None = None
         self._listener = socket.create_server((host, port))
@@ -172,6 +175,7 @@ class TcpProxy:
                 return
             self._clients[near] = asyncio.current_task()
             try:
+                far.bind((self._source, 0))
                 far.setblocking(False)
                 far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
                 await self._loop.sock_connect(far, ("127.0.0.1", self.target))

@@ -1,0 +1,1 @@
+"""A noisy client among honest ones: a drill for operators, and the test of the outage guide."""

@@ -1,0 +1,110 @@
+"""The ways in which a client can be noisy. Each is light enough for a small machine."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from kvnode import Client, Watch, put, version
+from kvnode.base.codes import Code, Kind
+from kvnode.base.errors import RequestError
+from kvnode.base.limits import KIB
+from kvnode.proto import rpc_pb2
+
+PREFIX = "/shop/"
+CATALOG = PREFIX + "catalog/"
+ORDERS = PREFIX + "orders/"
+FLAG = PREFIX + "flags/checkout"
+KEYS = {
+    FLAG: b"on",
+    **{f"{CATALOG}{number:03}": bytes(2 * KIB) for number in range(250)},
+    **{f"{ORDERS}{number:05}": b"paid" for number in range(20_000)},
+}
+LEAKED_WATCHES_MAX = 2000
+LEAKED_LEASE_SECONDS = 60
+
+
+@dataclass
+class Connections:
+    """What one program has. `client` has logged in as `user`, and `stranger` has not."""
+
+    user: str
+    client: Client
+    stranger: Client
+    connect: Callable[[], Client]
+    watches: deque[Watch] = field(default_factory=deque)
+
+
+def list_catalog(own: Connections) -> None:
+    own.client.range(CATALOG, prefix=True)
+
+
+def read_hot_key(own: Connections) -> None:
+    own.client.get(FLAG)
+
+
+def leak_watch(own: Connections) -> None:
+    own.watches.append(own.client.watch(FLAG))
+    if len(own.watches) > LEAKED_WATCHES_MAX:
+        own.watches.popleft().close()
+
+
+def leak_lease(own: Connections) -> None:
+    own.client.grant(LEAKED_LEASE_SECONDS)
+
+
+def fail_login(own: Connections) -> None:
+    request = rpc_pb2.AuthenticateRequest(name=own.user or "shop", password="an old password")
+    try:
+        own.stranger.call(Kind.AUTHENTICATE, request.SerializeToString())
+    except RequestError as error:
+        if error.code not in (Code.AUTH_FAILED, Code.AUTH_NOT_ENABLED):
+            raise
+
+
+def write_large_value(own: Connections) -> None:
+    own.client.put(PREFIX + "cache/page", bytes(100 * KIB))
+
+
+def reconnect(own: Connections) -> None:
+    with own.connect() as client:
+        client.get(FLAG)
+
+
+def scan_orders(own: Connections) -> None:
+    """The request and its response are small, but the member visits every order."""
+    own.client.range(ORDERS, prefix=True, min_mod_revision=1 << 40)
+
+
+def spin_on_condition(own: Connections) -> None:
+    """The condition never holds, so the history shows nothing."""
+    own.client.txn(version(FLAG) == 0, then=[put(FLAG, "off")])
+
+
+def use_ended_lease(own: Connections) -> None:
+    with suppress(RequestError):
+        own.client.put(PREFIX + "jobs/nightly", "mine", lease=1)
+
+
+class Noise(NamedTuple):
+    """A step, and how often a second the noisy client takes it while nothing slows it."""
+
+    step: Callable[[Connections], None]
+    rate: float
+
+
+NOISES = {
+    "large-lists": Noise(list_catalog, 8),
+    "hot-key": Noise(read_hot_key, 100),
+    "leaked-watches": Noise(leak_watch, 50),
+    "leaked-leases": Noise(leak_lease, 50),
+    "failed-logins": Noise(fail_login, 40),
+    "large-writes": Noise(write_large_value, 10),
+    "reconnects": Noise(reconnect, 30),
+    "scans": Noise(scan_orders, 5),
+    "failing-conditions": Noise(spin_on_condition, 50),
+    "ended-lease": Noise(use_ended_lease, 50),
+}

@@ -1,0 +1,181 @@
+"""Three members, twenty honest programs and a noisy one.
+
+Each program reaches one member through its own proxy, which gives it an address in 127.0.0.0/8.
+Every fourth uses the native protocol. All of them read, write, watch a key and hold a lease, and
+the noisy one makes its noise as well. So neither its name nor its keys give it away.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from threading import Event, Thread
+from typing import NamedTuple
+
+from bench.noisy.noises import FLAG, KEYS, NOISES, PREFIX, Connections
+from kvnode import Client
+from kvnode.base.errors import KvnodeError
+from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.servers.cluster import Cluster, serving
+from tests.support.waiting import SECONDS_MAX, wait_until
+
+PROGRAMS = [
+    f"{service}-{number}"
+    for service in ("billing", "cart", "mail", "reports", "search", "stock", "web")
+    for number in (1, 2, 3)
+]
+USERS = "own", "shared", "none"
+SHARED_USER = "shop"
+PASSWORD = "drill"
+HONEST_RATES = 0.5, 1, 1, 2, 0.5
+"""The steps a second of the programs, in turn. A step is a get and a put."""
+NOISE_THREADS = 4
+MEASURED_SECONDS = 4
+FULL_PACE = 0.75
+SLOWED_PACE = 0.5
+
+
+class Habit:
+    """Repeats a step `rate` times a second, on `threads` threads, until `ended` is set."""
+
+    def __init__(
+        self, step: Callable[[], object], rate: float, ended: Event, threads: int = 1
+    ) -> None:
+        self.rate = rate
+        self.errors: list[str] = []
+        self._step = step
+        self._ended = ended
+        self._done_at: list[float] = []
+        for _ in range(threads):
+            Thread(target=self._repeat, args=(threads / rate,), daemon=True).start()
+
+    def _repeat(self, interval: float) -> None:
+        due = time.monotonic()
+        while not self._ended.wait(due - time.monotonic()):
+            try:
+                self._step()
+                self._done_at.append(time.monotonic())
+            except KvnodeError as error:
+                self.errors.append(str(error))
+            due = max(due + interval, time.monotonic() - 1)  # it makes up for one second at most
+
+    def pace(self) -> float:
+        """Returns the share of its rate that it has reached lately. A step under way counts."""
+        since = time.monotonic() - MEASURED_SECONDS
+        steps = 1 + sum(done_at > since for done_at in self._done_at)
+        return min(steps / (self.rate * MEASURED_SECONDS), 1)
+
+
+class Program(NamedTuple):
+    name: str
+    address: str
+    connections: Connections
+    work: Habit
+
+
+class Round(NamedTuple):
+    """The programs that are running. Its questions are about the last MEASURED_SECONDS."""
+
+    kind: str
+    noise: Habit
+    noisy: Program
+    honest: list[Program]
+
+    def is_noise_slowed(self) -> bool:
+        return self.noise.pace() < SLOWED_PACE
+
+    def harmed(self) -> list[Program]:
+        """Returns the honest programs that are slow, or that got an error in this round."""
+        return [one for one in self.honest if one.work.errors or one.work.pace() < FULL_PACE]
+
+    def is_at_full_pace(self) -> bool:
+        return self.noise.pace() >= FULL_PACE and not self.harmed()
+
+
+class Scenario:
+    """Plays rounds on a cluster. Between them, it has no limits, leases or authentication."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.urls = ",".join(f"http://{node.address}" for node in cluster.nodes)
+        self._rounds = 0
+        with self._root() as root:
+            root.publish(KEYS)
+            root.role_add("shop")
+            root.role_grant_permission("shop", "READWRITE", PREFIX, prefix=True)
+            for user in ("root", SHARED_USER, *PROGRAMS):
+                root.user_add(user, PASSWORD)
+                root.user_grant_role(user, "root" if user == "root" else "shop")
+
+    def _root(self) -> Client:
+        return Client(self.urls, SECONDS_MAX, user="root", password=PASSWORD)
+
+    def environment(self, users: str) -> dict[str, str]:
+        """Returns the variables of the operator's shell."""
+        login = {} if users == "none" else {"KVNODE_USER": "root", "KVNODE_PASSWORD": PASSWORD}
+        return {"KVNODE_ENDPOINTS": self.urls, **login}
+
+    @contextmanager
+    def round(self, users: str, kind: str, noisy_name: str) -> Iterator[Round]:
+        """Runs the programs. The arguments are from USERS, NOISES and PROGRAMS.
+
+        It first waits until all keep their pace, so that a slow machine does not pass for a limit.
+        """
+        self._rounds += 1
+        ended = Event()
+        with ExitStack() as stack:
+            stack.callback(self._reset)
+            if users != "none":
+                with self._root() as root:
+                    root.auth_enable()
+            programs = {
+                name: stack.enter_context(self._program(name, users, ended)) for name in PROGRAMS
+            }
+            noisy = programs.pop(noisy_name)
+            step, rate = NOISES[kind]
+            noise = Habit(partial(step, noisy.connections), rate, ended, NOISE_THREADS)
+            current = Round(kind, noise, noisy, list(programs.values()))
+            wait_until(current.is_at_full_pace, "all programs keep their pace", pause=0.1)
+            yield current
+
+    @contextmanager
+    def _program(self, name: str, users: str, ended: Event) -> Iterator[Program]:
+        number = PROGRAMS.index(name)
+        node = self.cluster.nodes[number % len(self.cluster.nodes)]
+        scheme, port = ("http", node.port) if number % 4 else ("tcp", node.zmq_port)
+        address = f"127.0.{self._rounds % 256}.{11 + number}"
+        user = {"own": name, "shared": SHARED_USER, "none": ""}[users]
+        with ExitStack() as stack:
+            proxy = stack.enter_context(TcpProxy(port, source=address))
+            as_stranger = partial(Client, f"{scheme}://{proxy.address}", SECONDS_MAX, name=name)
+            connect = partial(as_stranger, user=user, password=PASSWORD if user else "")
+            client = stack.enter_context(connect())
+            stranger = stack.enter_context(as_stranger())
+            lease = stack.enter_context(client.lease())
+            stack.enter_context(client.watch(FLAG))
+            stack.callback(ended.set)
+
+            def step() -> None:
+                client.get(f"{PREFIX}settings/{name}")
+                client.put(f"{PREFIX}instances/{name}", "up", lease=lease)
+
+            work = Habit(step, HONEST_RATES[number % len(HONEST_RATES)], ended)
+            yield Program(name, address, Connections(user, client, stranger, connect), work)
+
+    def _reset(self) -> None:
+        with self._root() as root, ThreadPoolExecutor(32) as pool:
+            root.auth_disable()
+            for lease in root.leases().leases:
+                pool.submit(root.revoke, lease.id)  # it may have expired meanwhile
+
+
+@contextmanager
+def running_scenario(folder: Path) -> Iterator[Scenario]:
+    """Starts the members, with their data in `folder`."""
+    history = "--auto-compaction-mode=size", "--auto-compaction-retention=64MiB"
+    with serving(Cluster(folder, 3, "--bcrypt-cost=4", *history)) as cluster:
+        yield Scenario(cluster)
