@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
+from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import to_ms
 from kvnode.cli.archive_flags import ENCRYPT_TO, IDENTITY, open_archive
 from kvnode.cli.etcdctl.snapshot import restore_flags, restore_member
@@ -41,7 +42,7 @@ from kvnode.cli.global_flags import (
 )
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
 from kvnode.cli.output.stdio import report, write_line
-from kvnode.cli.output.units import duration, human_bytes
+from kvnode.cli.output.units import duration
 
 if TYPE_CHECKING:
     from kvnode.backup.archiver import Archiver
@@ -204,7 +205,7 @@ def _take(args: Args, archive: Archive) -> None:
         took = duration(round(time.monotonic() - started, 1))
         _log(
             f"backup {backup.name} is verified: revision {backup.revision}, "
-            f"{human_bytes(backup.bytes)}, in {took}"
+            f"{format_size(backup.bytes)}, in {took}"
         )
         lineages = Lineages(archive)
         _warn_of_doubt(args, lineages)
@@ -283,7 +284,7 @@ def _backup_row(backup: Backup, expired: bool) -> _Row:
         return row, f"{backup.name}  damaged"
     line = (
         f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
-        f"{human_bytes(backup.bytes)}, cluster {backup.cluster}"
+        f"{format_size(backup.bytes)}, cluster {backup.cluster}"
     )
     if backup.encrypted:
         line += ", encrypted"

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.text.sizes import format_size
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, command, positional
 from kvnode.cli.global_flags import SIMPLE_OR_JSON
@@ -66,7 +67,7 @@ def _verify_state(state: Path) -> bool:
     write_line(
         f"state: intact: generation {result.generation}, applied index {result.index}, "
         f"{totals.keys} keys ({totals.deleted_keys} deleted), {totals.records} records, "
-        f"{result.used_bytes} bytes"
+        f"{format_size(result.used_bytes)}"
     )
     return True
 

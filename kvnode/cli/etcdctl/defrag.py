@@ -5,12 +5,13 @@ from __future__ import annotations
 import time
 
 from kvnode.base.errors import KvnodeError
+from kvnode.base.text.sizes import format_size
 from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ERROR, hint_for
 from kvnode.cli.flags import Args, Flag
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.stdio import report, write_line
-from kvnode.cli.output.units import duration, human_bytes
+from kvnode.cli.output.units import duration
 
 _DEFRAG_SECONDS = 600.0
 
@@ -57,6 +58,6 @@ def _defrag_stopped(data_dir: str) -> int:
     from kvnode.server.offline.defrag import defragment
 
     refuse_etcd_dir(data_dir)
-    before, after = map(human_bytes, defragment(data_dir))
+    before, after = map(format_size, defragment(data_dir))
     write_line(f"Finished defragmenting {data_dir}: from {before} to {after}")
     return 0

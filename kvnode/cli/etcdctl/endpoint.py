@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_time, from_ms
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
@@ -83,12 +84,20 @@ def _history(status: StatusResult) -> str:
     return text
 
 
+def _quota(status: StatusResult) -> str:
+    """It is empty if there is no quota, or if an old etcd does not report it."""
+    return format_size(status.db_size_quota) if status.db_size_quota > 0 else ""
+
+
 _OVERVIEW_COLUMNS: Columns = {
     "ID": _STATUS_COLUMNS["ID"],
     "role": _role,
     "revision": lambda status: status.header.revision,
     "history": _history,
-    **{name: _STATUS_COLUMNS[name] for name in ("db size", "in use", "quota", "errors")},
+    "db size": lambda status: format_size(status.db_size),
+    "in use": lambda status: format_size(status.db_size_in_use),
+    "quota": _quota,
+    "errors": _STATUS_COLUMNS["errors"],
 }
 
 

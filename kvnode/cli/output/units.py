@@ -1,4 +1,4 @@
-"""Formats durations and sizes as etcdctl does."""
+"""Formats durations and sizes as etcdctl does. kvnode's own outputs use base/text/sizes.py."""
 
 from __future__ import annotations
 

@@ -11,11 +11,11 @@ from difflib import unified_diff
 from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
+from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_iso
 from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, write_line
-from kvnode.cli.output.units import human_bytes
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
     Change,
@@ -304,8 +304,8 @@ def _usage_lines(usage: Usage) -> Iterator[str]:
             name += "..."
         return line(
             f"{size.keys:,}",
-            human_bytes(size.live_bytes),
-            human_bytes(size.history_bytes),
+            format_size(size.live_bytes),
+            format_size(size.history_bytes),
             f"{size.writes:,}",
             name,
         )

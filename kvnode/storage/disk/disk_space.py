@@ -18,6 +18,7 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_KEYS, TREE_TAILS
 from kvnode.base.limits import MIB
+from kvnode.base.text.sizes import format_size
 from kvnode.storage.disk.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB
@@ -105,7 +106,8 @@ def require_space(root: Path, size: int, purpose: str) -> None:
     """Raises DiskFullError unless a copy of `size` bytes fits on the disk."""
     space = DiskSpace(str(root))
     if not space.fits(size):
-        text = f"{purpose} needs {size} bytes plus a reserve, and {space.free()} are free"
+        free = format_size(space.free())
+        text = f"{purpose} needs {format_size(size)} plus a reserve, and {free} are free"
         raise DiskFullError(f"{root}: {text}: free up space, or delete keys and compact first")
 
 

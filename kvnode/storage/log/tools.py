@@ -12,6 +12,7 @@ from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.log import log_records
 from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, KIND_NAMES, REASONS, decode_header
 from kvnode.base.errors import CorruptionError, DecodeError
+from kvnode.base.text.sizes import format_size
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.recover import (
     LogScan,
@@ -42,7 +43,8 @@ class LogReport:
         scan = self.result
         tail = "torn (the next start removes it)" if scan.torn else "intact"
         return (
-            f"intact: {len(scan.segments)} segments, {scan.records} records, {scan.bytes} bytes, "
+            f"intact: {len(scan.segments)} segments, {scan.records} records, "
+            f"{format_size(scan.bytes)}, "
             f"entries {scan.table.first} to {scan.table.last}, tail {tail}, "
             f"{'all synced' if scan.reason == CLOSED else 'not closed by a mark'}"
         )

@@ -87,8 +87,8 @@ def test_text_and_progress(store: StoreUnderTest) -> None:
     assert "reading history" in printed
     assert printed[printed.index("       KEYS") :].splitlines()[:7] == [
         "       KEYS     LIVE  HISTORY      WRITES  FOLDER",
-        "          3   2.5 kB      0 B           3  /t/ (total)",
-        "          1   2.0 kB      0 B           1  /t/a/",
+        "          3  2.5 KiB      0 B           3  /t/ (total)",
+        "          1    2 KiB      0 B           1  /t/a/",
         "          1    505 B      0 B           1  /t/c/",
         "                                           ... and 1 more; --limit 0 lists all",
         "",
