@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from threading import Lock
 
 from kvnode.base.errors import KvnodeError, UnavailableError
@@ -19,9 +20,8 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.results import MemberInfo, StatusResult
 from kvnode.console.access import PROBE_SECONDS, Json
+from kvnode.console.alarms import explain_alarms
 from kvnode.console.traffic import MemberMetrics, TrafficCharts, maybe_fetch_metrics
-
-_ALARM = re.compile(r"memberID:\s*(?P<member>\d+)\s+alarm:\s*(?P<kind>\w+)\s*")
 
 
 @dataclass
@@ -54,13 +54,18 @@ class ClusterRoutes:
         for client in list(self._clients.values()):
             client.close()
 
-    def cluster(self) -> Json:
-        """Returns the members, the alarms, the age of the last backup and the charts' points."""
+    def cluster(self, scrape: bool = True) -> Json:
+        """Returns the members, the alarms, the age of the last backup and the charts' points.
+
+        scrape: False leaves out what only /metrics has. That is cheap enough for every page.
+        """
+        started = time.time()
         with self._lock:
-            found = self._probe_members()
+            found = self._probe_members(scrape)
             statuses = [one.status for one in found.values() if one.status]
             metrics = {id: one.metrics for id, one in found.items() if one.metrics}
-            self._traffic.add(time.time(), metrics)
+            if scrape:
+                self._traffic.add(started, time.time(), metrics)
             # A member that is cut off may still believe in a leader of an earlier term.
             newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
             index = max(status.raft_index for status in statuses)
@@ -69,25 +74,27 @@ class ClusterRoutes:
                 for member in sorted(self._members, key=lambda member: member.name)
             ]
             backup_ages = [one.backup_age_seconds for one in metrics.values()]
+            errors = {status.header.member_id: status.errors for status in statuses}
+            names = {member.id: member.name for member in self._members}
             return {
                 "id": f"{newest.header.cluster_id:x}",
                 "term": newest.raft_term,
                 "revision": max(status.revision for status in statuses),
                 "members": members,
-                "alarms": self._alarms(statuses),
-                "points": list(self._traffic.points),
+                "alarms": explain_alarms(errors, names),
+                "points": list(self._traffic.points) if scrape else [],
                 "charts": self._traffic.has_figures,
                 "backup_age": min((age for age in backup_ages if age is not None), default=None),
             }
 
-    def _probe_members(self) -> dict[int, _ProbeResult]:
+    def _probe_members(self, scrape: bool) -> dict[int, _ProbeResult]:
         """Updates the member list, and returns the responses by member ID. Errors: the client's."""
-        probes = self._probe_all(self._urls)
+        probes = self._probe_all(self._urls, scrape)
         self._members = next((one.members for one in probes if one.members), self._members)
         answered = {one.status.header.member_id for one in probes if one.status}
         missing = [member for member in self._members if member.id not in answered]
         advertised = {url for member in missing for url in self._advertised(member)}
-        probes += self._probe_all(advertised - set(self._urls))
+        probes += self._probe_all(advertised - set(self._urls), scrape)
         found = {one.status.header.member_id: one for one in probes if one.status}
         if not found:
             raise probes[0].error or UnavailableError("no member responds")
@@ -97,11 +104,11 @@ class ClusterRoutes:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
         return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+", url)]
 
-    def _probe_all(self, urls: Iterable[str]) -> list[_ProbeResult]:
+    def _probe_all(self, urls: Iterable[str], scrape: bool) -> list[_ProbeResult]:
         with ThreadPoolExecutor() as pool:
-            return list(pool.map(self._probe, urls))
+            return list(pool.map(partial(self._probe, scrape=scrape), urls))
 
-    def _probe(self, url: str) -> _ProbeResult:
+    def _probe(self, url: str, scrape: bool) -> _ProbeResult:
         if url not in self._clients:
             self._clients[url] = self._connect(url)
         client = self._clients[url]
@@ -110,6 +117,8 @@ class ClusterRoutes:
             members = client.member_list(serializable=True, timeout=PROBE_SECONDS).members
         except KvnodeError as error:
             return _ProbeResult(url, error=error)
+        if not scrape:
+            return _ProbeResult(url, status, members=members)
         pages = [url]
         if self._scheme == "tcp":  # the native port has no /metrics
             client_urls = {member.id: member.client_urls for member in members}
@@ -117,15 +126,16 @@ class ClusterRoutes:
         metrics = (maybe_fetch_metrics(page, self._credentials, PROBE_SECONDS) for page in pages)
         return _ProbeResult(url, status, members=members, metrics=next(filter(None, metrics), None))
 
-    def _alarms(self, statuses: list[StatusResult]) -> list[str]:
-        """Takes the alarms from the status, because the Alarm request needs a quorum."""
-        names = {str(member.id): member.name for member in self._members}
 
-        def with_name(alarm: re.Match[str]) -> str:
-            return f"{alarm['kind']} on {names.get(alarm['member'], 'a former member')}"
-
-        errors = [error for status in statuses for error in status.errors]
-        return sorted({_ALARM.sub(with_name, error) for error in errors})
+def _product(url: str, status: StatusResult, metrics: MemberMetrics | None) -> str:
+    """Over etcd's API, kvnode's status has that API's version. Only its metrics have its own."""
+    if url.startswith("tcp:"):
+        return f"kvnode {status.version}"
+    if metrics is None:
+        return f"etcd API {status.version}"
+    if metrics.kvnode_version:
+        return f"kvnode {metrics.kvnode_version}"
+    return f"etcd {status.version}"
 
 
 def _describe_member(
@@ -144,7 +154,8 @@ def _describe_member(
     status = probe.status
     return fields | {
         "url": probe.url,
-        "version": status.version,
+        "version": _product(probe.url, status, probe.metrics),
+        "has_leader": bool(status.leader),
         "size": status.db_size,
         "used": status.db_size_in_use,
         "lag": max(0, newest_index - status.raft_applied_index),

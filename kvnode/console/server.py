@@ -35,6 +35,7 @@ from starlette.routing import BaseRoute, Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
+from kvnode import __version__
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
 from kvnode.base.limits import MIB
@@ -170,7 +171,12 @@ class Console:
     def session(self) -> Json:
         """Describes the console to a page that has just loaded. This needs no cluster."""
         self._access.forget()  # so reloading the page shows what was granted meanwhile
-        return {"endpoints": self._urls, "user": self._user, "read_only": self._read_only}
+        return {
+            "endpoints": self._urls,
+            "user": self._user,
+            "read_only": self._read_only,
+            "version": __version__,
+        }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def send_with_headers(message: Message) -> None:

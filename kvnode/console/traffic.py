@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+import time
+from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass, field
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
@@ -11,53 +12,76 @@ from urllib.parse import urlsplit
 
 from prometheus_client.parser import text_string_to_metric_families
 
+from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError
 from kvnode.base.limits import MIB
 from kvnode.client.credentials import Credentials
 from kvnode.console.access import Json
 
 CHART_SECONDS = 300
+PAUSE_SECONDS_MAX = 3.0
+"""The page asks again a second after each response. After a longer pause, nobody was looking."""
+SCRAPE_SECONDS_MAX = 20.0
+"""This allows for members that don't respond. After a longer scrape, this machine has slept."""
 _PAGE_BYTES_MAX = 16 * MIB
-_REQUESTS = "etcd_server_request_duration_seconds"
+_LATENCY = "etcd_server_request_duration_seconds_bucket"
+# The histogram can't count the requests: a write that the state machine refuses is its "success".
+_HANDLED = "grpc_server_handled_total", "kvnode_native_handled_total"
 _BACKUP_AGE = "kvnode_backup_age_seconds"
 _QUOTA = "etcd_server_quota_backend_bytes"
-_SERIES = {
-    "Range": "reads",
-    "ReadonlyTxn": "reads",
-    "Put": "writes",
-    "DeleteRange": "writes",
-    "Txn": "writes",
-}
+_VERSION = "kvnode_version"
+_TIMED_TYPES = "Range", "ReadonlyTxn", "Put", "DeleteRange", "Txn"
+_READS = "Range", "RangeStream"
+_WRITES = {kind.request.rpc.rpartition("/")[2] for kind in Kind if kind.request.writes}
+_RATES = "reads", "writes", "errors"
+_PERCENTILES = {"p50": 0.5, "p99": 0.99}
 
 
 @dataclass
 class MemberMetrics:
     """What one member reports. `buckets` maps seconds to the requests that took at most so long."""
 
+    read_at: float
     requests: Counter[str] = field(default_factory=Counter)
     buckets: Counter[float] = field(default_factory=Counter)
     backup_age_seconds: float | None = None
     quota_bytes: int = 0
+    kvnode_version: str = ""
 
 
-def parse_metrics(page: str) -> MemberMetrics:
-    """Parses a /metrics page. Errors: ValueError."""
-    metrics = MemberMetrics()
-    # The parser is slow, and a page has thousands of other lines.
-    wanted = _REQUESTS, _BACKUP_AGE, _QUOTA
-    lines = [line for line in page.splitlines() if line.startswith(wanted)]
-    for family in text_string_to_metric_families("\n".join(lines)):
+def parse_metrics(page: str, read_at: float) -> MemberMetrics:
+    """Parses a /metrics page that was read at a monotonic time. Errors: ValueError."""
+    metrics = MemberMetrics(read_at)
+    for family in text_string_to_metric_families("\n".join(filter(_is_needed, page.splitlines()))):
         for name, labels, value, *_ in family.samples:
             if name == _BACKUP_AGE:
                 metrics.backup_age_seconds = value
             elif name == _QUOTA:
                 metrics.quota_bytes = int(value)
-            elif labels.get("type") in _SERIES:
-                if name.endswith("_bucket"):
-                    metrics.buckets[float(labels["le"])] += int(value)
-                elif name.endswith("_count"):
-                    metrics.requests[_SERIES[labels["type"]]] += int(value)
+            elif name == _VERSION:
+                metrics.kvnode_version = labels["version"]
+            elif name == _LATENCY and labels.get("type") in _TIMED_TYPES:
+                metrics.buckets[float(labels["le"])] += int(value)
+            elif name in _HANDLED:
+                metrics.requests[_series_of(labels)] += int(value)
     return metrics
+
+
+def _is_needed(line: str) -> bool:
+    """The parser is slow, and a page has thousands of lines."""
+    if line.startswith(_HANDLED):
+        return not line.endswith(" 0")
+    return line.startswith((_LATENCY, _BACKUP_AGE, _QUOTA, _VERSION))
+
+
+def _series_of(labels: dict[str, str]) -> str:
+    method = labels.get("grpc_method")
+    if labels.get("grpc_code") != "OK":
+        # These streams also end with an error when their client just leaves.
+        return "other" if method in ("Watch", "LeaseKeepAlive", "Observe") else "errors"
+    if method in _READS:
+        return "reads"
+    return "writes" if method in _WRITES else "other"
 
 
 def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> MemberMetrics | None:
@@ -74,7 +98,7 @@ def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> M
             connection.request("GET", "/metrics")
             response = connection.getresponse()
             page = response.read(_PAGE_BYTES_MAX)
-        return parse_metrics(page.decode()) if response.status == 200 else None
+        return parse_metrics(page.decode(), time.monotonic()) if response.status == 200 else None
     except (OSError, HTTPException, ValueError, CallerError):
         return None
 
@@ -93,44 +117,52 @@ def percentile(buckets: Counter[float], part: float) -> float | None:
     return None
 
 
+def _is_gap(last_ended: float, started: float, ended: float) -> bool:
+    """Returns whether a scrape is too far from the last one for a rate. These are Unix times."""
+    return started - last_ended > PAUSE_SECONDS_MAX or ended - started > SCRAPE_SECONDS_MAX
+
+
 class TrafficCharts:
-    """The requests per second and their latency in milliseconds, for the last minutes."""
+    """The requests per second and their latency in milliseconds, for the last minutes.
+
+    A point describes the time since the point before it. After a gap, its figures are None.
+    """
 
     def __init__(self) -> None:
-        self.points: deque[Json] = deque()
-        self.has_figures = False  # etcd before 3.7 lacks the metric
+        self.points: list[Json] = []
+        self.has_figures = False
         self._last: dict[int, MemberMetrics] = {}
-        self._last_at = 0.0
+        self._last_ended = 0.0
 
-    def add(self, now: float, members: dict[int, MemberMetrics]) -> None:
-        """Adds a point from each member's counters at the Unix time `now`."""
-        self.has_figures |= any(metrics.buckets for metrics in members.values())
-        change = MemberMetrics()
-        seconds = now - self._last_at
-        known = members.keys() & self._last.keys()
-        for member in known:
-            new, old = members[member], self._last[member]
-            if new.requests >= old.requests:  # otherwise the member has restarted
-                change.requests.update(new.requests - old.requests)
-                change.buckets.update(
-                    {bound: count - old.buckets[bound] for bound, count in new.buckets.items()}
-                )
-        if known and 0 < seconds < CHART_SECONDS:
-            self.points.append(_chart_point(now, change, seconds))
-        while self.points and self.points[0]["time"] < now - CHART_SECONDS:
-            self.points.popleft()
+    def add(self, started: float, ended: float, members: dict[int, MemberMetrics]) -> None:
+        """Adds a point from the members' counters, which were scraped between two Unix times."""
+        self.has_figures |= bool(members)
+        last = {} if _is_gap(self._last_ended, started, ended) else self._last
+        pairs = [
+            (last[id], new)
+            for id, new in members.items()
+            if id in last and new.requests >= last[id].requests  # otherwise it has restarted
+        ]
+        kept = [point for point in self.points if ended - CHART_SECONDS <= point["time"] < ended]
+        self.points = [*kept, {"time": ended, **_figures(pairs)}]
         self._last = members
-        self._last_at = now
+        self._last_ended = ended
 
 
-def _chart_point(now: float, change: MemberMetrics, seconds: float) -> Json:
-    """`change` is what the counters have gained in the last `seconds`."""
-    p50 = percentile(change.buckets, 0.5)
-    p99 = percentile(change.buckets, 0.99)
-    return {
-        "time": now,
-        "reads": change.requests["reads"] / seconds,
-        "writes": change.requests["writes"] / seconds,
-        "p50": p50 and 1000 * p50,
-        "p99": p99 and 1000 * p99,
-    }
+def _figures(pairs: list[tuple[MemberMetrics, MemberMetrics]]) -> Json:
+    """Sums up the changes from each member's old counters to its new ones."""
+    if not pairs:
+        return dict.fromkeys([*_RATES, *_PERCENTILES])
+    figures: Json = dict.fromkeys(_RATES, 0.0)
+    buckets: Counter[float] = Counter()
+    for old, new in pairs:
+        # Each member has its own interval, because one that is down delays the end of a scrape.
+        seconds = new.read_at - old.read_at
+        for name in _RATES:
+            figures[name] += (new.requests[name] - old.requests[name]) / seconds
+        buckets.update(new.buckets)
+        buckets.subtract(old.buckets)
+    for name, part in _PERCENTILES.items():
+        latency = percentile(buckets, part)
+        figures[name] = latency and 1000 * latency
+    return figures

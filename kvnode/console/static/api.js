@@ -10,7 +10,7 @@ const UNAVAILABLE = 503;
 
 // It gets a "write" after each write, with the response as its `detail`.
 export const events = new EventTarget();
-// The user, the endpoints and `read_only`. app.js fills it in before the first view appears.
+// The user, the endpoints, the version and `read_only`. app.js fills it in before the first view.
 export const session = {};
 
 async function send(name, query, options) {

@@ -15,7 +15,9 @@ import { Search } from "./search.js";
 import { Tree } from "./tree.js";
 import { Usage } from "./usage.js";
 
-const SECTIONS = { folder: "Keys", cluster: "Cluster", leases: "Leases", locks: "Locks" };
+const SECTIONS = {
+  folder: "Keys", cluster: "Cluster", leases: "Leases", locks: "Locks",
+};
 // `kind` says whether a view's path is a key or a folder. Views without one have no tree.
 const VIEWS = new Map(Object.entries({
   folder: { View: Folder, kind: "folder" },
@@ -72,22 +74,31 @@ const Banner = ({ kind, title, children }) => html`
   <div class="alert alert-${kind} text-wrap rounded-0 border-0 m-0 py-2" role="alert">
     <strong>${title}</strong> ${children}</div>`;
 
+const withCode = (text) => text.split("`").map((part, at) => (
+  at % 2 ? html`<code>${part}</code>` : part));
+
+const Alarm = ({ title, members, meaning, remedy }) => html`
+  <${Banner} kind="danger" title="${title}${members.length ? ` on ${members.join(", ")}` : ""}.">
+    ${meaning}<div class="small mt-1">${withCode(remedy)}</div><//>`;
+
 // Returns the text and the kind of the badge that shows whether the store responds.
-function connectionBadge({ data, error }) {
+function connectionBadge({ data, error }, alarms) {
   if (isOutage(error)) return ["Disconnected", "danger"];
   if (data?.stale) return ["No quorum", "warning"];
+  if (alarms.length) return ["Alarm", "danger"];
   if (data || error) return ["Live", "success"];
   return ["Connecting", "secondary"];
 }
 
-function Header({ section, root, onSkip }) {
-  const [state, kind] = connectionBadge(root);
+function Header({ section, root, alarms, onSkip }) {
+  const [state, kind] = connectionBadge(root, alarms);
   const [endpoint, ...others] = session.endpoints;
   return html`
     <header>
       <button class="visually-hidden-focusable btn btn-sm btn-primary" onClick=${onSkip}>
         Skip to the content</button>
-      <span class="brand"><img src="/static/icon.svg" alt="" />kvnode</span>
+      <span class="brand"><img src="/static/icon.svg" alt="" />kvnode
+        <span class="version" title="The version of this console">${session.version}</span></span>
       <nav class="nav me-auto" aria-label="Sections">
         ${Object.entries(SECTIONS).map(([view, title]) => html`
           <a class="nav-link" href=${link(view)} aria-current=${view === section && "page"}>
@@ -108,7 +119,8 @@ function Header({ section, root, onSkip }) {
     ${!root.error && root.data?.stale && html`
       <${Banner} kind="warning" title="No quorum.">
         You see one member's own data, which may be out of date.
-        Nothing can be changed until a majority of the members responds.<//>`}`;
+        Nothing can be changed until a majority of the members responds.<//>`}
+    <div class="alarms">${alarms.map((alarm) => html`<${Alarm} ...${alarm} />`)}</div>`;
 }
 
 function LostMessage() {
@@ -128,18 +140,20 @@ function App() {
   const { View, kind, writes } = VIEWS.get(view) ?? { View: NotFound };
   const page = `${view} ${path}`;
   const root = useData("folder", { path: "" });     // it also shows whether the store responds
+  const status = useData("cluster", { scrape: view === "cluster" }, { backOff: false });
+  const alarms = (status.data ?? status.previous)?.alarms ?? [];
   useEffect(() => {
     document.title = `${path || SECTIONS[view] || "Keys"} · kvnode`;
     if (document.activeElement === document.body) main.current.focus();
   }, [page]);
   return html`
-    <${Header} section=${kind ? "folder" : view} root=${root}
+    <${Header} section=${kind ? "folder" : view} root=${root} alarms=${alarms}
                onSkip=${() => main.current.focus()} />
     <${LostMessage} />
     <div class="panes">
       ${kind && html`<${Tree} root=${root} selected=${{ path, link: link(kind, { path }) }} />`}
       <main key=${page} ref=${main} tabindex="-1">
-        <${writes && session.read_only ? ReadOnly : View} ...${fields} kind=${kind} />
+        <${writes && session.read_only ? ReadOnly : View} ...${fields} ...${{ kind, status }} />
       </main>
     </div>`;
 }

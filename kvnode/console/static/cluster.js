@@ -1,22 +1,20 @@
-// The cluster: its members, alarms and last backup, and charts of its requests.
+// The cluster: its members and last backup, and charts of its requests.
 import { html, uPlot, useLayoutEffect, useRef } from "./vendor/libraries.js";
-import { useData } from "./api.js";
-import { Alert, Badge, Empty, Loaded, Meter, Table, duration, number, size } from "./parts.js";
+import { Badge, Empty, Loaded, Meter, Table, duration, number, size } from "./parts.js";
 
 const CHART_SECONDS_MIN = 30;
+const STEP_SECONDS = 1e-4;     // uPlot needs distinct times
 const NEARLY_FULL = 0.8;
 // These colours are readable in the light and in the dark theme.
-const COLORS = ["#3b82f6", "#e8890c"];
+const COLORS = ["#3b82f6", "#e8890c", "#e5384f"];
 const GRAY = "#7d868f";
 const timeRange = (first, last) => [Math.min(first, last - CHART_SECONDS_MIN), last];
 const responds = (member) => "version" in member;
 
-export function Cluster() {
+export function Cluster({ status }) {
   return html`
     <h1 class="h4 mb-3">Cluster</h1>
-    <${Loaded} from=${useData("cluster", {}, { backOff: false })}>${(cluster) => html`
-      ${cluster.alarms.map((alarm) => html`
-        <${Alert} kind="danger"><strong>Alarm:</strong> ${alarm}<//>`)}
+    <${Loaded} from=${status}>${(cluster) => html`
       <${Overview} ...${cluster} />
       <${Table} head=${["Member", "Role", "Address", "Version", "Lag", "Database and quota"]}>
         ${cluster.members.map((member) => html`<${Member} key=${member.id} ...${member} />`)}
@@ -24,11 +22,11 @@ export function Cluster() {
       ${cluster.charts ? html`
         <div class="tiles charts">
           <${Chart} title="Requests per second" points=${cluster.points}
-                    series=${["reads", "writes"]} />
+                    series=${["reads", "writes", "errors"]} />
           <${Chart} title="Latency in ms" points=${cluster.points} series=${["p50", "p99"]} />
         </div>` : html`
-        <${Empty} icon="Database" title="No charts yet">
-          No member has reported requests at /metrics on its client port.<//>`}`}<//>`;
+        <${Empty} icon="Database" title="No charts">
+          No member serves /metrics on its client port.<//>`}`}<//>`;
 }
 
 function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
@@ -47,6 +45,7 @@ function Overview({ members, term, revision, alarms, backup_age: backupAge }) {
 // Returns the text and the kind of a member's badge.
 function roleBadge(member) {
   if (!responds(member)) return ["Unreachable", "danger"];
+  if (!member.has_leader) return ["No leader", "warning"];
   if (member.leader) return ["Leader", "success"];
   return [member.learner ? "Learner" : "Follower", "secondary"];
 }
@@ -106,7 +105,10 @@ function Chart({ title, points, series }) {
     };
   }, []);
   useLayoutEffect(() => {
-    chart.current.setData(["time", ...series].map((name) => points.map((point) => point[name])));
+    // A point is the average since the one before. A slope would show a climb that never happened.
+    const steps = points.slice(1).flatMap((point, at) => (
+      [{ ...point, time: points[at].time + STEP_SECONDS }, point]));
+    chart.current.setData(["time", ...series].map((name) => steps.map((point) => point[name])));
   }, [points]);
   return html`
     <section class="card card-body" aria-label=${title}>

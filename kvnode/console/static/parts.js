@@ -5,9 +5,13 @@ import { ancestors, link } from "./routes.js";
 export const number = (value) => value.toLocaleString("en");
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 
+// The same texts as `format_size` in base/text/sizes.py.
 export function size(bytes) {
-  const unit = Math.min(Math.floor(Math.log2(bytes || 1) / 10), 4);
-  return `${+(bytes / 1024 ** unit).toFixed(1)} ${["B", "KiB", "MiB", "GiB", "TiB"][unit]}`;
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  let power = 0;
+  while (bytes / 1024 ** power >= 1023.5 && power < units.length - 1) power += 1;
+  const value = bytes / 1024 ** power;
+  return `${+value.toFixed(power && value < 100 ? 1 : 0)} ${units[power]}`;
 }
 
 export function duration(seconds) {

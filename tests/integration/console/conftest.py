@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
+from playwright.sync_api import Browser, Page
 
 from kvnode import Client
-from tests.support.servers.console import WAIT_SECONDS, Console
+from tests.support.servers.console import WAIT_SECONDS, Console, chromium
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 
@@ -39,3 +40,36 @@ def store(url: str) -> Iterator[Client]:
     with Client(url, WAIT_SECONDS) as client:
         client.delete("", prefix=True)
         yield client
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture
+def page(browser: Browser) -> Iterator[Page]:
+    """A page on which a script error, a broken policy or an alert() fails the test."""
+    faults: list[object] = []
+    with browser.new_context(viewport={"width": 1280, "height": 760}) as context:
+        context.set_default_timeout(1000 * WAIT_SECONDS)
+        page = context.new_page()
+        page.on("pageerror", lambda error: faults.append(error.stack))
+        page.on(
+            "console",
+            lambda line: (
+                line.type != "error"
+                or line.text.startswith("Failed to load resource")
+                or faults.append(line.text)
+            ),
+        )
+        page.on(
+            "dialog",
+            lambda dialog: (
+                dialog.type == "alert" and faults.append(dialog.message),
+                dialog.dismiss(),
+            ),
+        )
+        yield page
+    assert not faults

@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 
-from kvnode import Client, Code, RequestError, delete, put
+from kvnode import Client, Code, RequestError, __version__, delete, put
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
 from kvnode.base.text.key_names import name_of
@@ -294,22 +294,33 @@ def test_cluster(console: Console, store: Client) -> None:
     def has_charted_requests() -> bool:
         store.put("k", "v")
         store.get("k")
-        return any(all(point.values()) for point in console.get("cluster")["points"])
+        point = console.get("cluster")["points"][-1]
+        return all(point[name] for name in ("reads", "writes", "p99"))
 
-    def shows(name: str, value: object) -> None:
-        wait_until(lambda: console.get("cluster")[name] == value)
+    def has_charted_only_errors() -> bool:
+        with pytest.raises(RequestError, match="space exceeded"):
+            store.put("k", "v")
+        point = console.get("cluster")["points"][-1]
+        return point["errors"] and not point["writes"]
+
+    def alarms() -> list[dict[str, str]]:
+        return console.get("cluster", scrape=False)["alarms"]
 
     wait_until(has_charted_requests)
     (member,) = console.get("cluster")["members"]
     assert member["leader"] and 0 < member["used"] <= member["quota"]
     store.alarms("ACTIVATE", "NOSPACE", int(member["id"], 16))
-    shows("alarms", [f"NOSPACE on {member['name']}"])
+    (alarm,) = wait_until(alarms)
+    assert "NOSPACE" in alarm["title"] and alarm["members"] == [member["name"]]
+    wait_until(has_charted_only_errors)
     store.alarms("DEACTIVATE", "NOSPACE", int(member["id"], 16))
-    shows("alarms", [])
+    wait_until(lambda: not alarms())
     assert console.get("cluster")["backup_age"] is None
     try:
         store.call(Kind.RECORD_BACKUP, protos.RecordBackupRequest.encode(age_seconds=7200))
     except RequestError as error:
         assert error.code == Code.UNKNOWN_KIND  # etcd
+        assert member["version"].startswith("etcd 3.")
     else:
+        assert member["version"] == f"kvnode {__version__}"
         wait_until(lambda: (console.get("cluster")["backup_age"] or 0) >= 7200)

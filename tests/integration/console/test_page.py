@@ -7,35 +7,26 @@ at a phone's width.
 from __future__ import annotations
 
 import json
-import os
 import re
-import shutil
 from collections.abc import Iterator
-from pathlib import Path
-from urllib.parse import urlencode
 
 import pytest
-from playwright.sync_api import Browser, Locator, Page, Route, expect
+from playwright.sync_api import Locator, Page, Route, expect
 
 from kvnode import Client, put
 from kvnode.base.limits import MIB
+from tests.integration.console.browsing import HOSTILE, MARKS, click, screenshot, visit
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.console import (
     DEPLOYMENT,
     WAIT_SECONDS,
     Console,
     busy,
-    chromium,
     fill,
     kubernetes_values,
 )
 
-pytestmark = [
-    pytest.mark.slow(seconds=60),
-    pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium"),
-]
-expect.set_options(timeout=1000 * WAIT_SECONDS)
-HOSTILE = "<img src=x onerror=alert(1)>"
+pytestmark = MARKS
 
 
 def urls(cluster: Cluster) -> str:
@@ -53,47 +44,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @pytest.fixture(scope="module")
 def url(cluster: Cluster) -> str:
     return urls(cluster)
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    with chromium() as browser:
-        yield browser
-
-
-@pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:
-    """A page on which a script error, a broken policy or an alert() fails the test."""
-    faults: list[object] = []
-    with browser.new_context(viewport={"width": 1280, "height": 760}) as context:
-        context.set_default_timeout(1000 * WAIT_SECONDS)
-        page = context.new_page()
-        page.on("pageerror", lambda error: faults.append(error.stack))
-        page.on(
-            "console",
-            lambda line: (
-                line.type != "error"
-                or line.text.startswith("Failed to load resource")
-                or faults.append(line.text)
-            ),
-        )
-        page.on(
-            "dialog",
-            lambda dialog: (
-                dialog.type == "alert" and faults.append(dialog.message),
-                dialog.dismiss(),
-            ),
-        )
-        yield page
-    assert not faults
-
-
-def visit(page: Page, console: Console, view: str = "folder", **fields: object) -> None:
-    page.goto(f"{console.url}#/{view}?{urlencode(fields)}")
-
-
-def click(page: Page | Locator, name: str, role: str = "button") -> None:
-    page.get_by_role(role, name=name, exact=True).click()  # type: ignore[arg-type]
 
 
 def item(page: Page, path: str) -> Locator:
@@ -515,19 +465,6 @@ def test_a_restricted_user_and_read_only(page: Page, url: str, store: Client) ->
     finally:
         with Client(url, WAIT_SECONDS, user="root", password="pw") as root:
             root.auth_disable()
-
-
-def screenshot(page: Page, name: str) -> None:
-    """Checks that the view has loaded and fits its width, in light and dark and on a phone."""
-    expect(page.locator(".loading")).to_have_count(0)
-    for theme, width in (("light", 390), ("dark", 1280), ("light", 1280)):
-        page.set_viewport_size({"width": width, "height": 760})
-        page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
-        expect(page.locator("html")).to_have_attribute("data-bs-theme", theme)
-        page.wait_for_function("""() => [...document.querySelectorAll("main, .stacked td")]
-            .every((part) => part.scrollWidth <= part.clientWidth)""")
-        if folder := os.environ.get("KVNODE_SCREENSHOTS"):
-            page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"), animations="disabled")
 
 
 @pytest.mark.slow(seconds=120)

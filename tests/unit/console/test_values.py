@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.base.text.sizes import format_size
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.console.server import STATIC
 from tests.support.servers.console import DEPLOYMENT, kubernetes_values
@@ -19,7 +20,10 @@ from tests.support.servers.console import DEPLOYMENT, kubernetes_values
 NODE = ["node", "--experimental-detect-module", "--input-type=module", "-e"]
 Call = Callable[..., Any]
 SERVE = """
-const functions = { ...await import("./values.js"), ...await import("./json.js") };
+const functions = {};
+for (const name of ["values", "json", "parts"]) {
+  Object.assign(functions, await import(`./${name}.js`));
+}
 for await (const line of (await import("readline")).createInterface(process.stdin)) {
   const [name, ...parameters] = JSON.parse(line);
   console.log(JSON.stringify(functions[name](...parameters)));
@@ -47,6 +51,23 @@ def js() -> Iterator[Call]:
         bufsize=1,
     ) as node:
         yield call
+
+
+def test_the_page_and_the_commands_agree_on_sizes(js: Call) -> None:
+    texts = {
+        0: "0 B",
+        0.4: "0 B",
+        1023: "1023 B",
+        1024: "1 KiB",
+        1280: "1.3 KiB",
+        102_912: "101 KiB",
+        (1 << 20) - 1: "1 MiB",
+        6_700_000: "6.4 MiB",
+        2 << 30: "2 GiB",
+        1 << 60: "1048576 TiB",
+    }
+    for size, text in texts.items():
+        assert js("size", size) == format_size(size) == text
 
 
 def shown(js: Call, value: bytes) -> list[str]:

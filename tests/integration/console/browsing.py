@@ -1,0 +1,41 @@
+"""What the tests in Chromium share. With KVNODE_SCREENSHOTS=FOLDER, they save each view there."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from urllib.parse import urlencode
+
+import pytest
+from playwright.sync_api import Locator, Page, expect
+
+from tests.support.servers.console import WAIT_SECONDS, Console
+
+MARKS = [
+    pytest.mark.slow(seconds=60),
+    pytest.mark.skipif(not shutil.which("chromium"), reason="needs chromium"),
+]
+expect.set_options(timeout=1000 * WAIT_SECONDS)
+HOSTILE = "<img src=x onerror=alert(1)>"
+
+
+def visit(page: Page, console: Console, view: str = "folder", **fields: object) -> None:
+    page.goto(f"{console.url}#/{view}?{urlencode(fields)}")
+
+
+def click(page: Page | Locator, name: str, role: str = "button") -> None:
+    page.get_by_role(role, name=name, exact=True).click()  # type: ignore[arg-type]
+
+
+def screenshot(page: Page, name: str) -> None:
+    """Checks that the view has loaded and fits its width, in light and dark and on a phone."""
+    expect(page.locator(".loading")).to_have_count(0)
+    for theme, width in (("light", 390), ("dark", 1280), ("light", 1280)):
+        page.set_viewport_size({"width": width, "height": 760})
+        page.emulate_media(color_scheme=theme)  # type: ignore[arg-type]
+        expect(page.locator("html")).to_have_attribute("data-bs-theme", theme)
+        page.wait_for_function("""() => [...document.querySelectorAll("main, .stacked td")]
+            .every((part) => part.scrollWidth <= part.clientWidth)""")
+        if folder := os.environ.get("KVNODE_SCREENSHOTS"):
+            page.screenshot(path=Path(folder, f"{name}-{theme}-{width}.png"), animations="disabled")
