@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
+from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_iso
 from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, write_line
-from kvnode.cli.output.units import human_bytes
 from kvnode.cli.pipeline.comment import comment_lines
 from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, plan_text
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
@@ -248,8 +248,8 @@ def _usage_lines(usage: Usage) -> Iterator[str]:
             name += "..."
         return line(
             f"{size.keys:,}",
-            human_bytes(size.live_bytes),
-            human_bytes(size.history_bytes),
+            format_size(size.live_bytes),
+            format_size(size.history_bytes),
             f"{size.writes:,}",
             name,
         )
