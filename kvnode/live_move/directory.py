@@ -196,8 +196,8 @@ class MoveDirectory:
     def release_member(self, owner: os.stat_result) -> None:
         """Puts the member where a node of `owner` finds it. May be repeated. Durable on return."""
         if os.path.exists(self.replica.member):
-            give_folder(owner, real_path(self.replica.wal))
-            give_folder(owner, Path(self.replica.member))
+            give_folder(owner, self.replica.wal)
+            give_folder(owner, self.replica.member)
             os.rename(self.replica.member, self.node.member)
         if not os.path.exists(self.node.member):
             raise CallerError(f"{self.node.member} is missing")

@@ -17,11 +17,10 @@ from kvnode.cli.etcdctl.snapshot import (
     identity_from,
 )
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, CommandFunction, Flag, seconds, switch
+from kvnode.cli.flags import Args, CommandFunction, Flag, seconds, size, switch
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output import formats
 from kvnode.cli.output.stdio import write_line
-from kvnode.config.option_parsers import parse_size
 
 _FLAGS = (
     Flag(
@@ -44,13 +43,7 @@ _FLAGS = (
     Flag("stop-command", "Shell command that stops this etcd member for good", metavar="CMD"),
     Flag("start-command", "Shell command that starts kvnode, and returns", metavar="CMD"),
     seconds("compare-every", "How often --follow compares with etcd  [1h]", 3600.0),
-    Flag(
-        "quota-backend-bytes",
-        "The quota that kvnode will have  [etcd's; 2GiB for etcd 3.5]",
-        default=0,
-        metavar="BYTES",
-        parse=parse_size,
-    ),
+    size("quota-backend-bytes", "The quota of kvnode  [etcd's; 2GiB for etcd 3.5]", 0, least=-1),
     switch("status", "Show the rehearsal's report, and which store has to serve"),
     switch("finish", "Fence etcd, and let all migrators replace it with kvnode"),
     Flag(

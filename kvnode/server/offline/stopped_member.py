@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from kvnode.base.files.safe_paths import Location, closing_fd
+from kvnode.base.files.safe_paths import Location, closing_fd, open_file
 from kvnode.server.bootstrap.data_directory import ROOT_UID, open_data_dir
 from kvnode.server.process import NodeLayout
 
@@ -34,10 +34,10 @@ def stopped_member(layout: NodeLayout) -> Iterator[None]:
         yield
 
 
-def give_folder(owner: os.stat_result, path: Path) -> None:
+def give_folder(owner: os.stat_result, path: str) -> None:
     """Gives a folder that root has filled to `owner`. Does nothing as another user."""
     if os.geteuid() == ROOT_UID and owner.st_uid != ROOT_UID:
-        with closing_fd(os.open(path, os.O_DIRECTORY | os.O_NOFOLLOW)) as top:
+        with closing_fd(open_file(path, os.O_DIRECTORY)) as top:
             for file in _files_of_root(top):
                 give_file(owner, file.name, file.folder)
             give_file(owner, ".", top)
