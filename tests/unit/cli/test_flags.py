@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import shlex
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flag_suggestions import MEANINGS
 from kvnode.cli.flags import Args, Flag, by_spelling, is_own
 from kvnode.cli.global_flags import GLOBAL
+from kvnode.config.options import OPTIONS
 from tests.support.clients.commands import Run
 from tests.support.paths import ROOT
 
@@ -91,6 +93,8 @@ def test_no_flag_is_a_known_synonym_of_another() -> None:
         "format",
         "output",
         "nodes",
+        "members",
+        "duration",
         "target",
     }
     assert {guess for guess in MEANINGS if f"--{guess}" in OWN_FLAGS} == with_own_concept
@@ -98,7 +102,7 @@ def test_no_flag_is_a_known_synonym_of_another() -> None:
 
 def test_a_name_has_one_meaning() -> None:
     names = [name for _, flag, _ in ROWS for name in re.findall(r"-[a-z-]+", flag)]
-    assert [name for name in names if names.count(name) > 1] == []
+    assert [name for name in names if names.count(name) > 1] == ["--prefix"] * 2  # one, or a list
     assert set(names) & by_spelling(GLOBAL).keys() == {"-w", "--write-out"}
 
 
@@ -170,6 +174,26 @@ def test_all_durations_have_the_same_form() -> None:
                         flag.parse(wrong)
 
 
+def test_a_revision_that_looks_like_a_time_gets_a_note(capsys: pytest.CaptureFixture[str]) -> None:
+    now = datetime.now(UTC).replace(microsecond=0)
+    unix = int(now.timestamp())
+    for flag in OWN_FLAGS["--since"], OWN_FLAGS["--until"], OWN_FLAGS["--at"]:
+        for number in unix, unix * 1000, unix * 10**9, int(f"{now:%Y%m%d%H%M%S}"):
+            assert flag.parse(str(number)) == number
+            assert flag.parse(capsys.readouterr().err.split()[-1]) == now
+        for number in 0, -5, 20270105, 1_000_000_042, 2**63 - 1:
+            assert flag.parse(str(number)) == number and not capsys.readouterr().err
+
+
+def test_all_sizes_have_the_same_form() -> None:
+    is_size = re.compile(r"-(bytes|written|key-size|val-size)$").search
+    parsers = [flag.parse for name, flag in OWN_FLAGS.items() if is_size(name)]
+    parsers += [option.parse for name, option in OPTIONS.items() if is_size(name)]
+    assert {(parse("1.5MiB"), parse("256Ki")) for parse in parsers} == {(3 << 19, 256 << 10)}
+    for parse in OWN_FLAGS["--max-written"].parse, OPTIONS["quota-backend-bytes"].parse:
+        assert [*map(parse, ("1TiB", "1.5GiB", "256Mi"))] == [1 << 40, 3 << 29, 1 << 28]
+
+
 def test_a_subcommand_may_follow_flags(bare: Run) -> None:
     for typed, name in {
         "backup --archive a list": "backup list",
@@ -235,6 +259,7 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
         ("diff - --exclude '[a]'", "only wildcard"),
         ("blame --rev 3", "mean --at?"),
         ("export --to a.yml", "mean --output?"),
+        ("export -w yaml", "--format yaml"),
         ("export --format csv", "use --format"),
         ("import --from h:1", "mean --source-endpoints?"),
         ("import --from-key a", "mean --source-key?"),
@@ -248,7 +273,7 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
         ("backup restore --timeline a", "`kvnode backup restore NAME`"),
         ("backup verify --timeline a", "`kvnode backup verify NAME`"),
         ("import - -m a --message b", "--message is given twice"),
-        ("exec --prefix /base/ --prefix /shop/ -- false", "--prefix is given twice"),
+        ("render a b --prefix /base/ --prefix /shop/", "--prefix is given twice"),
         ("render a b --watch", "mean --follow?"),
         ("register a h:1 --interval 1s", "mean --every?"),
         ("backup folder", "--archive PLACE"),
@@ -285,6 +310,7 @@ def test_a_wrong_guess_gets_the_right_form(bare: Run, typed: str, advice: str) -
         ("del a --recursive", 1, "mean --prefix?"),
         ("watch a --since 5m", 1, "mean --rev?"),
         ("snapshot restore a --at 5m", 128, "`kvnode backup restore"),
+        ("diff 2 4 --prefix /shop/", 2, "--at REVISION"),
         ("diff shop/", 2, "--prefix PREFIX"),
     ],
 )
