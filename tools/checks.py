@@ -60,7 +60,7 @@ CORE_ORDER = (
     ("watch", "client"),
     ("http2",),
     ("admission", "state"),
-    ("auth", "etcd_files"),
+    ("auth", "etcd_files", "load"),
     ("lease",),
     ("txn",),
     ("mvcc",),

@@ -15,6 +15,7 @@ from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
 
@@ -198,6 +199,11 @@ class NodeInterface(Protocol):
 
     def wait_read_index(self, done: Callable[[int], None]) -> None:
         """Call done(code) once this member has applied every write acknowledged so far."""
+
+    def survey(
+        self, request: kvnodepb.LoadRequest | kvnodepb.LimitRequest, caller: Caller, done: Done
+    ) -> None:
+        """Send a valid request to all gateways of the cluster. `done` gets a LoadResponse."""
 
     def defragment(self, done: Done) -> None:
         """Rebuild the database and call done(code, detail) once the new database is in use."""

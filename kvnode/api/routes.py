@@ -12,7 +12,16 @@ from functools import partial
 from kvnode._core.http2.python_calls import InProcessStreams
 from kvnode.api.calls import Handler, Reply, serve
 from kvnode.api.errors import Refused
-from kvnode.api.handlers import auth, cluster, locks, maintenance, reflection, revision_at, upgrade
+from kvnode.api.handlers import (
+    auth,
+    cluster,
+    load,
+    locks,
+    maintenance,
+    reflection,
+    revision_at,
+    upgrade,
+)
 from kvnode.api.handlers.grpc_health import HealthService
 from kvnode.api.local_calls import LocalServices
 from kvnode.api.node import Done, NodeInterface
@@ -33,6 +42,8 @@ HANDLERS: dict[int, Handler] = {
     Kind.REVISION_AT: revision_at.revision_at,
     Kind.UPGRADE_STATUS: upgrade.status,
     Kind.UPGRADE_FINISH: upgrade.finish,
+    Kind.LOAD_REPORT: load.report,
+    Kind.LOAD_LIMIT: load.limit,
     Kind.MEMBER_LIST: cluster.member_list,
     Kind.MEMBER_ADD: cluster.member_add,
     Kind.MEMBER_REMOVE: cluster.member_remove,
@@ -61,7 +72,11 @@ NATIVE_HANDLERS: dict[int, Handler] = {
 ALWAYS_SERVED: tuple[str, ...] = (
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
-    *(path for path in RPCS if path.startswith(("/grpc.health", "/grpc.reflection"))),
+    *(
+        path
+        for path in RPCS
+        if path.startswith(("/grpc.health", "/grpc.reflection", "/kvnodepb.Load"))
+    ),
 )
 """The RPCs that a member serves while it refuses clients. Range is one because a learner serves
 serializable reads."""

@@ -106,6 +106,19 @@ CLOCK_LEAP_MS = 86_400_000  # in an archive, a longer step of a clock is a leap
 ENDED_LEASE_SECONDS = 60  # a restored lease whose TTL the archiver did not learn
 SNAPSHOT_FILES_MAX = 2  # kept for lagging members
 
+# The load of clients, in each gateway
+LOAD_PERIOD_SECONDS = 5.0  # a report covers the current period and the one before
+LOAD_CLIENTS_MAX = 4096  # that a period tells apart
+LOAD_NAMES_MAX = 32  # that it tells apart for one user at one address
+LOAD_ROWS_PER_COLUMN = 100  # a report has the largest rows of each column
+RATE_LIMITS_MAX = 64
+RATE_LIMIT_DAYS_MAX = 365
+RATE_LIMIT_QUEUE_BYTES = 4 * MIB  # of each limit
+RATE_LIMIT_REQUEST_BYTES = 4 * KIB  # what a request takes in that queue, besides its message
+RATE_LIMIT_UNIT_BYTES = 16 * KIB  # this much data counts as one more request
+RATE_LIMIT_UNIT_WORK = 1000  # and so does this much work (_core/shared/work)
+FAILED_LOGIN_REQUESTS = 10  # a failed login counts as this many requests
+
 # The pipeline and the client
 PIPELINE_RUN_BYTES = 16 * MIB  # records of a source that are sorted in memory at once
 PIPELINE_SPOOL_BYTES = 8 * MIB  # a larger spool moves to a temporary file

@@ -44,6 +44,9 @@ payload's type. G is a gateway, C consensus and A the applier.
 
     REHEARSE        C->A   Rehearsal (net/peers/peer_frames)
     REHEARSED       A->C   the same Rehearsal, with its result
+
+    SURVEY          G->C   Survey. Consensus passes it on to all gateways of its `member`.
+    SURVEY_ANSWER   G->C   SurveyAnswer. Consensus passes it on to the gateway that has asked.
 """
 
 from __future__ import annotations
@@ -97,6 +100,8 @@ class Frame(IntEnum):
     QUARANTINE = 52
     REHEARSE = 60
     REHEARSED = 61
+    SURVEY = 70
+    SURVEY_ANSWER = 71
 
 
 class ProcessRole(IntEnum):
@@ -303,6 +308,33 @@ class MemberChanged(Payload, layout="QQQQ*"):
     def check(self) -> None:
         if self.code not in list(Code):
             raise DecodeError(f"MemberChanged has the unknown code {self.code}")
+
+
+class Survey(Payload, layout="QQBQB*"):
+    """Asks the gateways of a member for their load."""
+
+    token: int
+    asking_member: int
+    asking_gateway: int
+    member: int
+    kind: int  # Kind.LOAD_REPORT or Kind.LOAD_LIMIT
+    request: bytes
+
+    def answer(self, gateway: int, gateway_count: int, load: bytes) -> SurveyAnswer:
+        asker = self.token, self.asking_member, self.asking_gateway
+        return SurveyAnswer(*asker, self.member, gateway, gateway_count, load)
+
+
+class SurveyAnswer(Payload, layout="QQBQBB*"):
+    """The answer of one gateway."""
+
+    token: int
+    asking_member: int
+    asking_gateway: int
+    member: int
+    gateway: int
+    gateway_count: int  # 0 if consensus answers, because it can't reach the member
+    load: bytes  # a kvnodepb.GatewayLoad
 
 
 class StateHashes(NamedTuple):

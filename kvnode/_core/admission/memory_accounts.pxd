@@ -6,6 +6,7 @@ from libcpp cimport bool as cpp_bool
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
 
+from kvnode._core.load.load_meter cimport Client, LoadMeter
 from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 
 cdef enum:
@@ -64,6 +65,7 @@ cdef cppclass Account:
     linked_list[WaitingRequest] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
     vector[uint8_t] address  # of its connection, for the log
+    Client client  # under which its load is counted
 
 
 cdef inline bytes author_of_account(Account *account):
@@ -75,6 +77,7 @@ cdef tuple client_of(Account *account, uint32_t user)
 
 
 cdef class MemoryAccounts:
+    cdef readonly LoadMeter load
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
     cdef vector[Account *] backlogged  # accounts with waiting requests
@@ -135,11 +138,13 @@ cdef class MemoryAccounts:
         account.turn_bytes += n
         count_work(n // BYTES_PER_WORK)
     # Adds to the client's work in this turn. In the next turn, clients that had to wait go first.
-    cdef inline void charge_work(self, Account *account, uint64_t work) noexcept nogil:
+    cdef inline int charge_work(self, const RequestHandle *ref, uint64_t work) except -1:
+        cdef Account *account = self.of(ref)
         if account.served_turn != self.turn:
             account.served_turn = self.turn
             account.work = 0
         account.work += work
+        return self.load.add_work(&account.client, ref.user, work)
     cdef inline void count_shared(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n
         self.shared_bytes += n

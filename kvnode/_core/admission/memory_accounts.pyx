@@ -27,11 +27,15 @@ client's first transactions run a few at a time.
 
 from collections import OrderedDict
 
+from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.load.load_meter cimport UNBOUND, name_client
+from kvnode._core.shared.codes cimport USER_NOBODY
 from kvnode._core.shared.meters cimport meter_now_ns
-from kvnode._core.shared.work cimport CLIENT_WORK
+from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
 from kvnode.base.system.open_files import has_room_for_client
 from kvnode.base.connections.source_address import address_of
@@ -71,6 +75,7 @@ cdef class MemoryAccounts:
         self.responses_max = min(one_max - one_max // 4, all_max // 4)
         self.fixed_max = all_max * 6 // 5  # this leaves a quarter in `message_room`
         self.pending_max = min(all_max // 5, PENDING_BYTES_MAX)
+        self.load = LoadMeter()
         self.holders = set()
         self.paused = OrderedDict()
         self.new_account()  # NODE_ACCOUNT
@@ -141,6 +146,20 @@ cdef class MemoryAccounts:
         assert self.fixed_bytes == sum([holder.fixed for holder in self.holders])
         assert self.buffered_bytes == sum([holder.buffered for holder in self.holders])
         assert self.holders.issuperset(self.paused), "a closed connection is paused"
+
+    def connection_labels(self) -> list:
+        """Returns a label (load/load_meter) for each connection. It has the latest user."""
+        cdef AccountHolder holder
+        return [
+            self.load.label(&holder.account.client, holder.account.client.user)
+            for holder in self.holders
+            if holder.account.client.is_connection
+        ]
+
+    def label_of(self, uint32_t number, uint32_t user) -> tuple:
+        """Returns the label of a user's requests in the account with this number."""
+        cdef Account *account = self.table.at(number)
+        return self.load.label(&account.client, user)
 
     # --- limits ---------------------------------------------------------------------------------
 
@@ -411,6 +430,31 @@ cdef class AccountHolder:
         cdef const uint8_t *p = address
         if self.account != NULL:
             self.account.address.assign(p, p + len(address))
+
+    def count_as_client(self, peer, *, bint is_connection) -> None:
+        """Counts its load under this address, and under the certificate of its author."""
+        if self.account == NULL or peer is None:
+            return
+        cdef Client *client = &self.account.client
+        client.host = author_of(peer).removeprefix(ADDRESS)
+        if self.author.startswith(CERTIFICATE):
+            client.common_name = self.author.removeprefix(CERTIFICATE)
+        client.is_connection = is_connection
+        client.epoch = UNBOUND
+
+    def set_name(self, bytes name not None) -> None:
+        """Records the name that its client gives itself. The first one stays."""
+        if self.account != NULL:
+            name_client(&self.account.client, slice_of(name))
+
+    def count_read(self, *, uint64_t response_bytes=0, bint failed=False) -> None:
+        """Counts a request that is no RPC, such as a probe. Rate limits ignore it."""
+        if self.account != NULL:
+            totals = self.accounts.load.totals(&self.account.client, USER_NOBODY)
+            totals.reads += 1
+            totals.errors += failed
+            totals.bytes_out += response_bytes
+            totals.work += WORK_PYTHON
 
     cdef void on_admitted(self) noexcept:
         self.admitted = True

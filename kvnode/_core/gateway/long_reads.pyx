@@ -67,7 +67,7 @@ from kvnode._core.mvcc.revision_set cimport revisions_bytes
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_long_range, meter_response
-from kvnode._core.shared.work cimport SLICE_WORK, count_work
+from kvnode._core.shared.work cimport SLICE_WORK, count_work, work_done
 
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
@@ -334,6 +334,9 @@ cdef class LongReads:
         cdef int slices = min(TURN_SLICES + extra_slices, <int> SLICES_MAX)
         cdef LongRead *read
         cdef ResponseWriter writer
+        cdef MemoryAccounts accounts = self.writers.accounts
+        cdef RequestHandle ref
+        cdef uint64_t before
         cdef bint sorts_wait = False
         cdef size_t at = 0  # the reads before this have no space, and keep their positions
         for _ in range(self.reads.size()):
@@ -352,9 +355,12 @@ cdef class LongReads:
                 at += 1
             else:
                 slices -= 1
+                ref = read.ref
+                before = work_done()
                 if not self.step_one(reader, self.pop(at)):
                     read.slices += 1
                     self.insert(at + ACTIVE_READS if read.slices % ROUND_SLICES else SIZE_MAX, read)
+                accounts.load.add_work(&accounts.of(&ref).client, ref.user, work_done() - before)
         return sorts_wait or at < self.reads.size()
 
     cdef bint sorts_take_turns(self) noexcept:
@@ -583,6 +589,12 @@ cdef class LongReads:
         return 0
 
     cdef int drop(self, LongRead *read) except -1:
+        self.writers.accounts.load.keys.offer(
+            KIND_TXN if read.is_txn else KIND_RANGE,
+            kv_slice(read.body.data(), read.body.size()),
+            items=0,
+            size=read.sent + read.out.n,
+        )
         kv_buf_clear(&read.out)
         self.charge(read)
         self.writers.accounts.count_in(self.writers.accounts.of(&read.ref), -read.held)

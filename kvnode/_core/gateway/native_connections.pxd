@@ -34,6 +34,7 @@ cdef cppclass ClientConnection:
     uint64_t receiving_us  # when RECEIVING was last sent
     uint64_t seen_us
     uint32_t streams  # open streams (native_streams)
+    uint32_t held  # requests that wait for a rate limit
     uint32_t responses  # in `out`
     kv_buf out
     kv_buf long_out  # the message that is being sent in pieces
@@ -85,6 +86,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, int code, int state, size_t n
     ) except NULL
+    cdef int count_response(self, ClientConnection *conn, int kind, int code, size_t n) except -1
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept
     cdef bint send_ident(self, ClientConnection *conn) noexcept

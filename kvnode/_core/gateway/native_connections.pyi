@@ -12,8 +12,16 @@ class NativeConnections(ResponseWriter):
         self, functions: Callable[[str], int | None], socket: int, sockets: AcceptedSockets
     ) -> None: ...
     def respond_to_request(
-        self, number: int, generation: int, request_id: int, size: int, code: int, body: bytes = b""
+        self,
+        number: int,
+        generation: int,
+        request_id: int,
+        size: int,
+        kind: int,
+        code: int,
+        body: bytes = b"",
     ) -> None: ...
+    def on_hello(self, number: int, generation: int, peer: SocketAddress, name: bytes) -> None: ...
     def accept_hello(
         self,
         number: int,
@@ -23,7 +31,6 @@ class NativeConnections(ResponseWriter):
         login: Login | None,
         credit: int,
         body: bytes,
-        peer: SocketAddress = None,
     ) -> None: ...
     def reject(self, number: int, generation: int, code: int, text: bytes) -> None: ...
     def is_open(self, number: int, generation: int) -> bool: ...

@@ -53,6 +53,7 @@ from kvnode._core.codec.native cimport (
     write_response,
     write_header,
 )
+from kvnode._core.load.request_outline cimport OTHER_READ
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT, USER_NOBODY
 
@@ -188,9 +189,11 @@ cdef class NativeConnections(ResponseWriter):
         self.socket_of[conn.number] = socket
         conn.account = holder.account
         conn.charged = 0
+        conn.user = USER_NOBODY
         conn.routing_id = routing_id
         conn.generation += 1
         conn.inflight = 0
+        conn.held = 0
         conn.responses = 0
         self.by_routing_id[routing_id] = conn
         return conn
@@ -229,6 +232,11 @@ cdef class NativeConnections(ResponseWriter):
             self.active.push_back(conn)
         return dst + RESPONSE_BYTES
 
+    cdef int count_response(self, ClientConnection *conn, int kind, int code, size_t n) except -1:
+        if code != CODE_OK:
+            self.accounts.load.count_error(&conn.account.client, conn.user)
+        return self.accounts.load.count_response(&conn.account.client, conn.user, kind, n)
+
     cdef int respond(
         self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1:
@@ -241,6 +249,8 @@ cdef class NativeConnections(ResponseWriter):
         cdef uint8_t *dst = self.add_response(conn, ref.id, code, bits, n)
         if n:
             memcpy(dst, p, n)
+        if ref.account != NODE_ACCOUNT:  # `respond_to_request` counts the others
+            self.count_response(conn, OTHER_READ, code, n)
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
@@ -260,6 +270,7 @@ cdef class NativeConnections(ResponseWriter):
         uint32_t generation,
         uint32_t request_id,
         uint32_t size,
+        int kind,
         int code,
         bytes body=b"",
     ) -> None:
@@ -274,6 +285,7 @@ cdef class NativeConnections(ResponseWriter):
         )
         if self.alive(&ref):
             self.holder_of[number].add(-event_cost(size))
+            self.count_response(self.conns[number], kind, code, len(body))
         self.respond(&ref, code, STATE_REFUSED if code else STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
@@ -290,6 +302,7 @@ cdef class NativeConnections(ResponseWriter):
         write_response(
             conn.out.p + self.open_at, ref.id, code, RESPONSE_EXECUTED, conn.out.n - body_at
         )
+        self.count_response(conn, OTHER_READ, code, conn.out.n - body_at)
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
@@ -418,6 +431,16 @@ cdef class NativeConnections(ResponseWriter):
 
     # --- connections ----------------------------------------------------------------------------
 
+    def on_hello(self, uint32_t number, uint32_t generation, peer, bytes name not None) -> None:
+        """Records the address and the name of a client, even if its HELLO will be rejected."""
+        if self.is_open(number, generation):
+            holder = self.holder_of[number]
+            holder.set_author(author_of(peer))
+            holder.set_peer(peer)
+            holder.set_name(name)
+            holder.count_as_client(peer, is_connection=True)
+            holder.count_read()
+
     def accept_hello(
         self,
         uint32_t number,
@@ -427,7 +450,6 @@ cdef class NativeConnections(ResponseWriter):
         login,
         uint64_t credit,
         bytes body not None,
-        peer=None,
     ) -> None:
         """Accepts a HELLO and sends HELLO_OK with `body`. `credit` limits the connection's
         unanswered requests, in bytes. It acts as `user` until `login`, if it has one, expires."""
@@ -437,8 +459,8 @@ cdef class NativeConnections(ResponseWriter):
             conn.session = session
             conn.user = user
             self.login_of[number] = login
-            self.holder_of[number].set_author(author_of(peer))
-            self.holder_of[number].set_peer(peer)
+            self.accounts.load.learn_name(user)
+            self.accounts.load.bind(&conn.account.client, user)
             conn.credit = credit
             self.send_plain(conn, OP_HELLO_OK, body)
 
@@ -450,6 +472,7 @@ cdef class NativeConnections(ResponseWriter):
 
     cdef int fail(self, ClientConnection *conn, int code, bytes text) except -1:
         cdef AcceptedSocket socket = self.socket_of[conn.number]
+        self.accounts.load.count_error(&conn.account.client, conn.user)
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
         if self.drop_with_error(conn, code, text):

@@ -8,16 +8,28 @@ administration) become events for Python. `native_connections` sends the respons
 One message can hold a million requests. After a share of the work, its rest waits in a backlog,
 and so do the later messages of its connection. The connections with a backlog take turns.
 
+A rate limit holds single requests back, so pings and keep-alives overtake them.
+
 docs/reference/protocol.md specifies the messages.
 """
 
 from collections import deque
+from functools import partial
+from weakref import WeakValueDictionary
 
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.admission.memory_accounts cimport AccountHolder, client_of
-from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_load_u32, kv_put_bytes
+from kvnode._core.bytes.buf cimport (
+    kv_buf,
+    kv_buf_free,
+    kv_buf_init,
+    kv_load_u32,
+    kv_put_bytes,
+    kv_slice,
+)
+from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.native cimport (
     HEADER_BYTES,
     ITEM_BYTES,
@@ -52,9 +64,11 @@ from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport is_known_kind, is_write, needs_login
+from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.work cimport (
     DECODED_PER_WORK,
     QUEUE_WORK,
+    WORK_PYTHON,
     WORK_REQUEST,
     count_work,
     work_done,
@@ -65,6 +79,7 @@ from kvnode._core.shared import connection_errors, metrics
 cdef enum:
     DRAIN_BYTES = 4194304
     MESSAGE_BYTES = 64  # the cost of a message in a backlog, besides its bytes
+    HELD_BYTES = 1024  # the same for a request that waits for a rate limit
     CHECK_ITEMS = 1024  # memory is checked after this many items of a message
     RECEIVING_US = 100000  # the shortest time between two RECEIVING messages
     SPARED_BYTES = 65536  # this much of a long message is collected even without free memory
@@ -90,6 +105,20 @@ cdef inline int need_on_arrival(int kind) noexcept nogil:
         return NEED_KEYS if needs_login(kind) else NEED_WATCH
     # An unknown kind has no row, and is always refused. This only selects the refusal's code.
     return NEED_KEYS if kind < KIND_STATUS else NEED_WATCH
+
+
+cdef inline bint is_stream(int kind) noexcept nogil:
+    return kind in (KIND_WATCH, KIND_RANGE_STREAM, KIND_SNAPSHOT)
+
+
+cdef class HeldRequest:
+    """A request that waits for a rate limit."""
+
+    cdef RequestHandle ref
+    cdef Item item
+    cdef SessionPlace place
+    cdef bytes body  # None once it has been started or cancelled
+    cdef object __weakref__
 
 
 cdef class Backlog:
@@ -151,6 +180,7 @@ cdef class NativeRequests:
         uint64_t max_request_bytes
         object leader, is_moving
         dict backlogs  # by key_of; the first is next
+        object held_reads  # the HeldRequests that can be cancelled, by (key_of, id)
 
     def __cinit__(
         self,
@@ -169,6 +199,7 @@ cdef class NativeRequests:
         self.leader = leader
         self.is_moving = is_moving
         self.backlogs = {}
+        self.held_reads = WeakValueDictionary()
 
     cdef bint should_wait(self, int64_t size) except -1:
         """Returns whether a client should not resend its `size` bytes of pending requests.
@@ -365,7 +396,7 @@ cdef class NativeRequests:
         elif header.opcode == OP_PIECE:
             self.on_piece(conn, header.count, p, n)
         elif header.opcode == OP_PING:
-            if self.should_wait(conn.inflight):  # PONGs would make its requests late
+            if conn.held or self.should_wait(conn.inflight):  # PONGs would make its requests late
                 connections.send_plain(conn, OP_RECEIVING, b"")
             elif not conn.blocked:  # a PONG must not overtake responses
                 connections.send_plain(conn, OP_PONG, p[:n])
@@ -376,12 +407,18 @@ cdef class NativeRequests:
         elif header.opcode == OP_TAKEN:
             self.streams.widen(conn, kv_load_u32(p), kv_load_u32(p + 4))
         elif header.opcode == OP_CANCEL:
-            if not self.streams.cancel(conn, kv_load_u32(p)):
-                self.proposer.queue.longs.cancel(
-                    connections.number, conn.number, conn.generation, kv_load_u32(p)
-                )
+            self.on_cancel(conn, kv_load_u32(p))
         else:
             connections.send_plain(conn, OP_UNKNOWN, int(header.opcode).to_bytes(4, "little"))
+        return 0
+
+    cdef int on_cancel(self, ClientConnection *conn, uint32_t id) except -1:
+        cdef HeldRequest held = self.held_reads.get((key_of(conn), id)) if conn.held else None
+        if held is not None and held.body is not None:
+            self.take_held(conn, held)
+            self.conns.refuse(&held.ref, CODE_CANCELLED)
+        elif not self.streams.cancel(conn, id):
+            self.proposer.queue.longs.cancel(self.conns.number, conn.number, conn.generation, id)
         return 0
 
     cdef int on_piece(
@@ -507,24 +544,81 @@ cdef class NativeRequests:
             user=conn.user,
         )
         ref.arrived_us = self.conns.now_us
+        # A stream's messages meet the load meter in http2/streams.
+        if is_stream(item.kind) or self.conns.accounts.load.try_start(
+            &conn.account.client, conn.user, item.kind, kv_slice(p, item.size)
+        ):
+            return self.start_item(conn, &ref, item, &place, p)
+        cdef HeldRequest held = HeldRequest()
+        held.ref = ref
+        held.item = item[0]
+        held.place = place
+        held.body = p[: item.size]
+        return self.hold(conn, held)
+
+    cdef int hold(self, ClientConnection *conn, HeldRequest held) except -1:
+        count_work(WORK_PYTHON)
+        if not self.conns.accounts.load.hold(
+            &conn.account.client,
+            held.item.kind,
+            slice_of(held.body),
+            resume=partial(self.resume_held, held),
+            is_wanted=partial(self.is_wanted, held),
+            must_fit=False,
+        ):
+            return self.conns.refuse(&held.ref, CODE_RATE_LIMITED)
+        conn.held += 1
+        self.conns.holder_of[conn.number].add(HELD_BYTES + len(held.body))
+        if held.item.kind == KIND_RANGE:
+            self.held_reads[key_of(conn), held.item.id] = held
+        return 0
+
+    cdef bytes take_held(self, ClientConnection *conn, HeldRequest held):
+        body, held.body = held.body, None
+        conn.held -= 1
+        self.conns.holder_of[conn.number].add(-HELD_BYTES - len(body))
+        return body
+
+    def is_wanted(self, HeldRequest held not None) -> bool:
+        return held.body is not None and self.conns.alive(&held.ref)
+
+    def resume_held(self, HeldRequest held not None) -> None:
+        """Starts a request that `is_wanted`."""
+        cdef ClientConnection *conn = self.conns.find(held.ref.conn, held.ref.generation)
+        cdef bytes body = self.take_held(conn, held)
+        held.ref.arrived_us = meter_now_ns() // 1000  # the wait is not the node's slowness
+        self.start_item(conn, &held.ref, &held.item, &held.place, body)
+
+    cdef int start_item(
+        self,
+        ClientConnection *conn,
+        const RequestHandle *ref,
+        const Item *item,
+        const SessionPlace *place,
+        const uint8_t *p,
+    ) except -1:
+        if not is_stream(item.kind):
+            self.conns.accounts.load.count_request(
+                &conn.account.client, ref.user, item.kind, kv_slice(p, item.size)
+            )
         # server/gateway/native/admin.py makes stricter checks for administration.
-        cdef int code = self.proposer.admission.admit(conn.user, need_on_arrival(item.kind))
+        cdef int code = self.proposer.admission.admit(ref.user, need_on_arrival(item.kind))
         if code:
-            return self.conns.refuse(&ref, code)
+            return self.conns.refuse(ref, code)
         if place.sequence != 0 and (place.session == 0 or not is_write(item.kind)):
             # The sender expects exactly-once execution, which this request would not get.
             return self.conns.refuse(
-                &ref,
+                ref,
                 CODE_MALFORMED,
                 b"only a write in a session may have a sequence number: nothing was executed",
             )
-        code = self.proposer.take(&ref, item.kind, &place, p, item.size)
+        code = self.proposer.take(ref, item.kind, place, p, item.size)
         if code != CODE_UNKNOWN_KIND:
-            return self.conns.refuse(&ref, code) if code else 0
-        if item.kind in self.streams.paths:
+            return self.conns.refuse(ref, code) if code else 0
+        if is_stream(item.kind):
             conn.inflight -= ref.size  # streams have their own limits and use no credit
             return self.streams.take(conn, item, p)
-        return self.pass_to_python(conn, ref, item, p)
+        return self.pass_to_python(conn, ref[0], item, p)
 
     cdef int pass_to_python(
         self, ClientConnection *conn, RequestHandle ref, const Item *item, const uint8_t *p
@@ -545,7 +639,7 @@ cdef class NativeRequests:
                 ref.size,
                 item.kind,
                 p[: item.size],
-                client_of(conn.account, conn.user),
+                client_of(conn.account, ref.user),
                 ref.arrived_us,
             )
         )

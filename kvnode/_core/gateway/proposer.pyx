@@ -444,14 +444,14 @@ cdef class Proposer:
         if not self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans):
             return False
         # This also moves the client to the end of the round (invariant 6).
-        self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
+        self.accounts.charge_work(&waiting.ref, work_done() - before)
         return True
 
     cdef int charge_deletes(self, WaitingRequest *waiting) except -1:
         """Adds a write's share of the memory to its scans. Returns as `estimate_step` does."""
         cdef uint64_t before = work_done()
         cdef int code = self.continue_estimate(waiting)
-        self.accounts.charge_work(self.accounts.of(&waiting.ref), work_done() - before)
+        self.accounts.charge_work(&waiting.ref, work_done() - before)
         if code != CODE_OK:
             return code
         cdef uint64_t memory = waiting.estimate.bytes

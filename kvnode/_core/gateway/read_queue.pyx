@@ -231,7 +231,7 @@ cdef class ReadQueue:
                 self.serve_txn(reader, &item, p)
             else:
                 self.serve_range(reader, writer, &item, p)
-            self.accounts.charge_work(account, work_done() - before)
+            self.accounts.charge_work(&item.ref, work_done() - before)
         cdef uint64_t ended = meter_now_ns()
         meter_ranges(ended - self.started_ns, ended - reads.since_ns)
         clear_set(reads)
@@ -331,6 +331,8 @@ cdef class ReadQueue:
             writer.undo_response(&item.ref)
             return self.restart_as_long(reader, item, body)
         self.note_slow(item, body, code, size)
+        if item.ref.account != NODE_ACCOUNT:
+            self.accounts.load.keys.offer(KIND_RANGE, body, items=0, size=size)
         writer.close_response(&item.ref, code)
         meter_range(code)
         return 0

@@ -33,7 +33,7 @@ from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
-from kvnode._core.watch.watch_structs cimport DEAD, WatchStream, Watcher
+from kvnode._core.watch.watch_structs cimport DEAD, PARKED, WatchStream, Watcher
 from kvnode._core.watch.watch_hub cimport WatchHub
 
 from kvnode.base.codes import STATUS
@@ -141,6 +141,31 @@ cdef class WatchCalls(MethodHandler):
         assert <size_t> len(ready) == self.ready.size()
         assert numbers >= ready | self.progress_requests, "a closed stream is queued"
         self.hub.check()
+
+    def census(self) -> list:
+        """Returns (account, user, watches, lag in revisions) for each stream that has watches."""
+        cdef WatchStream *stream
+        rows = []
+        for entry in self.hub.streams:
+            stream = entry.second
+            if stream.alive:
+                account = self.calls.account(stream.call)
+                rows.append((account, self.calls.user(stream.call), stream.alive, self.lag(stream)))
+        return rows
+
+    cdef int64_t lag(self, WatchStream *stream) noexcept:
+        """Returns the number of revisions that the stream's slowest watcher has yet to read."""
+        cdef Watcher *watcher
+        cdef int64_t cursor = self.hub.revision + 1
+        if stream.at_head == stream.alive:
+            return max(cursor - self.hub.head.cursor, 0)
+        for entry in stream.watchers:
+            watcher = entry.second
+            if watcher.state == PARKED:
+                cursor = min(cursor, watcher.first)
+            elif watcher.state != DEAD:
+                cursor = min(cursor, max(watcher.first, watcher.group.cursor))
+        return self.hub.revision + 1 - cursor
 
     def finish_all(self, int status, bytes text not None):
         """Ends every stream with this gRPC status."""

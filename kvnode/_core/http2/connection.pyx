@@ -403,6 +403,12 @@ cdef class Http2(InProcessStreams):
             if self.dirty:
                 self.request_flush()
 
+    cdef int on_held(self, Stream *stream) except -1:
+        """Frees the call's place, so that a rate limit does not hold up new keep-alives."""
+        if stream.conn != NULL:
+            (<Connection> stream.conn).queue.move(stream, NO_PLACE)
+        return 0
+
     # --- called by Connection ---------------------------------------------------------------------
 
     cdef int on_opened(self, Connection conn) except -1:
@@ -513,6 +519,7 @@ cdef class Connection:
         )
         self.holder.set_author(author)
         self.holder.set_peer(peer)
+        self.holder.count_as_client(peer, is_connection=True)
         self.account = self.holder.account
         self.windows = RequestWindows(self.holder)
         http2.on_opened(self)

@@ -379,10 +379,13 @@ cdef class InProcessStreams(Streams):
     ) -> LocalCall:
         """Calls a routed method as `user`, or as the owner of a token in `metadata`.
 
-        `peer` and `author` are those of the client for which the call is made.
+        `peer` and `author` are those of the client for which the call is made. It counts as
+        that client's load if `metadata` has a user-agent. The steps of a Lock have none.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
         cdef LocalCall call = LocalCall(self.accounts, on_message, on_end, peer, author)
+        if metadata and "user-agent" in metadata:
+            call.holder.count_as_client(peer, is_connection=False)
         cdef Stream *stream = call.start(self, path.encode(), call.holder.account)
         if stream != NULL:
             stream.user = user

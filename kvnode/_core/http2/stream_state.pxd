@@ -51,6 +51,7 @@ cdef struct Route:
     bint wants_metadata
     bint always_open  # exempt from close_calls
     int need  # the permission that it requires: NEED_* of codes.pxd
+    int kind  # for the load meter
     bint raw  # for web requests, whose bodies are not gRPC messages
     size_t series  # in the metrics of RPCs
     uint64_t large_bytes  # the size that its messages may have despite max_message_bytes
@@ -78,6 +79,8 @@ cdef cppclass CallState:
     bint blocked  # the method is waiting for on_space
     bint delivering  # an upcall is reading `input`
     bint parked  # its messages are waiting for a read index
+    bint held  # its messages are waiting for a rate limit
+    bint has_started  # one of its messages has passed the rate limit
     bint in_message  # between begin_message and end_message
     bint timed_by_method  # it is left out of take_slow
     const char *http_status

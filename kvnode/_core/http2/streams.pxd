@@ -37,6 +37,7 @@ cdef class Streams(CallTransport):
     cdef public object on_work
     cdef dict parked  # messages by (number, generation); None: half-close
     cdef public object on_parked
+    cdef dict held  # a deque of messages by stream number; None: half-close
     cdef uint64_t fixed_us
     cdef kv_buf discarded  # receives the messages of streams that are gone
     cdef uint64_t slow_us
@@ -71,8 +72,14 @@ cdef class Streams(CallTransport):
     cdef int deliver(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef int deliver_gzip(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef int hand_over(self, Stream *stream, const uint8_t *p, size_t n) except -1
+    cdef int end_input(self, Stream *stream) except -1
+    cdef bint pass_limit(self, Stream *stream, kv_slice message) except -1
+    cdef int hold_message(self, Stream *stream, bytes message) except -1
+    cdef int on_held(self, Stream *stream) except -1
+    cdef int admit_message(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef int park(self, Stream *stream, bytes message) except -1
     # Output.
+    cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1
     cdef int queue_own(self, Stream *stream, size_t n) except -1
     cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept
     cdef void unblock(self, Stream *stream, size_t queued_max) noexcept
@@ -80,6 +87,7 @@ cdef class Streams(CallTransport):
     # The end of a call.
     cdef int abandon(self, Stream *stream) except -1
     cdef int refuse(self, Stream *stream, int status, bytes text) except -1
+    cdef int refuse_with_code(self, Stream *stream, int code) except -1
     cdef int refuse_for_memory(self, Stream *stream) except -1
     cdef int refuse_unknown(self, Stream *stream, bytes path) except -1
     cdef int end_call(self, Stream *stream, int status, bytes text) except -1

@@ -17,10 +17,12 @@ Invariants:
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
   5. A message that admission refuses is parked first, because this member's database may lag behind
      what the client has seen elsewhere. It is refused only if it fails again after a read index.
+  6. Before that, a rate limit may hold a message back. The stream's later messages wait behind it.
 """
 
 import zlib
-from collections import defaultdict
+from collections import defaultdict, deque as python_deque
+from functools import partial
 
 from libc.stdint cimport UINT64_MAX
 from libc.stdlib cimport malloc
@@ -55,10 +57,12 @@ from kvnode._core.http2.stream_state cimport (
     starts_with,
     write_prefix,
 )
-from kvnode._core.shared.codes cimport CODE_OK, NEED_NOTHING
+from kvnode._core.load.load_meter cimport name_client
+from kvnode._core.shared.codes cimport CODE_OK, CODE_RATE_LIMITED, NEED_NOTHING
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
+from kvnode._core.load.load_meter import kind_of_rpc
 from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.codes import NEEDS, Need
@@ -72,7 +76,7 @@ cdef enum:
     SLACK_MAX = 3  # such a buffer may be this many times the size of its unsent bytes
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
-    PARKED_BYTES = 64  # the cost of a parked message besides its bytes
+    PARKED_BYTES = 64  # the cost of a parked or held message besides its bytes
     SLOW_MAX = 64
     GZIP_WBITS = 31  # makes zlib expect gzip's header
     BEARER_BYTES = 7  # of "Bearer "
@@ -87,13 +91,6 @@ cdef Counter MESSAGES_SENT = metrics.MESSAGES_SENT
 cdef Counter GRPC_RECEIVED_BYTES = metrics.GRPC_RECEIVED_BYTES
 cdef Counter GRPC_SENT_BYTES = metrics.GRPC_SENT_BYTES
 cdef Histogram RPC_TIME = metrics.RPC_TIME
-
-
-cdef inline int frame_response(Stream *stream, uint8_t *dst, uint64_t n) except -1:
-    """Writes the prefix of a response message of n bytes, and counts the message."""
-    MESSAGES_SENT.add(1, stream.route.series)
-    GRPC_SENT_BYTES.add(n)
-    return write_prefix(dst, n)
 
 
 cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
@@ -167,6 +164,7 @@ cdef class Streams(CallTransport):
         self.route_indexes = {}
         self.referenced = []
         self.parked = {}
+        self.held = {}
         self.slow_calls = []
 
     def __dealloc__(self):
@@ -206,6 +204,7 @@ cdef class Streams(CallTransport):
         route.ends_soon = is_unary(route) and path not in WAITING_PATHS
         route.wants_metadata = metadata
         route.always_open = False
+        route.kind = kind_of_rpc(path.decode())
         route.need = NEEDS.get(path.decode(), Need.ROOT)
 
     cdef int route_web(self, MethodHandler methods) except -1:
@@ -303,6 +302,7 @@ cdef class Streams(CallTransport):
                 assert in_bytes[number] <= stream.account.in_bytes, "input is not charged"
                 assert out_bytes[number] <= stream.account.out_bytes, "output is not charged"
         assert parked == set(self.parked)
+        assert {stream.call.number for stream in self.streams if stream.held} == set(self.held)
 
     cdef Stream *new_stream(self, Account *account) except NULL:
         cdef Stream *stream
@@ -334,6 +334,8 @@ cdef class Streams(CallTransport):
         self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
         if stream.parked:
             del self.parked[stream.call.number, stream.call.generation]
+        if stream.held:
+            del self.held[stream.call.number]
         clear_buffers(stream, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
         memset(<CallState *> stream, 0, sizeof(CallState))
         self.deadlines_us[stream.call.number] = UINT64_MAX
@@ -356,6 +358,8 @@ cdef class Streams(CallTransport):
 
     cdef void on_metadata(self, Stream *stream, kv_slice name, kv_slice value) noexcept:
         """Interprets one metadata pair, and stores it if the method or `unpark` will need it."""
+        if equals(name, b"user-agent"):
+            name_client(&stream.account.client, value)
         if stream.route == NULL:
             return
         if equals(name, b"hasleader"):
@@ -450,11 +454,7 @@ cdef class Streams(CallTransport):
         if not stream.route.raw and 0 < stream.input.n < size:
             return self.refuse(stream, GRPC_INTERNAL, b"unexpected EOF")
         if stream.route.client_streams:
-            if stream.parked:
-                return self.park(stream, None)
-            return (<MethodHandler> stream.route.methods).on_half_close(
-                stream.call, stream.route.method
-            )
+            return self.hold_message(stream, None) if stream.held else self.end_input(stream)
         if stream.input.n == 0:
             return self.refuse(
                 stream,
@@ -462,6 +462,13 @@ cdef class Streams(CallTransport):
                 b"cardinality violation: received no request message from non-client-streaming RPC",
             )
         return self.deliver_input(stream)
+
+    cdef int end_input(self, Stream *stream) except -1:
+        if stream.parked:
+            return self.park(stream, None)
+        return (<MethodHandler> stream.route.methods).on_half_close(
+            stream.call, stream.route.method
+        )
 
     cdef int deliver_input(self, Stream *stream) except -1:
         stream.delivering = True
@@ -524,9 +531,74 @@ cdef class Streams(CallTransport):
         return self.hand_over(stream, message, len(message))
 
     cdef int hand_over(self, Stream *stream, const uint8_t *p, size_t n) except -1:
+        """Passes a message through its client's rate limit, and then through admission."""
+        count_work(WORK_REQUEST + n // DECODED_PER_WORK)
+        if not stream.held and self.pass_limit(stream, kv_slice(p, n)):
+            return self.admit_message(stream, p, n)
+        return self.hold_message(stream, p[:n]) if is_open(stream) else 0
+
+    cdef bint pass_limit(self, Stream *stream, kv_slice message) except -1:
+        """Returns False if the call was refused, or if the message must wait for `resume_held`."""
+        client = &stream.account.client
+        if self.accounts.load.try_start(client, stream.user, stream.route.kind, message):
+            return True
+        count_work(WORK_PYTHON)
+        if not self.accounts.load.hold(
+            client,
+            stream.route.kind,
+            message,
+            resume=partial(self.resume_held, stream.call),
+            is_wanted=partial(self.is_alive, stream.call),
+            must_fit=stream.has_started,  # a refusal would end its open watches
+        ):
+            self.refuse_with_code(stream, CODE_RATE_LIMITED)
+        return False
+
+    cdef int hold_message(self, Stream *stream, bytes message) except -1:
+        if not stream.held:
+            stream.held = True
+            self.held[stream.call.number] = python_deque()
+            self.on_held(stream)
+        elif message is not None and stream.account.in_bytes > self.accounts.one_max * 3 // 4:
+            return self.refuse_with_code(stream, CODE_RATE_LIMITED)  # keep-alives need the rest
+        self.charge(stream.call, PARKED_BYTES + len(message or b""))
+        self.held[stream.call.number].append(message)
+        return 0
+
+    cdef int on_held(self, Stream *stream) except -1:
+        return 0
+
+    def is_alive(self, CallHandle call) -> bool:
+        return self.alive(call)
+
+    def resume_held(self, CallHandle call) -> None:
+        """Passes on the first held message of an open call, and those that may follow at once."""
+        cdef Stream *stream = self.find(call)
+        cdef bytes message
+        messages = self.held[call.number]
+        stream.started_us = self.now()  # the wait is not the node's slowness
+        while True:
+            message = messages.popleft()
+            self.charge(call, -PARKED_BYTES - len(message or b""))
+            if not messages:
+                stream.held = False
+                del self.held[call.number]
+            if message is None:
+                self.end_input(stream)
+            else:
+                self.admit_message(stream, message, len(message))
+            if not messages or not self.alive(call):
+                return
+            if messages[0] is not None and not self.pass_limit(stream, slice_of(messages[0])):
+                return
+
+    cdef int admit_message(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Passes a message to its method if it is admitted, and parks it otherwise."""
         cdef Route *route = stream.route
-        count_work(WORK_REQUEST + n // DECODED_PER_WORK)
+        stream.has_started = True
+        self.accounts.load.count_request(
+            &stream.account.client, stream.user, route.kind, kv_slice(p, n)
+        )
         if route.need != NEED_NOTHING:
             if stream.parked or self.admission.admit(stream.user, route.need) != CODE_OK:
                 return self.park(stream, p[:n])
@@ -563,8 +635,7 @@ cdef class Streams(CallTransport):
                     stream.user = self.admission.resolve(token=value, name=b"")
         code = code or self.admission.admit(stream.user, stream.route.need)
         if code:
-            status, text = status_of(code)
-            self.refuse(stream, status, text)
+            self.refuse_with_code(stream, code)
         for message in messages:
             if not self.alive(call):
                 break
@@ -621,6 +692,13 @@ cdef class Streams(CallTransport):
             stream.charged += n
             self.accounts.count_in(stream.account, n)
 
+    cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1:
+        """Writes the prefix of a response message of n bytes, and counts the message."""
+        MESSAGES_SENT.add(1, stream.route.series)
+        GRPC_SENT_BYTES.add(n)
+        self.accounts.load.count_response(&stream.account.client, stream.user, stream.route.kind, n)
+        return write_prefix(dst, n)
+
     cdef kv_buf *begin_message(self, CallHandle call) except NULL:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
@@ -640,7 +718,7 @@ cdef class Streams(CallTransport):
         stream.in_message = False
         if stream.out.err:
             raise MemoryError
-        frame_response(
+        self.frame_response(
             stream,
             stream.out.p + stream.message_at,
             stream.out.n - stream.message_at - PREFIX_BYTES,
@@ -667,7 +745,7 @@ cdef class Streams(CallTransport):
         if stream == NULL:
             return 0
         cdef uint8_t *dst = reserve_output(stream, PREFIX_BYTES + n)
-        frame_response(stream, dst, n + tail.n)
+        self.frame_response(stream, dst, n + tail.n)
         memcpy(dst + PREFIX_BYTES, head, n)
         self.queue_own(stream, PREFIX_BYTES + n)
         if tail.n:
@@ -682,7 +760,7 @@ cdef class Streams(CallTransport):
         if stream == NULL:
             return 0
         assert not stream.in_message and stream.long_left == 0
-        frame_response(stream, reserve_output(stream, PREFIX_BYTES), n)
+        self.frame_response(stream, reserve_output(stream, PREFIX_BYTES), n)
         stream.long_left = n
         return self.queue_own(stream, PREFIX_BYTES)
 
@@ -776,6 +854,8 @@ cdef class Streams(CallTransport):
             return 0
         stream.reset = True
         if stream.opened:
+            if stream.route.ends_soon:  # other calls normally end in this way
+                self.accounts.load.count_error(&stream.account.client, stream.user)
             self.count_end(stream, GRPC_CANCELLED)
             (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
@@ -787,6 +867,10 @@ cdef class Streams(CallTransport):
             if stream.opened:
                 (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
+
+    cdef int refuse_with_code(self, Stream *stream, int code) except -1:
+        status, text = status_of(code)
+        return self.refuse(stream, status, text)
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:
         count_work(WORK_PYTHON)
@@ -811,6 +895,8 @@ cdef class Streams(CallTransport):
         cdef uint8_t c
         stream.finished = True
         stream.status = status
+        if status != GRPC_OK:
+            self.accounts.load.count_error(&stream.account.client, stream.user)
         for c in text:
             if stream.conn == NULL or (c' ' <= c <= c'~' and c != c'%'):
                 kv_put_u8(&stream.text, c)
@@ -840,7 +926,7 @@ cdef class Streams(CallTransport):
         # A method can't report when, or from where, a client has given up.
         cdef bint given_up = status in (GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
         cdef bint reported = stream.timed_by_method and not given_up
-        if 0 < self.slow_us < us and is_unary(route) and not reported:
+        if 0 < self.slow_us < us and is_unary(route) and not reported and not stream.held:
             if self.slow_count < SLOW_MAX:
                 self.slow_calls.append(
                     (<str> route.path, us, status, client_of(stream.account, stream.user))

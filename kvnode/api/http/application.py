@@ -84,7 +84,11 @@ class Application:
 
         if scope["path"].startswith("/v3beta/"):
             scope["path"] = scope["path"].replace("/v3beta/", "/v3/", 1)
+        holder = scope["holder"]
+        holder.set_name(asgi.header(scope, b"user-agent").encode("latin-1"))
         app = await self.route(scope)
+        if isinstance(app, HttpResponse):  # the JSON gateway's calls are counted as RPCs
+            holder.count_read(response_bytes=len(app.body), failed=app.status >= 400)
         await app(scope, receive, send_with_headers)
 
     async def route(self, scope: Scope) -> asgi.App:

@@ -82,6 +82,7 @@ class Http1Connection(asyncio.Protocol):
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = AccountHolder(site.accounts, transport.abort, cost)
         self.holder.set_author(author_of(self.peer, common_name(certificate)))
+        self.holder.count_as_client(self.peer, is_connection=True)
         self.buffered_bytes = 0
         """The bytes that have arrived since the application last took any."""
         self.parser = h11.Connection(h11.SERVER, limits.HTTP_HEADER_BYTES_MAX)

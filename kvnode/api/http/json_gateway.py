@@ -164,7 +164,7 @@ def refusal_json(refused: Refused) -> str:
 
 def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     """Return a request's gRPC metadata and its timeout in seconds. Raises Refused."""
-    metadata: dict[str, str] = {}
+    metadata = {"user-agent": asgi.header(scope, b"user-agent")}
     timeout = None
     for name, value in scope["headers"]:
         if name == b"authorization":

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv6Address, IPv6Network
+from ipaddress import IPv6Address, IPv6Network, ip_address
 from typing import Any
 
 SocketAddress = tuple[Any, ...] | str | bytes | None
@@ -18,6 +18,14 @@ def host_of(address: SocketAddress) -> str:
         return host
     found = IPv6Address(host.partition("%")[0])
     return str(found.ipv4_mapped or found)
+
+
+def maybe_host(text: str) -> str | None:
+    """Returns an IP address as `host_of` spells it, or None if the text is not one."""
+    try:
+        return host_of((str(ip_address(text)),))
+    except ValueError:
+        return None
 
 
 def address_of(address: SocketAddress) -> str:

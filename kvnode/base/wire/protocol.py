@@ -136,7 +136,7 @@ class HelloField(NamedTuple):
 HELLO = (
     HelloField("uint32", "version_min", "the oldest version that the client supports: 1"),
     HelloField("uint32", "version_max", "the newest: 1"),
-    HelloField("string", "client_name", "for the node's logs"),
+    HelloField("string", "client_name", "for `kvnode top` and the node's log"),
     HelloField("string", "token", "from an earlier login, if authentication is on"),
     HelloField("uint64", "session", "the session to resume, 0 = none"),
     HelloField("bool", "want_session", "open a session if none is resumed"),

@@ -30,6 +30,8 @@ Payloads:
     FORMAT_RECORDED  the same RecordFormat, in response
     REHEARSE         Rehearsal, from the leader
     REHEARSED        the same Rehearsal, with its result
+    SURVEY           Survey (net/frames). It is not sent to release 0.1, which would ignore it.
+    SURVEY_ANSWER    SurveyAnswer
 """
 
 from __future__ import annotations
@@ -78,6 +80,8 @@ class PeerFrame(IntEnum):
     FORMAT_RECORDED = 37
     REHEARSE = 38
     REHEARSED = 39
+    SURVEY = 40
+    SURVEY_ANSWER = 41
 
 
 class ChunkState(IntEnum):

@@ -22,7 +22,7 @@ cdef class Consensus:
     cdef public object member, loop, server, wal, counters, gateways, leader, had_leader, quota
     cdef public object applier, handover, disk, stall_monitor, retention, leases, old_copy_guard
     cdef public object incoming_snapshots, outgoing_snapshots
-    cdef public object upgrade, membership, integrity, ticks, ticks_per_heartbeat
+    cdef public object upgrade, membership, integrity, surveys, ticks, ticks_per_heartbeat
 
     @cython.locals(kind=int)
     cpdef on_message(self, message)

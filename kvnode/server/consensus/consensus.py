@@ -64,6 +64,7 @@ from kvnode.server.consensus.safeguards.old_copy_guard import OldCopyGuard
 from kvnode.server.consensus.safeguards.report_listener import ReportListener
 from kvnode.server.consensus.safeguards.stall_monitor import StallMonitor
 from kvnode.server.consensus.startup import ConsensusIO, make_node, open_log, wait_for_applier
+from kvnode.server.consensus.survey_router import SurveyRouter
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, ProcessContext, set_up_child
@@ -156,6 +157,7 @@ class Consensus:
             outgoing,
             counters,
         )
+        self.surveys = SurveyRouter(context.member, server, self.send_to_gateways, members)
         self.round_timer = ConditionTimer(loop, NARROW_ROUND_SECONDS)
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
@@ -214,6 +216,10 @@ class Consensus:
             self.integrity.on_damage(message.payload.decode(errors="replace"))
         elif kind == Frame.REHEARSED:
             self.upgrade.on_rehearsed(message.payload)
+        elif kind == Frame.SURVEY:
+            self.surveys.on_survey(peer, message.payload)
+        elif kind == Frame.SURVEY_ANSWER:
+            self.surveys.on_answer(message.payload)
         elif kind in LEASE_FRAMES:
             self.leases.on_frame(peer, kind, message.payload)
         elif kind == Frame.HELLO:

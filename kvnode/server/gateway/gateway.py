@@ -253,6 +253,8 @@ class Gateway:
             paths.admin.on_member_changed(MemberChanged.decode(payload))
         elif kind in LEASE_RESPONSES:
             paths.leases.calls.on_response(payload)
+        elif kind in (Frame.SURVEY, Frame.SURVEY_ANSWER) and self.ports is not None:
+            self.ports.member.surveys.on_frame(kind, payload)
 
     def _on_leader(self, leader: Leader) -> None:
         """Record the leader, and resend the requests that the previous one may have lost."""
@@ -355,7 +357,7 @@ class GatewayProcess:
         )
         watches = WatchService(context.config, paths.http2, turns, view, cluster, paths.admission)
         paths.proposer.attach_watches(watches.hub)
-        member = LocalMember(context, turns, cluster, view, paths)
+        member = LocalMember(context, turns, cluster, view, paths, watches, self.consensus)
         self.ports = ClientPorts(context, turns, paths, member, watches, self._pump)
         self.shutdown = Shutdown(turns, self._pump, self._on_drained)
         self.gateway = Gateway(

@@ -20,15 +20,21 @@ from kvnode._core.shared.counters import (
 from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
 from kvnode.api.node import Caller, ChangeDone, Done, HashDone, MemberFacts, describe_stalls
 from kvnode.base.codes import Code
-from kvnode.base.limits import STALLED_SECONDS
+from kvnode.base.limits import LOAD_PERIOD_SECONDS, STALLED_SECONDS
 from kvnode.base.system.clock import random_u64
 from kvnode.net import members as table
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.auth.authenticator import Authenticator
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.links import ReconnectingLink
+from kvnode.server.gateway.load.rate_limits import Label, RateLimits, queue_bytes_max
+from kvnode.server.gateway.load.surveys import Surveys
+from kvnode.server.gateway.load.tables import LoadTables
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
 from kvnode.server.gateway.requests.paths import RequestPaths
+from kvnode.server.gateway.requests.watch_service import WatchService
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 from kvnode.state.members import MemberTable
@@ -58,6 +64,8 @@ class LocalMember:
         cluster: ClusterView,
         view: DatabaseView,
         paths: RequestPaths,
+        watches: WatchService,
+        consensus: ReconnectingLink,
     ) -> None:
         self.context = context
         self.member_id = context.member
@@ -69,7 +77,20 @@ class LocalMember:
         self.requests = paths.own
         self.hashes = paths.hashes
         self.admin = paths.admin
-        self.users = Authenticator(paths.admission, view, cluster, paths.own, turns, context.config)
+        config = context.config
+        limits = RateLimits(turns, queue_bytes_max(config), paths.accounts.load.unbind_all)
+        self.users = Authenticator(paths.admission, view, cluster, paths.own, turns, config, limits)
+        tables = LoadTables(
+            paths.accounts,
+            limits,
+            name_of=self.users.name_of,
+            count_watches=watches.calls.census,
+            clock=turns.loop.time,
+        )
+        turns.every(LOAD_PERIOD_SECONDS, tables.start_period)
+        self.surveys = Surveys(
+            self, context.number, config.gateways, turns, tables, consensus.send, self._count_leases
+        )
         self.founders = [table.Member(*founder) for founder in context.founders]
         self.exports = SnapshotExports(view, self.founders, turns)
 
@@ -105,6 +126,9 @@ class LocalMember:
         reader = self.view.snapshot()
         self.turns.soon()
         return max(reader.compact_revision, 1), oldest_time_ms(reader)
+
+    def _count_leases(self) -> dict[Label, int]:
+        return {}
 
     def _database_facts(self) -> _DatabaseFacts:
         view = self.view
@@ -207,6 +231,11 @@ class LocalMember:
 
     def wait_read_index(self, done: Callable[[int], None]) -> None:
         self.requests.wait_read_index(done)
+
+    def survey(
+        self, request: kvnodepb.LoadRequest | kvnodepb.LimitRequest, caller: Caller, done: Done
+    ) -> None:
+        self.surveys.ask(request, caller, done)
 
     def defragment(self, done: Done) -> None:
         self.admin.defragment(done)

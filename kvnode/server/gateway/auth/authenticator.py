@@ -7,6 +7,7 @@ users and roles. Tokens are issued by `simple_tokens` or by `jwt_tokens`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode._core.admission.admission import Admission
@@ -24,6 +25,7 @@ from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
+from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.requests.own_requests import OwnRequests
 from kvnode.server.gateway.turns import TurnScheduler
 
@@ -42,11 +44,13 @@ class Authenticator(StoredUsers):
         requests: OwnRequests,
         turns: TurnScheduler,
         config: Config,
+        limits: RateLimits,
     ) -> None:
         super().__init__(view)
         self.admission = admission
         self.counters = cluster.counters
         self.turns = turns
+        self.limits = limits
         self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost)
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
@@ -95,6 +99,22 @@ class Authenticator(StoredUsers):
     def log_in(
         self, name: str, password: str, caller: Caller, done: Callable[[int, str, int], None]
     ) -> None:
+        # A rate limit delays only the response. Before the check, a keep-alive's login and root's
+        # look like any other.
+        def on_outcome(code: int, token: str, user: int) -> None:
+            respond = partial(done, code, token, user)
+            if code in (Code.AUTH_FAILED, Code.NO_PASSWORD_USER):
+                self.limits.pace_failed_login(caller, respond)
+            elif code == Code.OK and name == "root":
+                respond()
+            else:
+                self.limits.pace_login(name, caller, respond)
+
+        self._check_login(name, password, caller, on_outcome if self.limits.in_force else done)
+
+    def _check_login(
+        self, name: str, password: str, caller: Caller, done: Callable[[int, str, int], None]
+    ) -> None:
         def refuse(code: Code) -> None:
             done(code, "", USER_NOBODY)
 
@@ -128,7 +148,7 @@ class Authenticator(StoredUsers):
         def issued(code: int, token: str, number: int) -> None:
             latest = self.user(name)
             if latest is not None and latest.number != number:
-                self.log_in(name, password, caller, done)  # the password has changed meanwhile
+                self._check_login(name, password, caller, done)  # the password has changed
             else:
                 done(code, token, number)
 

@@ -112,6 +112,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.first_bytes = b""
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
         self.holder = AccountHolder(listener.http2.accounts, self.abort, cost)
+        with suppress(OSError):
+            self.holder.count_as_client(sock.getpeername(), is_connection=True)
         self.timer: asyncio.TimerHandle | None = None
         listener.sniffers.add(self)
 

@@ -111,7 +111,7 @@ class NativeAdmin:
         def respond(code: int, response: bytes) -> None:
             self.charges.remove((conn, generation), request)
             self.slow_log.on_native_call(kind, len(body), client, arrived_us, code, len(response))
-            self.conns.respond_to_request(conn, generation, request_id, size, code, response)
+            self.conns.respond_to_request(conn, generation, request_id, size, kind, code, response)
 
         def execute(denied: int) -> None:
             if denied:

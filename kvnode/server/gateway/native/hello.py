@@ -90,6 +90,7 @@ class HelloExchange(Caller):
         except DecodeError:
             self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
             return
+        self.conns.on_hello(self.conn, self.generation, self.peer(), hello.client_name.encode())
         if not hello.version_min <= VERSION <= hello.version_max:
             self.reject(
                 Code.MALFORMED,
@@ -195,12 +196,5 @@ class HelloExchange(Caller):
             token=self.token,
         ).SerializeToString()
         self.conns.accept_hello(
-            self.conn,
-            self.generation,
-            session,
-            self.user,
-            self.login,
-            credit,
-            body,
-            self.peer(),
+            self.conn, self.generation, session, self.user, self.login, credit, body
         )

@@ -1,0 +1,1 @@
+"""Counts the load of each client, and samples its keys. Python: server/gateway/load."""

@@ -1,0 +1,20 @@
+from collections.abc import Callable
+from typing import Final
+
+from kvnode._core.load.key_sampler import KeySampler
+
+def kind_of_rpc(path: str) -> int: ...
+
+class Row:
+    totals: Final[dict[str, int]]
+
+class LoadMeter:
+    keys: Final[KeySampler]
+    def attach(
+        self,
+        *,
+        name_of: Callable[[int], str],
+        row_of: Callable[[tuple[bytes, bytes, bytes]], Row],
+        limit_of: Callable[[bytes, bytes], object],
+    ) -> None: ...
+    def unbind_all(self) -> None: ...

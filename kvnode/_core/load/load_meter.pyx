@@ -1,0 +1,101 @@
+# distutils: language = c++
+"""Counts the load of each client, and applies its rate limit. docs/design/load.md has the reasons.
+
+`http2/streams` and `gateway/native_requests` pass every request through `try_start`. Each account
+points to its client's row and limit, so counting takes two comparisons and a few additions. Rows
+and limits belong to server/gateway/load, and outlive the connections. It provides three callbacks:
+
+- `name_of(number)` returns a user's name, or "".
+- `row_of(label)` returns the Row for a *label*, which is (user, host, name).
+- `limit_of(user, host)` returns a RateLimit, or None.
+
+Invariants:
+  1. Accounts keep these answers until `unbind_all`.
+  2. `name_of` is never called while a response is written, because it may reopen the database.
+"""
+
+from kvnode._core.load.request_outline cimport OTHER_READ, OTHER_WRITE, PROBE
+
+from kvnode.base.codes import REQUESTS, USER_NOBODY, USER_OLD
+
+cdef enum:
+    USER_NAMES_MAX = 10000
+
+cdef dict KINDS = {row.rpc: kind for kind, row in REQUESTS.items()}
+cdef tuple OTHER_WRITES = ("/Lock", "/Unlock", "/Campaign", "/Proclaim", "/Resign")
+
+
+def kind_of_rpc(str path not None) -> int:
+    """Returns the kind under which the meter counts the messages of an RPC."""
+    if path.startswith("/grpc.health."):
+        return PROBE
+    return int(KINDS.get(path, OTHER_WRITE if path.endswith(OTHER_WRITES) else OTHER_READ))
+
+
+cdef class Row:
+    """The totals of one client in one period."""
+
+    cdef readonly Totals totals  # Python sees a dict
+
+
+cdef class LoadMeter:
+    """The meter of one gateway. It reports and limits nobody until `attach`."""
+
+    def __cinit__(self):
+        self.keys = KeySampler()
+        self.user_names = {}
+        self.unbind_all()
+
+    def attach(self, *, name_of, row_of, limit_of) -> None:
+        """Sets the callbacks that the module's docstring describes."""
+        self.name_of = name_of
+        self.row_of = row_of
+        self.limit_of = limit_of
+        self.unbind_all()
+
+    def unbind_all(self) -> None:
+        """Makes each account look up its row and its limit again."""
+        self.epoch += 1
+        self.referenced = set()
+
+    cdef int learn_name(self, uint32_t user) except -1:
+        if user != USER_NOBODY and self.name_of is not None and not self.user_names.get(user):
+            if len(self.user_names) >= USER_NAMES_MAX:
+                self.user_names = {}
+            self.user_names[user] = self.name_of(user & ~USER_OLD).encode()
+        return 0
+
+    cdef tuple label(self, Client *client, uint32_t user):
+        cdef bytes common_name = client.common_name
+        return self.user_names.get(user) or common_name, <bytes> client.host, <bytes> client.name
+
+    cdef int bind(self, Client *client, uint32_t user) except -1:
+        cdef Row row
+        client.totals = &self.unreported
+        client.limit = NULL
+        client.user = user
+        if self.row_of is not None and not client.host.empty():
+            label = self.label(client, user)
+            row = self.row_of(label)
+            limit = self.limit_of(label[0], label[1])
+            self.referenced.update((row, limit))
+            client.totals = &row.totals
+            if limit is not None:
+                client.limit = <void *> limit
+        # Without the name, the next request must look again, or it would escape its user's limit.
+        cdef bint has_name = user == USER_NOBODY or user in self.user_names
+        client.epoch = self.epoch if has_name else <uint64_t> UNBOUND
+        return 0
+
+    cdef bint try_limit(self, Client *client, int kind, kv_slice body) except -1:
+        if is_exempt(kind, body):
+            return True
+        return (<object> client.limit).try_start(count_items(kind, body), body.n)
+
+    cdef bint hold(
+        self, Client *client, int kind, kv_slice body, resume, is_wanted, bint must_fit
+    ) except -1:
+        label = self.label(client, client.user)
+        return (<object> client.limit).hold(
+            label, count_items(kind, body), body.n, resume, is_wanted, must_fit
+        )

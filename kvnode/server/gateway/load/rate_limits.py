@@ -1,0 +1,228 @@
+"""The rate limits of one gateway. Callers: `_core/load/load_meter`, surveys and the authenticator.
+
+A limit keeps the time until which its clients have used up their rate. A request may start once
+that time has come, and moves it on. Responses and work are charged when they are known, so the
+requests after a large one wait for it.
+
+Invariants:
+  1. The requests of a limit start in the order of their arrival, whatever their connection.
+  2. A request whose client has given up is not charged.
+  3. When a limit ends, all its requests start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from kvnode._core.shared import connection_errors
+from kvnode._core.shared.refusals import report_refused_call
+from kvnode.api.node import Caller
+from kvnode.base import limits
+from kvnode.base.connections.source_address import host_of
+from kvnode.base.text.log_text import log_text
+from kvnode.config.node_config import Config
+from kvnode.server.gateway.turns import Hook, TurnScheduler
+
+log = logging.getLogger("gateway")
+
+BURST_SECONDS = 0.1  # an idle client saves up the rate of this long
+CHECK_SECONDS = 0.1  # between two searches for requests that were given up
+PAUSE_SECONDS_MIN = 0.002
+LOGIN_PAUSE_SECONDS = 0.1
+
+Label = tuple[bytes, bytes, bytes]
+"""A client's user, address and name."""
+
+
+class Target(NamedTuple):
+    """Whom a limit applies to. One field is set."""
+
+    user: bytes = b""
+    address: bytes = b""
+
+    def texts(self) -> dict[str, str]:
+        return {name: log_text(value) for name, value in self._asdict().items() if value}
+
+
+class _Held(NamedTuple):
+    label: Label
+    items: int
+    size: int
+    resume: Hook
+    is_wanted: Callable[[], bool]
+
+
+def queue_bytes_max(config: Config) -> int:
+    """Return a size that leaves a limited connection memory and streams for its keep-alives."""
+    for_streams = config.max_concurrent_streams // 2 * limits.RATE_LIMIT_REQUEST_BYTES
+    return min(limits.RATE_LIMIT_QUEUE_BYTES, config.one_client_bytes // 8, for_streams)
+
+
+class RateLimit:
+    """One limit and its queue. Call `renew` first. `on_end` is called when its time is over."""
+
+    def __init__(self, turns: TurnScheduler, queue_bytes_max: int, on_end: Hook) -> None:
+        self.turns = turns
+        self.loop = turns.loop
+        self.queue_bytes_max = queue_bytes_max
+        self.on_end = on_end
+        self.queue: deque[_Held] = deque()
+        self.queued_bytes = 0
+        self.refused = 0
+        self.checked_at = 0.0
+        self.timer: asyncio.TimerHandle | None = None
+
+    def renew(self, rate: int, seconds: float) -> None:
+        """Allow `rate` requests per second, for that long. Earlier charges are forgotten."""
+        self.rate = rate
+        self.used_until = self.loop.time()
+        self.ends_at = self.loop.time() + seconds
+        self._set_timer()
+
+    def charge(self, items: int = 0, size: int = 0, work: int = 0) -> None:
+        """Use up the rate for a number of requests, of bytes, and of units of work."""
+        cost = items + size / limits.RATE_LIMIT_UNIT_BYTES + work / limits.RATE_LIMIT_UNIT_WORK
+        self.used_until = max(self.used_until, self.loop.time() - BURST_SECONDS) + cost / self.rate
+
+    def try_start(self, items: int, size: int) -> bool:
+        """Charge a new request, or return False if it must wait."""
+        if self.queue or self.used_until > self.loop.time():
+            return False
+        self.charge(items, size)
+        return True
+
+    def hold(
+        self,
+        label: Label,
+        items: int,
+        size: int,
+        resume: Hook,
+        is_wanted: Callable[[], bool],
+        must_fit: bool = False,
+    ) -> bool:
+        """Call `resume` in the request's turn, if it `is_wanted` then.
+
+        Return False if the queue is full. A request of any size fits into an empty one.
+        """
+        needed = self.queued_bytes + size + (len(self.queue) + 1) * limits.RATE_LIMIT_REQUEST_BYTES
+        if self.queue and needed > self.queue_bytes_max and not must_fit:
+            self.refused += 1
+            report_refused_call("the queue of its rate limit is full: see `kvnode top`")
+            return False
+        self.queue.append(_Held(label, items, size, resume, is_wanted))
+        self.queued_bytes += size
+        if len(self.queue) == 1:
+            self._set_timer()
+        return True
+
+    def close(self) -> None:
+        """Start all requests. No new one may find this limit any more."""
+        if self.timer is not None:
+            self.timer.cancel()
+        while self.queue:
+            self._start_first()
+
+    def _set_timer(self) -> None:
+        now = self.loop.time()
+        due = min(self.used_until, now + CHECK_SECONDS) if self.queue else self.ends_at
+        if self.timer is not None:
+            self.timer.cancel()
+        self.timer = self.loop.call_later(max(due - now, PAUSE_SECONDS_MIN), self._on_timer)
+
+    def _on_timer(self) -> None:
+        now = self.loop.time()
+        if now >= self.ends_at:
+            self.on_end()
+            return
+        if now >= self.checked_at + CHECK_SECONDS:
+            self.checked_at = now
+            self.queue = deque(held for held in self.queue if held.is_wanted())
+            self.queued_bytes = sum(held.size for held in self.queue)
+        while self.queue and self.used_until <= now:
+            self._start_first()
+        self._set_timer()
+
+    def _start_first(self) -> None:
+        held = self.queue.popleft()
+        self.queued_bytes -= held.size
+        if held.is_wanted():
+            self.charge(held.items, held.size)
+            try:
+                held.resume()
+            except Exception as error:
+                connection_errors.report(error)
+            self.turns.soon()
+
+
+class RateLimits:
+    """`on_change` must make the accounts look up their limits again."""
+
+    def __init__(self, turns: TurnScheduler, queue_bytes_max: int, on_change: Hook) -> None:
+        self.turns = turns
+        self.queue_bytes_max = queue_bytes_max
+        self.on_change = on_change
+        self.in_force: dict[Target, RateLimit] = {}
+        turns.when_draining(self.lift_all)
+
+    def limit_of(self, user: bytes, address: bytes) -> RateLimit | None:
+        """Return a client's limit. If its user and its address have one, the lower rate applies."""
+        if not self.in_force:
+            return None
+        found = filter(None, map(self.in_force.get, (Target(address=address), Target(user=user))))
+        return min(found, key=lambda limit: limit.rate, default=None)
+
+    def has_room_for(self, target: Target) -> bool:
+        return target in self.in_force or len(self.in_force) < limits.RATE_LIMITS_MAX
+
+    def set(self, target: Target, rate: int, seconds: float) -> None:
+        """Set or change a limit, if there is room for it."""
+        if not self.has_room_for(target):
+            return
+        if target not in self.in_force:
+            on_end = partial(self.lift, target)
+            self.in_force[target] = RateLimit(self.turns, self.queue_bytes_max, on_end)
+        self.in_force[target].renew(rate, seconds)
+        self.on_change()
+        fields = {**target.texts(), "rate": rate, "seconds": seconds}
+        log.info("a rate limit was set", extra={"fields": fields})
+
+    def lift(self, target: Target) -> None:
+        """End a limit, if there is one."""
+        if limit := self.in_force.pop(target, None):
+            self.on_change()
+            limit.close()
+            log.info("a rate limit has ended", extra={"fields": target.texts()})
+
+    def lift_all(self) -> None:
+        for target in list(self.in_force):
+            self.lift(target)
+
+    def pace_failed_login(self, caller: Caller, respond: Hook) -> None:
+        """Let the refusal wait for the limit of the caller's address.
+
+        The limit of the user is left alone, because anybody can claim a name.
+        """
+        address = host_of(caller.peer()).encode()
+        limit = self.limit_of(b"", address)
+        items = limits.FAILED_LOGIN_REQUESTS
+        if limit is None or limit.try_start(items, size=0):
+            respond()
+        elif not limit.hold((b"", address, b""), items, 0, respond, lambda: caller.open):
+            self.pace_login("", caller, respond)
+
+    def pace_login(self, user: str, caller: Caller, respond: Hook) -> None:
+        """Answer a limited client after a short pause. That slows a loop, but no keep-alive."""
+        if self.limit_of(user.encode(), host_of(caller.peer()).encode()) is None:
+            respond()
+            return
+
+        def respond_and_flush() -> None:
+            respond()
+            self.turns.soon()
+
+        self.turns.loop.call_later(LOGIN_PAUSE_SECONDS, respond_and_flush)

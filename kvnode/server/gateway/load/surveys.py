@@ -1,0 +1,194 @@
+"""Asks all gateways of the cluster for their load, and answers such questions.
+
+A survey may also set or lift a rate limit. Its frames pass through consensus
+(server/consensus/survey_router), but not through the log, so it needs no quorum.
+
+Invariants:
+  1. A survey ends after ANSWER_SECONDS at the latest. Its response names who has not answered.
+  2. A gateway starts one survey per PAUSE_SECONDS, and equal requests share one. Rate limits
+     ignore surveys, so this bounds what a flood of them costs the cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from kvnode._core.shared import connection_errors
+from kvnode.api.handlers.load import limit_problem
+from kvnode.api.node import Caller, Done, NodeInterface
+from kvnode.base.codes import Code, Kind
+from kvnode.base.connections.source_address import maybe_host
+from kvnode.base.errors import PeerError
+from kvnode.base.limits import RATE_LIMITS_MAX
+from kvnode.base.system.clock import random_u64
+from kvnode.base.text.log_text import log_text
+from kvnode.base.versions import FORMAT_FIRST
+from kvnode.net.frames import Frame, Survey, SurveyAnswer
+from kvnode.net.members import Member
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.load.rate_limits import Label, Target
+from kvnode.server.gateway.load.tables import LoadTables, client_rows
+from kvnode.server.gateway.turns import TurnScheduler
+
+ANSWER_SECONDS = 1.5  # a native client would resend its request after two seconds
+PAUSE_SECONDS = 0.2
+WAITING_MAX = 16  # different requests
+DEPTH_DEFAULT = 2
+
+Request = kvnodepb.LoadRequest | kvnodepb.LimitRequest
+
+
+@dataclass
+class _AskedMember:
+    row: Member
+    gateway_count: int | None = None
+    """None until the first answer, and 0 if no answer will come."""
+    loads: dict[int, kvnodepb.GatewayLoad] = field(default_factory=dict)
+
+    @property
+    def is_too_old(self) -> bool:
+        return self.row.format == FORMAT_FIRST and not self.loads
+
+    @property
+    def is_complete(self) -> bool:
+        if self.gateway_count is None:
+            return self.is_too_old
+        return len(self.loads) >= self.gateway_count
+
+    def result(self) -> kvnodepb.MemberLoad:
+        problem = ""
+        if self.is_too_old:
+            problem = "it runs kvnode 0.1, which has neither reports nor limits"
+        elif self.gateway_count is None:
+            problem = f"it did not answer within {ANSWER_SECONDS} s"
+        elif self.gateway_count == 0:
+            problem = "it can't be reached"
+        elif not self.is_complete:
+            problem = f"only {len(self.loads)} of its {self.gateway_count} gateways answered"
+        name = log_text(self.row.name.encode()) or f"{self.row.id:x}"
+        return kvnodepb.MemberLoad(name=name, problem=problem, gateways=self.loads.values())
+
+
+@dataclass
+class _OpenSurvey:
+    callers: dict[Caller, Done]
+    members: dict[int, _AskedMember]
+
+
+def _target_of(request: kvnodepb.LimitRequest) -> Target:
+    return Target(request.user.encode(), (maybe_host(request.address) or "").encode())
+
+
+@dataclass
+class Surveys:
+    node: NodeInterface
+    gateway: int
+    gateway_count: int
+    turns: TurnScheduler
+    tables: LoadTables
+    send: Callable[[int, bytes], object]
+    """Sends a frame to consensus."""
+    count_leases: Callable[[], Mapping[Label, int]]
+    waiting: dict[tuple[int, bytes], dict[Caller, Done]] = field(default_factory=dict)
+    """The callers of each kind and request, oldest first."""
+    open: dict[int, _OpenSurvey] = field(default_factory=dict)
+    is_pausing: bool = False
+
+    # --- asking ---------------------------------------------------------------------------------
+
+    def ask(self, request: Request, caller: Caller, done: Done) -> None:
+        """Implement `NodeInterface.survey`."""
+        kind = Kind.LOAD_REPORT
+        if isinstance(request, kvnodepb.LimitRequest):
+            kind = Kind.LOAD_LIMIT
+            if request.rate and not self.tables.limits.has_room_for(_target_of(request)):
+                done(Code.TOO_MANY_REQUESTS, b"%d limits are in force: lift one" % RATE_LIMITS_MAX)
+                return
+        request.DiscardUnknownFields()  # they could make it large
+        question = kind, request.SerializeToString()
+        if question not in self.waiting and len(self.waiting) >= WAITING_MAX:
+            done(Code.TOO_MANY_REQUESTS, b"too many reports and limits are waiting: try again")
+            return
+        callers = self.waiting.setdefault(question, {})
+        callers[caller] = done
+        caller.when_disconnected(partial(callers.pop, caller, None))
+        if not self.is_pausing:
+            self._start_next()
+
+    def _start_next(self) -> None:
+        self.is_pausing = bool(self.waiting)
+        if not self.waiting:
+            return
+        self.turns.loop.call_later(PAUSE_SECONDS, self._start_next)
+        kind, request = question = next(iter(self.waiting))
+        own = self.node.member_id
+        token = random_u64()
+        members = {row.id: _AskedMember(row) for row in self.node.members()}
+        members.setdefault(own, _AskedMember(Member(own, "", ())))  # it may still be joining
+        self.open[token] = _OpenSurvey(self.waiting.pop(question), members)
+        self.turns.loop.call_later(ANSWER_SECONDS, self._finish, token)
+        survey_of = partial(Survey, token, own, self.gateway, kind=kind, request=request)
+        for member, asked in members.items():
+            if member == own or not asked.is_too_old:
+                self.send(Frame.SURVEY, survey_of(member).encode())
+        self._on_answer(self._answer(survey_of(own)))  # this works even if consensus hangs
+
+    def _on_answer(self, answer: SurveyAnswer) -> None:
+        survey = self.open.get(answer.token)
+        if survey is None or answer.member not in survey.members:
+            return
+        asked = survey.members[answer.member]
+        if answer.gateway_count:
+            asked.loads[answer.gateway] = kvnodepb.GatewayLoad.FromString(answer.load)
+        asked.gateway_count = answer.gateway_count
+        if all(member.is_complete for member in survey.members.values()):
+            self._finish(answer.token)
+
+    def _finish(self, token: int) -> None:
+        survey = self.open.pop(token, None)
+        if survey is None:
+            return
+        response = kvnodepb.LoadResponse(
+            header=self.node.header(),
+            members=[member.result() for member in survey.members.values()],
+            lease_owners=client_rows({"leases": self.count_leases()}),
+        ).SerializeToString()
+        while survey.callers:
+            _, done = survey.callers.popitem()
+            done(Code.OK, response)
+        self.turns.soon()
+
+    # --- answering ------------------------------------------------------------------------------
+
+    def on_frame(self, kind: int, payload: bytes) -> None:
+        """Handle a SURVEY or a SURVEY_ANSWER from consensus."""
+        try:
+            if kind == Frame.SURVEY_ANSWER:
+                self._on_answer(SurveyAnswer.decode(payload))
+                return
+            survey = Survey.decode(payload)
+            if (survey.asking_member, survey.asking_gateway) != (self.node.member_id, self.gateway):
+                self.send(Frame.SURVEY_ANSWER, self._answer(survey).encode())
+        except DecodeError as error:
+            connection_errors.report(PeerError(f"a survey of the load is malformed: {error}"))
+
+    def _answer(self, survey: Survey) -> SurveyAnswer:
+        depth = DEPTH_DEFAULT
+        if survey.kind == Kind.LOAD_LIMIT:
+            self._change_limit(kvnodepb.LimitRequest.FromString(survey.request))
+        else:
+            depth = kvnodepb.LoadRequest.FromString(survey.request).depth or depth
+        load = self.tables.report(depth).SerializeToString()
+        return survey.answer(self.gateway, self.gateway_count, load)
+
+    def _change_limit(self, request: kvnodepb.LimitRequest) -> None:
+        if problem := limit_problem(request):
+            raise DecodeError(problem)
+        if request.rate:
+            self.tables.limits.set(_target_of(request), request.rate, request.duration_ms / 1000)
+        else:
+            self.tables.limits.lift(_target_of(request))

@@ -1,0 +1,202 @@
+"""The recent load of one gateway, and its report. `_core/load` does the counting.
+
+Invariants:
+  1. Two periods are kept. Their rows don't depend on connections, so a client that has left stays.
+  2. A period has a bounded number of rows. A client that finds no room is counted under OTHERS.
+     Each period starts empty, so the busiest clients are the first to get their rows.
+  3. All texts in a report are safe to print.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from heapq import nlargest
+from typing import TypeVar
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.load.load_meter import Row
+from kvnode.base.limits import LOAD_CLIENTS_MAX, LOAD_NAMES_MAX, LOAD_ROWS_PER_COLUMN
+from kvnode.base.text.log_text import log_text
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.load.rate_limits import Label, RateLimits
+
+OTHERS = b"(others)"
+NO_FOLDER = b"(no folder)"
+RANGE_MARK = b"..."
+DEPTH_MAX = 128  # a sampled key has no more folders
+SAMPLES_MIN = 3  # a key with fewer may owe them to chance
+CERTAIN_WEIGHT = 2  # a lighter sample was likely to be taken
+
+Sample = tuple[bytes, bool, float, int, int, int]
+"""See `KeySampler.start_period`."""
+_Name = TypeVar("_Name")
+
+
+@dataclass
+class _Period:
+    started_at: float
+    samples: list[Sample]
+    rows: defaultdict[Label, Row] = field(default_factory=lambda: defaultdict(Row))
+    name_counts: Counter[tuple[bytes, bytes]] = field(default_factory=Counter)
+    users: set[bytes] = field(default_factory=set)
+
+    def row_of(self, label: Label) -> Row:
+        if label in self.rows:
+            return self.rows[label]
+        user, address, _ = label
+        if self.name_counts[user, address] >= LOAD_NAMES_MAX:
+            return self.rows[user, address, OTHERS]
+        if len(self.rows) >= LOAD_CLIENTS_MAX:
+            return self.rows[_among_others(user, self.users)]
+        self.name_counts[user, address] += 1
+        self.users.add(user)
+        return self.rows[label]
+
+
+class LoadTables:
+    """`count_watches` is `WatchCalls.census`. `clock` returns seconds."""
+
+    def __init__(
+        self,
+        accounts: MemoryAccounts,
+        limits: RateLimits,
+        *,
+        name_of: Callable[[int], str],
+        count_watches: Callable[[], Iterable[tuple[int, int, int, int]]],
+        clock: Callable[[], float],
+    ) -> None:
+        self.accounts = accounts
+        self.limits = limits
+        self.count_watches = count_watches
+        self.clock = clock
+        self.current = _Period(clock(), samples=[])
+        self.start_period()
+        accounts.load.attach(name_of=name_of, row_of=self._row_of, limit_of=limits.limit_of)
+
+    def start_period(self) -> None:
+        """Forget the older period."""
+        self.previous = self.current
+        self.current = _Period(self.clock(), self.accounts.load.keys.start_period())
+        self.accounts.load.unbind_all()
+
+    def _row_of(self, label: Label) -> Row:
+        return self.current.row_of(label)
+
+    def report(self, depth: int) -> kvnodepb.GatewayLoad:
+        """Return the load of both periods. A prefix has at most `depth` folders."""
+        now = self.clock()
+        samples = self.previous.samples + self.current.samples
+        return kvnodepb.GatewayLoad(
+            period_ms=round(1000 * (now - self.previous.started_at)),
+            clients=client_rows(self._client_columns()),
+            prefixes=_prefix_rows(samples, depth),
+            keys=_hot_key_rows(samples),
+            limits=[
+                kvnodepb.LimitInForce(
+                    user=log_text(target.user),
+                    address=log_text(target.address),
+                    rate=limit.rate,
+                    left_ms=round(1000 * max(limit.ends_at - now, 0)),
+                    waiting=len(limit.queue),
+                    refused=limit.refused,
+                )
+                for target, limit in self.limits.in_force.items()
+            ],
+        )
+
+    def _client_columns(self) -> dict[str, Counter[Label]]:
+        columns: dict[str, Counter[Label]] = defaultdict(Counter)
+        for period in (self.previous, self.current):
+            for label, row in period.rows.items():
+                for name, value in row.totals.items():
+                    if value:
+                        columns[name][label] += value
+        columns["connections"].update(self.accounts.connection_labels())
+        for account, user, watches, lag in self.count_watches():
+            _, address, _ = label = self.accounts.label_of(account, user)
+            if address:  # the node's own watches have none
+                columns["watches"][label] += watches
+                columns["watch_lag"][label] = max(columns["watch_lag"][label], lag)
+        for limit in self.limits.in_force.values():
+            columns["waiting"].update(held.label for held in limit.queue)
+        return columns
+
+
+def client_rows(columns: Mapping[str, Mapping[Label, int]]) -> list[kvnodepb.ClientLoad]:
+    """Return the clients that lead any column, and the sums of the others for each user."""
+    kept = _leaders(columns.values())
+    users = {user for user, _, _ in kept}
+    rows: dict[Label, Counter[str]] = defaultdict(Counter)
+    for column, values in columns.items():
+        for label, value in values.items():
+            row = rows[label if label in kept else _among_others(label[0], users)]
+            row[column] = max(row[column], value) if column == "watch_lag" else row[column] + value
+    return [
+        kvnodepb.ClientLoad(
+            user=log_text(user), address=log_text(address), name=log_text(name), **row
+        )
+        for (user, address, name), row in rows.items()
+    ]
+
+
+def _among_others(user: bytes, known_users: set[bytes]) -> Label:
+    return (user if user in known_users else OTHERS), OTHERS, OTHERS
+
+
+def _leaders(columns: Iterable[Mapping[_Name, float]]) -> set[_Name]:
+    return {
+        name
+        for values in columns
+        for name in nlargest(LOAD_ROWS_PER_COLUMN, values, key=values.__getitem__)
+    }
+
+
+def _prefix_rows(samples: list[Sample], depth: int) -> list[kvnodepb.KeyLoad]:
+    folders = re.compile(rb"/?(?:[^/]*/){0,%d}" % min(depth, DEPTH_MAX))
+
+    def prefix_of(key: bytes, is_range: bool) -> bytes:
+        found = folders.match(key)
+        return (found and found.group()) or NO_FOLDER
+
+    return _key_rows(samples, prefix_of)
+
+
+def _hot_key_rows(samples: list[Sample]) -> list[kvnodepb.KeyLoad]:
+    """Leave out the keys that were sampled by chance, whose weight would make them look hot."""
+    counted = []
+    estimates = defaultdict(list)
+    for sample in samples:
+        key, _, weight, reads, writes, _ = sample
+        if weight < CERTAIN_WEIGHT and reads + writes <= 1:  # one key stands for a whole batch
+            counted.append(sample)
+        else:
+            estimates[key].append(sample)
+    for found in estimates.values():
+        if len(found) >= SAMPLES_MIN:
+            counted += found
+    return _key_rows(counted, lambda key, is_range: key + RANGE_MARK if is_range else key)
+
+
+def _key_rows(
+    samples: list[Sample], name_of: Callable[[bytes, bool], bytes]
+) -> list[kvnodepb.KeyLoad]:
+    reads: dict[bytes, float] = defaultdict(float)
+    writes: dict[bytes, float] = defaultdict(float)
+    sizes: dict[bytes, float] = defaultdict(float)
+    for key, is_range, weight, read_count, write_count, size in samples:
+        name = name_of(key, is_range)
+        reads[name] += weight * read_count
+        writes[name] += weight * write_count
+        sizes[name] += weight * size
+    return [
+        kvnodepb.KeyLoad(
+            key=log_text(name),
+            reads=round(reads[name]),
+            writes=round(writes[name]),
+            bytes=round(sizes[name]),
+        )
+        for name in _leaders([reads, writes, sizes])
+    ]
