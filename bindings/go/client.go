@@ -157,6 +157,8 @@ func (c *Client) hello(session uint64, wantSession bool) *kvnodepb.Hello {
 	return hello
 }
 
+const rateLimitedPause = 200 * time.Millisecond
+
 // retry runs attempt on one connection after another, until its result is final.
 func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (err error) {
 	for ctx.Err() == nil {
@@ -170,6 +172,13 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 		needsLogin := codeOf(err) == ErrUserEmpty && c.config.User != ""
 		if !codes[codeOf(err)].retry && !needsLogin {
 			return err
+		}
+		if conn != nil && codeOf(err) == ErrRateLimited { // All members have the same limit.
+			select {
+			case <-time.After(rateLimitedPause):
+			case <-ctx.Done():
+			}
+			continue
 		}
 		// A caller that gives up says nothing about the member, unless that is silent too.
 		if conn != nil && (ctx.Err() == nil || conn.socket.silent.Load() > 1) {

@@ -39,6 +39,7 @@ const (
 	ErrInvalidAuthToken Code = 60
 	ErrTooMuchWork      Code = 66
 	ErrConflict         Code = 67
+	ErrRateLimited      Code = 72
 )
 
 // ErrClosed is returned by calls on a closed Client, and ends a Lease that was closed.
@@ -101,6 +102,7 @@ var codes = map[Code]struct {
 	ErrInvalidAuthToken: {text: "the login has expired", retry: true},
 	ErrTooMuchWork:      {text: "the request reads or writes too much data: split it"},
 	ErrConflict:         {text: "the compared keys have changed: compare again"},
+	ErrRateLimited:      {text: "an operator has limited this client's rate", retry: true},
 }
 
 func (c Code) Error() string {

@@ -77,7 +77,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
             AsyncClient also accepts a coroutine function.
         credentials: certificates or keys, if the endpoints require them.
         session: for tcp:// only. False sends each write at most once, as over http://.
-        name: for tcp:// only. The name of this client in the node's log.
+        name: the name of this client in `kvnode top`.
 
         Errors: CallerError if an endpoint or a CURVE key is not usable, or if a security setting
         can't take effect, such as a CA for tcp://.
@@ -157,7 +157,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
             )
         from kvnode.client.links.grpc_link import GrpcLink
 
-        return GrpcLink(self.endpoints, self._credentials, self._login)
+        return GrpcLink(self.endpoints, self._credentials, self._login, self._name)
 
     async def close(self) -> None:
         """Closes the connections, and ends all open calls, watches and mirrors. Idempotent.

@@ -1323,6 +1323,626 @@ func (x *UpgradeFinishResponse) GetFormatInForce() uint64 {
 	return 0
 }
 
+type LoadRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of folders in a prefix. 0 means 2.
+	Depth         uint32 `protobuf:"varint,1,opt,name=depth,proto3" json:"depth,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadRequest) Reset() {
+	*x = LoadRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadRequest) ProtoMessage() {}
+
+func (x *LoadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadRequest.ProtoReflect.Descriptor instead.
+func (*LoadRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *LoadRequest) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+// Exactly one of user and address must be set.
+type LimitRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	User    string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// Requests per second, on each gateway. 0 lifts the limit.
+	Rate          uint32 `protobuf:"varint,3,opt,name=rate,proto3" json:"rate,omitempty"`
+	DurationMs    uint64 `protobuf:"varint,4,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitRequest) Reset() {
+	*x = LimitRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitRequest) ProtoMessage() {}
+
+func (x *LimitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitRequest.ProtoReflect.Descriptor instead.
+func (*LimitRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *LimitRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *LimitRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LimitRequest) GetRate() uint32 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *LimitRequest) GetDurationMs() uint64 {
+	if x != nil {
+		return x.DurationMs
+	}
+	return 0
+}
+
+// All texts are escaped, so they are safe to print.
+type LoadResponse struct {
+	state   protoimpl.MessageState       `protogen:"open.v1"`
+	Header  *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Members []*MemberLoad                `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	// These rows have only user, address and leases.
+	LeaseOwners   []*ClientLoad `protobuf:"bytes,3,rep,name=lease_owners,json=leaseOwners,proto3" json:"lease_owners,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadResponse) Reset() {
+	*x = LoadResponse{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadResponse) ProtoMessage() {}
+
+func (x *LoadResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadResponse.ProtoReflect.Descriptor instead.
+func (*LoadResponse) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *LoadResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *LoadResponse) GetMembers() []*MemberLoad {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *LoadResponse) GetLeaseOwners() []*ClientLoad {
+	if x != nil {
+		return x.LeaseOwners
+	}
+	return nil
+}
+
+type MemberLoad struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Why some or all of its gateways are missing.
+	Problem       string         `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"`
+	Gateways      []*GatewayLoad `protobuf:"bytes,3,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberLoad) Reset() {
+	*x = MemberLoad{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberLoad) ProtoMessage() {}
+
+func (x *MemberLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberLoad.ProtoReflect.Descriptor instead.
+func (*MemberLoad) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *MemberLoad) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MemberLoad) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *MemberLoad) GetGateways() []*GatewayLoad {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
+type GatewayLoad struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The time that the totals cover.
+	PeriodMs      uint64          `protobuf:"varint,1,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"`
+	Clients       []*ClientLoad   `protobuf:"bytes,2,rep,name=clients,proto3" json:"clients,omitempty"`
+	Prefixes      []*KeyLoad      `protobuf:"bytes,3,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	Keys          []*KeyLoad      `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	Limits        []*LimitInForce `protobuf:"bytes,5,rep,name=limits,proto3" json:"limits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GatewayLoad) Reset() {
+	*x = GatewayLoad{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GatewayLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GatewayLoad) ProtoMessage() {}
+
+func (x *GatewayLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GatewayLoad.ProtoReflect.Descriptor instead.
+func (*GatewayLoad) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *GatewayLoad) GetPeriodMs() uint64 {
+	if x != nil {
+		return x.PeriodMs
+	}
+	return 0
+}
+
+func (x *GatewayLoad) GetClients() []*ClientLoad {
+	if x != nil {
+		return x.Clients
+	}
+	return nil
+}
+
+func (x *GatewayLoad) GetPrefixes() []*KeyLoad {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
+func (x *GatewayLoad) GetKeys() []*KeyLoad {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *GatewayLoad) GetLimits() []*LimitInForce {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+type ClientLoad struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	User    string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Name    string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// Totals of the period.
+	Reads    uint64 `protobuf:"varint,4,opt,name=reads,proto3" json:"reads,omitempty"`
+	Writes   uint64 `protobuf:"varint,5,opt,name=writes,proto3" json:"writes,omitempty"`
+	Errors   uint64 `protobuf:"varint,6,opt,name=errors,proto3" json:"errors,omitempty"`
+	BytesIn  uint64 `protobuf:"varint,7,opt,name=bytes_in,json=bytesIn,proto3" json:"bytes_in,omitempty"`
+	BytesOut uint64 `protobuf:"varint,8,opt,name=bytes_out,json=bytesOut,proto3" json:"bytes_out,omitempty"`
+	Work     uint64 `protobuf:"varint,9,opt,name=work,proto3" json:"work,omitempty"`
+	// The present state.
+	Connections uint64 `protobuf:"varint,10,opt,name=connections,proto3" json:"connections,omitempty"`
+	Watches     uint64 `protobuf:"varint,11,opt,name=watches,proto3" json:"watches,omitempty"`
+	// Of the slowest watch, in revisions.
+	WatchLag uint64 `protobuf:"varint,12,opt,name=watch_lag,json=watchLag,proto3" json:"watch_lag,omitempty"`
+	Leases   uint64 `protobuf:"varint,13,opt,name=leases,proto3" json:"leases,omitempty"`
+	// Requests in the queue of a rate limit.
+	Waiting       uint64 `protobuf:"varint,14,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientLoad) Reset() {
+	*x = ClientLoad{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientLoad) ProtoMessage() {}
+
+func (x *ClientLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientLoad.ProtoReflect.Descriptor instead.
+func (*ClientLoad) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ClientLoad) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ClientLoad) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ClientLoad) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ClientLoad) GetReads() uint64 {
+	if x != nil {
+		return x.Reads
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetErrors() uint64 {
+	if x != nil {
+		return x.Errors
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetBytesIn() uint64 {
+	if x != nil {
+		return x.BytesIn
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetBytesOut() uint64 {
+	if x != nil {
+		return x.BytesOut
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetWork() uint64 {
+	if x != nil {
+		return x.Work
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetConnections() uint64 {
+	if x != nil {
+		return x.Connections
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetWatches() uint64 {
+	if x != nil {
+		return x.Watches
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetWatchLag() uint64 {
+	if x != nil {
+		return x.WatchLag
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetLeases() uint64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *ClientLoad) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+// Totals of the period, estimated from samples.
+type KeyLoad struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Reads         uint64                 `protobuf:"varint,2,opt,name=reads,proto3" json:"reads,omitempty"`
+	Writes        uint64                 `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyLoad) Reset() {
+	*x = KeyLoad{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyLoad) ProtoMessage() {}
+
+func (x *KeyLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyLoad.ProtoReflect.Descriptor instead.
+func (*KeyLoad) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *KeyLoad) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyLoad) GetReads() uint64 {
+	if x != nil {
+		return x.Reads
+	}
+	return 0
+}
+
+func (x *KeyLoad) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+func (x *KeyLoad) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+type LimitInForce struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Rate          uint32                 `protobuf:"varint,3,opt,name=rate,proto3" json:"rate,omitempty"`
+	LeftMs        uint64                 `protobuf:"varint,4,opt,name=left_ms,json=leftMs,proto3" json:"left_ms,omitempty"`
+	Waiting       uint64                 `protobuf:"varint,5,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Refused       uint64                 `protobuf:"varint,6,opt,name=refused,proto3" json:"refused,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitInForce) Reset() {
+	*x = LimitInForce{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitInForce) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitInForce) ProtoMessage() {}
+
+func (x *LimitInForce) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitInForce.ProtoReflect.Descriptor instead.
+func (*LimitInForce) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *LimitInForce) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *LimitInForce) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LimitInForce) GetRate() uint32 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *LimitInForce) GetLeftMs() uint64 {
+	if x != nil {
+		return x.LeftMs
+	}
+	return 0
+}
+
+func (x *LimitInForce) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *LimitInForce) GetRefused() uint64 {
+	if x != nil {
+		return x.Refused
+	}
+	return 0
+}
+
 // Exactly one field must be set.
 type EndSessionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1334,7 +1954,7 @@ type EndSessionsRequest struct {
 
 func (x *EndSessionsRequest) Reset() {
 	*x = EndSessionsRequest{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1966,7 @@ func (x *EndSessionsRequest) String() string {
 func (*EndSessionsRequest) ProtoMessage() {}
 
 func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[20]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1979,7 @@ func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsRequest.ProtoReflect.Descriptor instead.
 func (*EndSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{20}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *EndSessionsRequest) GetUser() string {
@@ -1386,7 +2006,7 @@ type EndSessionsResponse struct {
 
 func (x *EndSessionsResponse) Reset() {
 	*x = EndSessionsResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[21]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +2018,7 @@ func (x *EndSessionsResponse) String() string {
 func (*EndSessionsResponse) ProtoMessage() {}
 
 func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[21]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +2031,7 @@ func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsResponse.ProtoReflect.Descriptor instead.
 func (*EndSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{21}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EndSessionsResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -1441,7 +2061,7 @@ type SessionOpen struct {
 
 func (x *SessionOpen) Reset() {
 	*x = SessionOpen{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[22]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1453,7 +2073,7 @@ func (x *SessionOpen) String() string {
 func (*SessionOpen) ProtoMessage() {}
 
 func (x *SessionOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[22]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1466,7 +2086,7 @@ func (x *SessionOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpen.ProtoReflect.Descriptor instead.
 func (*SessionOpen) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{22}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SessionOpen) GetSession() uint64 {
@@ -1499,7 +2119,7 @@ type SessionClose struct {
 
 func (x *SessionClose) Reset() {
 	*x = SessionClose{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[23]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +2131,7 @@ func (x *SessionClose) String() string {
 func (*SessionClose) ProtoMessage() {}
 
 func (x *SessionClose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[23]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +2144,7 @@ func (x *SessionClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionClose.ProtoReflect.Descriptor instead.
 func (*SessionClose) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{23}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SessionClose) GetSession() uint64 {
@@ -1548,7 +2168,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[24]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +2180,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[24]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +2193,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{24}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Token) GetSha256() []byte {
@@ -1616,7 +2236,7 @@ type TokenChanges struct {
 
 func (x *TokenChanges) Reset() {
 	*x = TokenChanges{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[25]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +2248,7 @@ func (x *TokenChanges) String() string {
 func (*TokenChanges) ProtoMessage() {}
 
 func (x *TokenChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[25]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +2261,7 @@ func (x *TokenChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenChanges.ProtoReflect.Descriptor instead.
 func (*TokenChanges) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{25}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TokenChanges) GetGiven() []*Token {
@@ -1766,7 +2386,59 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\x14UpgradeFinishRequest\"u\n" +
 	"\x15UpgradeFinishResponse\x124\n" +
 	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12&\n" +
-	"\x0fformat_in_force\x18\x02 \x01(\x04R\rformatInForce\":\n" +
+	"\x0fformat_in_force\x18\x02 \x01(\x04R\rformatInForce\"#\n" +
+	"\vLoadRequest\x12\x14\n" +
+	"\x05depth\x18\x01 \x01(\rR\x05depth\"q\n" +
+	"\fLimitRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04rate\x18\x03 \x01(\rR\x04rate\x12\x1f\n" +
+	"\vduration_ms\x18\x04 \x01(\x04R\n" +
+	"durationMs\"\xad\x01\n" +
+	"\fLoadResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12.\n" +
+	"\amembers\x18\x02 \x03(\v2\x14.kvnodepb.MemberLoadR\amembers\x127\n" +
+	"\flease_owners\x18\x03 \x03(\v2\x14.kvnodepb.ClientLoadR\vleaseOwners\"m\n" +
+	"\n" +
+	"MemberLoad\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\x121\n" +
+	"\bgateways\x18\x03 \x03(\v2\x15.kvnodepb.GatewayLoadR\bgateways\"\xe0\x01\n" +
+	"\vGatewayLoad\x12\x1b\n" +
+	"\tperiod_ms\x18\x01 \x01(\x04R\bperiodMs\x12.\n" +
+	"\aclients\x18\x02 \x03(\v2\x14.kvnodepb.ClientLoadR\aclients\x12-\n" +
+	"\bprefixes\x18\x03 \x03(\v2\x11.kvnodepb.KeyLoadR\bprefixes\x12%\n" +
+	"\x04keys\x18\x04 \x03(\v2\x11.kvnodepb.KeyLoadR\x04keys\x12.\n" +
+	"\x06limits\x18\x05 \x03(\v2\x16.kvnodepb.LimitInForceR\x06limits\"\xeb\x02\n" +
+	"\n" +
+	"ClientLoad\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x14\n" +
+	"\x05reads\x18\x04 \x01(\x04R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x05 \x01(\x04R\x06writes\x12\x16\n" +
+	"\x06errors\x18\x06 \x01(\x04R\x06errors\x12\x19\n" +
+	"\bbytes_in\x18\a \x01(\x04R\abytesIn\x12\x1b\n" +
+	"\tbytes_out\x18\b \x01(\x04R\bbytesOut\x12\x12\n" +
+	"\x04work\x18\t \x01(\x04R\x04work\x12 \n" +
+	"\vconnections\x18\n" +
+	" \x01(\x04R\vconnections\x12\x18\n" +
+	"\awatches\x18\v \x01(\x04R\awatches\x12\x1b\n" +
+	"\twatch_lag\x18\f \x01(\x04R\bwatchLag\x12\x16\n" +
+	"\x06leases\x18\r \x01(\x04R\x06leases\x12\x18\n" +
+	"\awaiting\x18\x0e \x01(\x04R\awaiting\"_\n" +
+	"\aKeyLoad\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05reads\x18\x02 \x01(\x04R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\x04R\x06writes\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"\x9d\x01\n" +
+	"\fLimitInForce\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04rate\x18\x03 \x01(\rR\x04rate\x12\x17\n" +
+	"\aleft_ms\x18\x04 \x01(\x04R\x06leftMs\x12\x18\n" +
+	"\awaiting\x18\x05 \x01(\x04R\awaiting\x12\x18\n" +
+	"\arefused\x18\x06 \x01(\x04R\arefused\":\n" +
 	"\x12EndSessionsRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\"a\n" +
@@ -1798,7 +2470,10 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\x06Record\x12\x1d.kvnodepb.RecordBackupRequest\x1a\x1e.kvnodepb.RecordBackupResponse2\x9f\x01\n" +
 	"\aUpgrade\x12I\n" +
 	"\x06Status\x12\x1e.kvnodepb.UpgradeStatusRequest\x1a\x1f.kvnodepb.UpgradeStatusResponse\x12I\n" +
-	"\x06Finish\x12\x1e.kvnodepb.UpgradeFinishRequest\x1a\x1f.kvnodepb.UpgradeFinishResponse2N\n" +
+	"\x06Finish\x12\x1e.kvnodepb.UpgradeFinishRequest\x1a\x1f.kvnodepb.UpgradeFinishResponse2x\n" +
+	"\x04Load\x127\n" +
+	"\x06Report\x12\x15.kvnodepb.LoadRequest\x1a\x16.kvnodepb.LoadResponse\x127\n" +
+	"\x05Limit\x12\x16.kvnodepb.LimitRequest\x1a\x16.kvnodepb.LoadResponse2N\n" +
 	"\bSessions\x12B\n" +
 	"\x03End\x12\x1c.kvnodepb.EndSessionsRequest\x1a\x1d.kvnodepb.EndSessionsResponseb\x06proto3"
 
@@ -1814,7 +2489,7 @@ func file_kvnode_proto_kvnodepb_proto_rawDescGZIP() []byte {
 	return file_kvnode_proto_kvnodepb_proto_rawDescData
 }
 
-var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*Hello)(nil),                       // 0: kvnodepb.Hello
 	(*HelloOk)(nil),                     // 1: kvnodepb.HelloOk
@@ -1836,52 +2511,72 @@ var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
 	(*UpgradeStatusResponse)(nil),       // 17: kvnodepb.UpgradeStatusResponse
 	(*UpgradeFinishRequest)(nil),        // 18: kvnodepb.UpgradeFinishRequest
 	(*UpgradeFinishResponse)(nil),       // 19: kvnodepb.UpgradeFinishResponse
-	(*EndSessionsRequest)(nil),          // 20: kvnodepb.EndSessionsRequest
-	(*EndSessionsResponse)(nil),         // 21: kvnodepb.EndSessionsResponse
-	(*SessionOpen)(nil),                 // 22: kvnodepb.SessionOpen
-	(*SessionClose)(nil),                // 23: kvnodepb.SessionClose
-	(*Token)(nil),                       // 24: kvnodepb.Token
-	(*TokenChanges)(nil),                // 25: kvnodepb.TokenChanges
-	(*etcdserverpb.PutRequest)(nil),     // 26: etcdserverpb.PutRequest
-	(*etcdserverpb.TxnRequest)(nil),     // 27: etcdserverpb.TxnRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 28: etcdserverpb.ResponseHeader
+	(*LoadRequest)(nil),                 // 20: kvnodepb.LoadRequest
+	(*LimitRequest)(nil),                // 21: kvnodepb.LimitRequest
+	(*LoadResponse)(nil),                // 22: kvnodepb.LoadResponse
+	(*MemberLoad)(nil),                  // 23: kvnodepb.MemberLoad
+	(*GatewayLoad)(nil),                 // 24: kvnodepb.GatewayLoad
+	(*ClientLoad)(nil),                  // 25: kvnodepb.ClientLoad
+	(*KeyLoad)(nil),                     // 26: kvnodepb.KeyLoad
+	(*LimitInForce)(nil),                // 27: kvnodepb.LimitInForce
+	(*EndSessionsRequest)(nil),          // 28: kvnodepb.EndSessionsRequest
+	(*EndSessionsResponse)(nil),         // 29: kvnodepb.EndSessionsResponse
+	(*SessionOpen)(nil),                 // 30: kvnodepb.SessionOpen
+	(*SessionClose)(nil),                // 31: kvnodepb.SessionClose
+	(*Token)(nil),                       // 32: kvnodepb.Token
+	(*TokenChanges)(nil),                // 33: kvnodepb.TokenChanges
+	(*etcdserverpb.PutRequest)(nil),     // 34: etcdserverpb.PutRequest
+	(*etcdserverpb.TxnRequest)(nil),     // 35: etcdserverpb.TxnRequest
+	(*etcdserverpb.ResponseHeader)(nil), // 36: etcdserverpb.ResponseHeader
 }
 var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
-	26, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
-	27, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
-	28, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
+	34, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
+	35, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
+	36, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
 	4,  // 3: kvnodepb.BatchResponse.refused:type_name -> kvnodepb.Refusal
-	26, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
+	34, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
 	7,  // 5: kvnodepb.PublishRequest.guards:type_name -> kvnodepb.Guard
 	8,  // 6: kvnodepb.PublishRequest.excluded:type_name -> kvnodepb.KeyPattern
-	28, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
-	28, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
+	36, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
+	36, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
 	11, // 9: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
-	28, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
-	28, // 11: kvnodepb.UpgradeStatusResponse.header:type_name -> etcdserverpb.ResponseHeader
+	36, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
+	36, // 11: kvnodepb.UpgradeStatusResponse.header:type_name -> etcdserverpb.ResponseHeader
 	16, // 12: kvnodepb.UpgradeStatusResponse.members:type_name -> kvnodepb.MemberVersion
-	28, // 13: kvnodepb.UpgradeFinishResponse.header:type_name -> etcdserverpb.ResponseHeader
-	28, // 14: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
-	24, // 15: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
-	24, // 16: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
-	24, // 17: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
-	6,  // 18: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
-	9,  // 19: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
-	13, // 20: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
-	15, // 21: kvnodepb.Upgrade.Status:input_type -> kvnodepb.UpgradeStatusRequest
-	18, // 22: kvnodepb.Upgrade.Finish:input_type -> kvnodepb.UpgradeFinishRequest
-	20, // 23: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
-	5,  // 24: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
-	10, // 25: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
-	14, // 26: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
-	17, // 27: kvnodepb.Upgrade.Status:output_type -> kvnodepb.UpgradeStatusResponse
-	19, // 28: kvnodepb.Upgrade.Finish:output_type -> kvnodepb.UpgradeFinishResponse
-	21, // 29: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
-	24, // [24:30] is the sub-list for method output_type
-	18, // [18:24] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	36, // 13: kvnodepb.UpgradeFinishResponse.header:type_name -> etcdserverpb.ResponseHeader
+	36, // 14: kvnodepb.LoadResponse.header:type_name -> etcdserverpb.ResponseHeader
+	23, // 15: kvnodepb.LoadResponse.members:type_name -> kvnodepb.MemberLoad
+	25, // 16: kvnodepb.LoadResponse.lease_owners:type_name -> kvnodepb.ClientLoad
+	24, // 17: kvnodepb.MemberLoad.gateways:type_name -> kvnodepb.GatewayLoad
+	25, // 18: kvnodepb.GatewayLoad.clients:type_name -> kvnodepb.ClientLoad
+	26, // 19: kvnodepb.GatewayLoad.prefixes:type_name -> kvnodepb.KeyLoad
+	26, // 20: kvnodepb.GatewayLoad.keys:type_name -> kvnodepb.KeyLoad
+	27, // 21: kvnodepb.GatewayLoad.limits:type_name -> kvnodepb.LimitInForce
+	36, // 22: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
+	32, // 23: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
+	32, // 24: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
+	32, // 25: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
+	6,  // 26: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
+	9,  // 27: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
+	13, // 28: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
+	15, // 29: kvnodepb.Upgrade.Status:input_type -> kvnodepb.UpgradeStatusRequest
+	18, // 30: kvnodepb.Upgrade.Finish:input_type -> kvnodepb.UpgradeFinishRequest
+	20, // 31: kvnodepb.Load.Report:input_type -> kvnodepb.LoadRequest
+	21, // 32: kvnodepb.Load.Limit:input_type -> kvnodepb.LimitRequest
+	28, // 33: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
+	5,  // 34: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
+	10, // 35: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
+	14, // 36: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
+	17, // 37: kvnodepb.Upgrade.Status:output_type -> kvnodepb.UpgradeStatusResponse
+	19, // 38: kvnodepb.Upgrade.Finish:output_type -> kvnodepb.UpgradeFinishResponse
+	22, // 39: kvnodepb.Load.Report:output_type -> kvnodepb.LoadResponse
+	22, // 40: kvnodepb.Load.Limit:output_type -> kvnodepb.LoadResponse
+	29, // 41: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
+	34, // [34:42] is the sub-list for method output_type
+	26, // [26:34] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_kvnode_proto_kvnodepb_proto_init() }
@@ -1895,9 +2590,9 @@ func file_kvnode_proto_kvnodepb_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvnode_proto_kvnodepb_proto_rawDesc), len(file_kvnode_proto_kvnodepb_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   34,
 			NumExtensions: 0,
-			NumServices:   5,
+			NumServices:   6,
 		},
 		GoTypes:           file_kvnode_proto_kvnodepb_proto_goTypes,
 		DependencyIndexes: file_kvnode_proto_kvnodepb_proto_depIdxs,

@@ -6,7 +6,7 @@ export const Code = Object.freeze({
   APPLIED: 26, AUTH_OLD_REVISION: 27, PERMISSION_DENIED: 28, UNAVAILABLE: 31, UNHEALTHY: 39,
   NOT_LEADER: 41, LEADER_CHANGED: 42, TRANSFER_TIMEOUT: 44, NOT_FOR_LEARNER: 45, QUARANTINED: 46,
   USER_EMPTY: 50, AUTH_FAILED: 55, INVALID_AUTH_TOKEN: 60, CANCELLED: 65, TOO_MUCH_WORK: 66,
-  CONFLICT: 67,
+  CONFLICT: 67, RATE_LIMITED: 72,
 });
 
 // After these, a write may have been executed.
@@ -17,7 +17,7 @@ export const MAYBE = new Set([
 // After these, a new connection to the next member may succeed.
 export const RETRY = new Set([
   ...MAYBE, Code.NO_LEADER, Code.AUTH_OLD_REVISION, Code.UNHEALTHY, Code.NOT_LEADER,
-  Code.NOT_FOR_LEARNER, Code.QUARANTINED, Code.INVALID_AUTH_TOKEN,
+  Code.NOT_FOR_LEARNER, Code.QUARANTINED, Code.INVALID_AUTH_TOKEN, Code.RATE_LIMITED,
 ]);
 
 export class KvnodeError extends Error {

@@ -207,7 +207,10 @@ export class Link {
       this.#openSequences.delete(request.sequence);
       request.sequence = 0n;
     }
-    if (RETRY.has(code) || needsLogin || evicted) {
+    if (code === Code.RATE_LIMITED) { // All members have the same limit, so it stays on this one.
+      this.#lastFailure = error.message;
+      this.#resendLater(request);
+    } else if (RETRY.has(code) || needsLogin || evicted) {
       // The next HELLO renews the login or the session, if that is needed.
       this.#lastFailure = error.message;
       this.#connection.leave();
@@ -215,6 +218,14 @@ export class Link {
       if (final) request.attemptsInDoubt = 0;
       this.#giveUp(request, error);
     }
+  }
+
+  async #resendLater(request) {
+    const { connection } = request; // A new connection resends all requests anyway.
+    await sleep(PAUSE_MS);
+    if (!this.#requests.has(request.id) || connection !== this.#connection) return;
+    this.#unsent.add(request);
+    this.#sendRequests();
   }
 
   #giveUp(request, error) {

@@ -32,6 +32,7 @@ READ_BYTES = 256 << 10
 _NO_BUFFER = memoryview(b"")
 FRESH_SECONDS = 0.01
 """After a longer pause the program may have blocked its loop, and missed a disconnection."""
+NAME_CHARS_MAX = 64  # a node keeps no more
 HEARTBEAT_SECONDS = 1.0
 
 UNREAD_BYTES_MAX = 4 << 20
@@ -58,7 +59,8 @@ class GrpcChannel(asyncio.BufferedProtocol):
     silence_limit: returns the number of heartbeats for which the server may be silent.
     """
 
-    def __init__(self, endpoint: Endpoint, silence_limit: Callable[[], int]) -> None:
+    def __init__(self, endpoint: Endpoint, silence_limit: Callable[[], int], name: str) -> None:
+        self._agent = b"user-agent", name[:NAME_CHARS_MAX].strip().encode("unicode_escape")
         self._silence_limit = silence_limit
         self.endpoint = endpoint.url
         self.close_reason = ""
@@ -174,6 +176,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
     def _start(
         self, path: bytes, waiter: Waiter, body: bytes | None, metadata: tuple[bytes, ...]
     ) -> GrpcCall | None:
+        metadata += self._agent
         call = self._calls.start(path, waiter, body, metadata) if self.usable else None
         if call is None:
             waiter(UNPROCESSED, b"the connection accepts no more calls")

@@ -36,6 +36,7 @@ from kvnode.client.links.grpc_channel import STATUS_OK, GrpcChannel, GrpcStream
 from kvnode.client.links.link import (
     CLOSED,
     FAILURES_RESET_SECONDS,
+    RATE_LIMITED_SECONDS,
     ConnectionLost,
     Link,
     uncertain_if,
@@ -57,6 +58,7 @@ _INTERRUPTED = "context deadline exceeded", "context canceled"
 
 _LEADER = (b"hasleader", b"true")
 """Metadata that makes a member without a leader refuse at once instead of waiting for one."""
+_LEADERLESS = "/etcdserverpb.Maintenance/", "/kvnodepb.Load/"
 
 
 class _ServerKind(Enum):
@@ -72,9 +74,7 @@ class _Rpc(NamedTuple):
 
 
 RPCS = {
-    kind: _Rpc(
-        row.rpc.encode(), row.repeats, needs_leader="/etcdserverpb.Maintenance/" not in row.rpc
-    )
+    kind: _Rpc(row.rpc.encode(), row.repeats, needs_leader=not row.rpc.startswith(_LEADERLESS))
     for kind, row in REQUESTS.items()
     if "." in row.rpc  # the others are native only
 }
@@ -84,11 +84,12 @@ class GrpcLink(Link):
     """A link to http:// and https:// endpoints."""
 
     def __init__(
-        self, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login
+        self, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login, name: str
     ) -> None:
         super().__init__(endpoints, credentials, login)
         self._context: SSLContext | None = None
         self._logged_in = False
+        self._name = name
         self._token: tuple[bytes, ...] = ()  # as metadata
         self._failed_at = 0.0
         self._leaderless_until: float | None = None  # invariant 5
@@ -155,6 +156,8 @@ class GrpcLink(Link):
             if isinstance(error, RequestError):
                 unexplained = error.grpc in _FAILURES and not _is_refusal(error)
                 raise uncertain_if(in_doubt or (unexplained and not is_read), error)
+            if error.code == Code.RATE_LIMITED:
+                await asyncio.sleep(RATE_LIMITED_SECONDS)
             if error.in_doubt and not is_read:
                 in_doubt = True
             if in_doubt and not may_resend:
@@ -233,6 +236,8 @@ class GrpcLink(Link):
             if token == self._token:
                 self.forget_token()
                 self._count_failure(text)
+        elif error.code == Code.RATE_LIMITED:  # the other members have the same limit
+            self._resume_at = self.loop.time() + RATE_LIMITED_SECONDS  # for the next stream
         elif error.code in _TRY_ELSEWHERE:
             self._fail_over(channel, text)
             refusals[channel.endpoint] += 1
@@ -330,7 +335,7 @@ class GrpcLink(Link):
 
     async def _open(self) -> GrpcChannel:
         endpoint = self._addresses.endpoint
-        channel = GrpcChannel(endpoint, self._silence_limit)
+        channel = GrpcChannel(endpoint, self._silence_limit, self._name)
         context = None
         if endpoint.scheme == "https":
             context = self._context = self._context or self._credentials.context()

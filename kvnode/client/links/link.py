@@ -36,6 +36,8 @@ CONNECT_SECONDS = Backoff(1.0, 8.0)
 """The time for connecting. It grows each time that all addresses have been too slow."""
 SILENT_HEARTBEATS = 3
 """A member is lost if nothing arrives from it before this many heartbeats."""
+RATE_LIMITED_SECONDS = 0.2
+"""The pause after a rate limit has refused a request. Keep-alives may wait as long."""
 FAILURES_RESET_SECONDS = 10.0
 """After this long without a failure, the next failure counts as the first."""
 TOKENS_MAX = 3

@@ -34,7 +34,7 @@ from kvnode.base.wire.protocol import VERSION, Limit, Opcode, State
 from kvnode.client.concurrency.futures import NEVER, EarliestTimer
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.links.link import CLOSED, NO_BACKOFF, ConnectionLost, Link
+from kvnode.client.links.link import CLOSED, NO_BACKOFF, RATE_LIMITED_SECONDS, ConnectionLost, Link
 from kvnode.client.links.native_connection import NativeConnection
 from kvnode.client.links.native_handshake import ClientHandshake
 from kvnode.client.links.native_heartbeat import Heartbeat
@@ -52,7 +52,7 @@ STALE_SECONDS = Limit.SILENT_MS / 1000 / 3
 """An idle connection is replaced after this long, well before the gateway would drop it."""
 BACKOFF = Backoff(0.04, 1.6)  # jitter may halve a pause, and the protocol asks for at least 20 ms
 
-TRY_ELSEWHERE = AGAIN - {Code.AUTH_OLD_REVISION}
+TRY_ELSEWHERE = AGAIN - {Code.AUTH_OLD_REVISION, Code.RATE_LIMITED}
 """Refusals after which another member may accept the request."""
 MEMBER_SPECIFIC = frozenset({Code.NOT_FOR_LEARNER, Code.CORRUPT})
 """Refusals by a learner or a corrupt member. They are final once every endpoint has sent one."""
@@ -449,6 +449,8 @@ class NativeLink(Link):
             if len(self._addresses) > 1 and (try_others or code in TRY_ELSEWHERE):
                 self._state.on_event(LinkEvent.MEMBER_REFUSED)
             self._back_off(request.attempts)
+            if code == Code.RATE_LIMITED:
+                self._resume_at = min(self._resume_at, self.loop.time() + RATE_LIMITED_SECONDS)
         else:
             self._requests.on_refusal(request, code, state, body)
 

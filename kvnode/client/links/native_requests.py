@@ -120,7 +120,10 @@ class OpenRequests:
     def add(self, request: NativeRequest) -> None:
         if request.kind in WRITES and self._uses_session:
             self.needs_session = True
-        self.queue.append(request)
+        if request.kind == Kind.LEASE_KEEP_ALIVE:
+            self.queue.appendleft(request)  # the others may wait long for the session's window
+        else:
+            self.queue.append(request)
         if request.deadline < self.next_deadline:
             self.next_deadline = request.deadline
 
