@@ -41,6 +41,8 @@ Cluster
   member       etcdctl.member:member        Lists, adds, removes, promotes, updates members
   endpoint     etcdctl.endpoint:endpoint    Shows each endpoint's status, health or hash
   status       etcdctl.endpoint:overview    Prints each member's role, size and history
+  top          commands.load:top            Shows which clients and keys load the cluster
+  limit        commands.load:limit          Slows down a user or an address, for a time
   alarm        etcdctl.alarm:alarm          Lists and disarms alarms
   defrag       etcdctl.defrag:defrag        Shrinks the database files
   upgrade      commands.upgrade:upgrade     Shows the members' versions, finishes upgrades

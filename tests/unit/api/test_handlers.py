@@ -110,6 +110,9 @@ class FakeNode:
         self.read_indexes += 1
         done(self.ready)
 
+    def survey(self, request: object, caller: object, done: Done) -> None:
+        done(*self.outcome)
+
     def defragment(self, done: Done) -> None:
         done(*self.outcome)
 

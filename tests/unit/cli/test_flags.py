@@ -86,6 +86,7 @@ def test_no_flag_is_a_known_synonym_of_another() -> None:
     """This finds a new --revision or --to, however its row describes it."""
     with_own_concept = {
         "at",
+        "by",
         "since",
         "until",
         "keep",

@@ -29,7 +29,7 @@ class Wire:
     def __init__(self) -> None:
         self.server = H2Connection(H2Configuration(client_side=False))
         self.server.initiate_connection()
-        self.channel = GrpcChannel(Endpoint("http", "localhost", 1), lambda: 3)
+        self.channel = GrpcChannel(Endpoint("http", "localhost", 1), lambda: 3, "test")
         self.channel.connection_made(Mock(write=self.server.receive_data, is_closing=lambda: False))
 
     def call(self, body: bytes = b"") -> asyncio.Future[tuple[int, bytes]]:

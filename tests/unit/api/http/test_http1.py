@@ -91,7 +91,7 @@ def test_metadata_and_deadlines() -> None:
             grpc_metadata_hasleader="true",
             x_other="1",
         )
-        assert site.metadata == [{"authorization": "token", "hasleader": "true"}]
+        assert site.metadata == [{"user-agent": "", "authorization": "token", "hasleader": "true"}]
         site.handlers[PUT] = lambda request: None
         got = await served.ask("POST", "/v3/kv/put", b"{}", grpc_timeout="10m")
         assert got[0] == 504

@@ -1,0 +1,118 @@
+"""A member in one process, with load tables and rate limits on a clock that the test moves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import Message
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.gateway.watch_calls import WatchCalls
+from kvnode._core.watch.watch_hub import WatchHub
+from kvnode.base.codes import Kind
+from kvnode.base.limits import RATE_LIMIT_QUEUE_BYTES
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.load.rate_limits import RateLimits
+from kvnode.server.gateway.load.tables import LoadTables
+from kvnode.server.gateway.turns import TurnScheduler
+from tests.unit.core.gateway.one_member import OneMember
+
+HOST = "10.0.0.1"
+
+
+@dataclass
+class Timer:
+    due: float
+    run: Callable[[], object]
+
+    def cancel(self) -> None:
+        self.run = lambda: None
+
+
+class ManualLoop:
+    def __init__(self) -> None:
+        self.now = 100.0
+        self.timers: list[Timer] = []
+        self.call_soon = partial(self.call_later, 0)
+
+    def time(self) -> float:
+        return self.now
+
+    def call_later(self, seconds: float, work: Callable[..., object], *arguments: object) -> Timer:
+        self.timers.append(Timer(self.now + seconds, partial(work, *arguments)))
+        return self.timers[-1]
+
+    def advance(self, seconds: float) -> None:
+        end = self.now + seconds
+        while due := [timer for timer in self.timers if timer.due <= end]:
+            timer = min(due, key=lambda timer: timer.due)
+            self.timers.remove(timer)
+            self.now = timer.due
+            timer.run()
+        self.now = end
+
+
+class ClientCall:
+    """A call on a connection of its own."""
+
+    def __init__(self, member: OneMember, kind: Kind, host: str, name: str, user: int) -> None:
+        self.messages: list[bytes] = []
+        self.status: int | None = None
+        self.made = member.http2.open_local(
+            kind.request.rpc,
+            self.messages.append,
+            self.on_end,
+            {"user-agent": name},
+            user,
+            (host, 1),
+        )
+
+    def on_end(self, status: int, text: str) -> None:
+        self.status = status
+
+
+class MeteredMember(OneMember):
+    """The user with the number N is called userN."""
+
+    def __init__(
+        self, queue_bytes: int = RATE_LIMIT_QUEUE_BYTES, accounts: MemoryAccounts | None = None
+    ) -> None:
+        super().__init__(accounts=accounts)
+        self.loop: Any = ManualLoop()
+        self.turns = TurnScheduler(self.loop, self.run)
+        self.watches = WatchCalls(WatchHub(self.http2))
+        self.http2.route(Kind.WATCH.request.rpc.encode(), self.watches, 0, True, True)
+        self.http2.attach(on_work=self.wake, on_unblocked=self.wake, on_parked=lambda *_: None)
+        self.limits = RateLimits(self.turns, queue_bytes, self.sinks.accounts.load.unbind_all)
+        self.tables = LoadTables(
+            self.sinks.accounts,
+            self.limits,
+            name_of="user{}".format,
+            count_watches=self.watches.census,
+            clock=self.loop.time,
+        )
+
+    def read(self) -> bool:
+        has_events = self.watches.turn(self.reader, 1)
+        return super().read() or has_events
+
+    def ask(
+        self, kind: Kind, request: Message, host: str = HOST, name: str = "app", user: int = 0
+    ) -> ClientCall:
+        """Starts a call. Only a watch's stream stays open for more requests."""
+        call = ClientCall(self, kind, host, name, user)
+        call.made.send(request.SerializeToString())
+        if kind != Kind.WATCH:
+            call.made.half_close()
+        return call
+
+    def wait(self, seconds: float = 0) -> None:
+        self.run()
+        self.loop.advance(seconds)
+
+    def report(self, depth: int = 2) -> kvnodepb.GatewayLoad:
+        self.run()
+        return self.tables.report(depth)

@@ -1,0 +1,149 @@
+"""What a rate limit holds back, in which order, and what goes on."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode.base.codes import Grpc, Kind
+from kvnode.base.limits import KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.load.rate_limits import Target
+from tests.support.clients.h2_client import Pair, message
+from tests.unit.server.gateway.load.metered_member import HOST, ClientCall, MeteredMember
+
+ADDRESS = Target(address=HOST.encode())
+GET = pb.RangeRequest(key=b"k")
+PUT = pb.PutRequest(key=b"k")
+WATCH = pb.WatchRequest(create_request={"key": b"k"})
+OTHER_HOST = "10.0.0.2"
+
+
+def limited(places: int = 100, accounts: MemoryAccounts | None = None) -> MeteredMember:
+    """Returns a member where HOST may make one request a second, for a minute."""
+    member = MeteredMember(places * (RATE_LIMIT_REQUEST_BYTES + PUT.ByteSize()), accounts)
+    member.limits.set(ADDRESS, rate=1, seconds=60)
+    return member
+
+
+def statuses(calls: list[ClientCall]) -> list[int | None]:
+    return [call.status for call in calls]
+
+
+def test_requests_wait_in_order_and_are_refused_beyond_the_queue() -> None:
+    member = limited(places=3)
+    puts = [member.ask(Kind.PUT, PUT) for _ in range(5)]
+    other = member.ask(Kind.RANGE, GET, host=OTHER_HOST)
+    member.wait(1.5)
+    assert statuses([other, *puts]) == [0, 0, 0, None, None, Grpc.UNAVAILABLE]
+    assert [(row.waiting, row.refused) for row in member.report().limits] == [(2, 1)]
+    member.wait(2)
+    revisions = [pb.PutResponse.FromString(put.messages[0]).header.revision for put in puts[:4]]
+    assert revisions == [2, 3, 4, 5]
+
+
+def test_a_user_is_limited_at_all_addresses_and_the_lower_rate_applies() -> None:
+    member = MeteredMember()
+    member.limits.set(ADDRESS, rate=1000, seconds=60)
+    member.limits.set(Target(user=b"user1"), rate=1, seconds=60)
+    clients = [(OTHER_HOST, 1), (HOST, 1), (HOST, 2)]
+    calls = [member.ask(Kind.RANGE, GET, host=host, user=user) for host, user in clients]
+    member.wait(0.5)
+    assert statuses(calls) == [0, None, 0]
+
+
+@pytest.mark.parametrize(("keys", "size"), [(1, 80 * KIB), (5000, 0)])
+def test_large_responses_and_long_scans_count(keys: int, size: int) -> None:
+    member = limited()
+    puts = [pb.PutRequest(key=b"k%d" % n, value=bytes(size)) for n in range(keys)]
+    member.ask(Kind.PUBLISH, kvnodepb.PublishRequest(puts=puts), host=OTHER_HOST)
+    member.ask(Kind.RANGE, pb.RangeRequest(key=b"k", range_end=b"l", sort_target="MOD", limit=1))
+    after = member.ask(Kind.RANGE, GET)
+    member.wait(5.5)
+    assert after.status is None
+    member.wait(45)
+    assert after.status == 0
+
+
+def test_requests_that_were_given_up_cost_nothing() -> None:
+    member = limited(places=2)
+    _, *waiting = [member.ask(Kind.PUT, PUT) for _ in range(3)]
+    for call in waiting:
+        call.made.cancel()
+    member.wait(0.2)
+    get = member.ask(Kind.RANGE, GET)
+    member.wait(1)
+    assert pb.RangeResponse.FromString(get.messages[0]).header.revision == 2
+
+
+@pytest.mark.parametrize("ending", ["lift", "time", "shutdown"])
+def test_all_requests_start_when_a_limit_ends(ending: str) -> None:
+    member = limited()
+    calls = [member.ask(Kind.PUT, PUT) for _ in range(10)]
+    if ending == "lift":
+        member.limits.lift(ADDRESS)
+    elif ending == "time":
+        member.limits.set(ADDRESS, rate=1, seconds=0.1)
+    else:
+        member.turns.start_draining()
+    member.wait(0.3)
+    calls += [member.ask(Kind.PUT, PUT) for _ in range(10)]
+    assert not member.report().limits
+    assert statuses(calls) == [0] * 20
+
+
+def test_open_watches_and_revokes_go_on_beside_a_full_queue() -> None:
+    member = limited(places=1)
+    stream = member.ask(Kind.WATCH, WATCH)
+    member.ask(Kind.RANGE, GET)
+    for request in (WATCH, pb.WatchRequest(cancel_request={"watch_id": 1}), WATCH):
+        stream.made.send(request.SerializeToString())
+    stream.made.half_close()
+    new_stream = member.ask(Kind.WATCH, WATCH)
+    revoke = member.ask(Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=1))
+    member.wait()
+    member.ask(Kind.PUT, pb.PutRequest(key=b"k", value=bytes(8 * KIB)), host=OTHER_HOST)
+    member.wait()
+    assert statuses([stream, new_stream, revoke]) == [None, Grpc.UNAVAILABLE, Grpc.NOT_FOUND]
+    assert len(stream.messages) == 2  # created, and the event
+    member.wait(2.8)
+    assert len(stream.messages) == 4
+    member.wait(1)
+    later = map(pb.WatchResponse.FromString, stream.messages[2:])
+    assert [(one.watch_id, one.canceled) for one in later] == [(1, False), (1, True), (2, False)]
+
+
+def test_waiting_calls_leave_the_places_of_their_connection_free() -> None:
+    member = limited(accounts=MemoryAccounts(one_max=128 * KIB))  # eight places
+    pair = Pair(member.http2, peer=(HOST, 1))
+    for _ in range(12):
+        pair.send(pair.open(Kind.PUT.request.rpc), message(PUT.SerializeToString()), end=True)
+    revoke = pair.call(Kind.LEASE_REVOKE.request.rpc, message(b""))
+    member.wait()
+    pair.run()
+    assert revoke.status == Grpc.NOT_FOUND
+    assert [(row.connections, row.waiting) for row in member.report().clients] == [(1, 11)]
+
+
+def test_only_failed_logins_wait_in_the_queue() -> None:
+    member = limited()
+    caller = Mock(peer=lambda: (f"::ffff:{HOST}", 1))
+    failed, passed = Mock(), Mock()
+    for _ in range(3):
+        member.limits.pace_failed_login(caller, failed)
+        member.limits.pace_login("ann", caller, passed)
+    member.wait(0.2)
+    assert (failed.call_count, passed.call_count) == (1, 3)
+    member.wait(10)
+    assert failed.call_count == 2
+
+
+def test_the_number_of_limits_is_bounded() -> None:
+    member = limited()
+    for number in range(RATE_LIMITS_MAX):
+        member.limits.set(Target(user=b"%d" % number), rate=1, seconds=1)
+    member.limits.set(ADDRESS, rate=7, seconds=1)
+    assert [row.rate for row in member.report().limits] == [7] + [1] * (RATE_LIMITS_MAX - 1)

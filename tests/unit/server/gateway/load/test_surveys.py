@@ -1,0 +1,115 @@
+"""A survey gathers the gateways' answers, and the client merges them."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode.api.handlers.load import limit_problem
+from kvnode.base.codes import Code, Kind
+from kvnode.cli.output.load_table import limit_line
+from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, ranked
+from kvnode.net.frames import Frame, Survey
+from kvnode.net.members import Member
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+from kvnode.server.gateway.load.surveys import ANSWER_SECONDS, WAITING_MAX, Surveys
+from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember
+
+
+class Asker(MeteredMember):
+    """The only gateway of member 1. `formats` has the newest format of each member."""
+
+    def __init__(self, *formats: int) -> None:
+        super().__init__()
+        rows = [Member(n, f"n{n}", (), format=format) for n, format in enumerate(formats, 1)]
+        node = Mock(member_id=1, members=lambda: rows, header=lambda: None)
+        self.sent: list[bytes] = []
+        self.done = Mock()
+        leases = {(b"ann", HOST.encode(), b""): 7}
+        self.surveys = Surveys(node, 0, 1, self.turns, self.tables, self.send, lambda: leases)
+
+    def send(self, kind: int, payload: bytes) -> None:
+        self.sent.append(payload)
+
+    def answer(self, member: int, gateway: int, gateway_count: int, **fields: Any) -> None:
+        (survey,) = [one for one in map(Survey.decode, self.sent) if one.member == member]
+        load = kvnodepb.GatewayLoad(**fields).SerializeToString()
+        answer = survey.answer(gateway, gateway_count, load)
+        self.surveys.on_frame(Frame.SURVEY_ANSWER, answer.encode())
+
+    def result(self) -> ClusterLoad:
+        code, body = self.done.call_args.args
+        assert code == Code.OK
+        return decode_load(body)
+
+
+def test_gateways_are_added_up_as_soon_as_all_have_answered() -> None:
+    asker = Asker(3, 3)
+    asker.surveys.ask(kvnodepb.LoadRequest(), Mock(), asker.done)
+    row = {"user": "ann", "address": HOST, "name": "app", "reads": 50, "watches": 1, "watch_lag": 4}
+    asker.answer(2, 0, 2, period_ms=5000, clients=[row])
+    assert not asker.done.called
+    asker.answer(2, 1, 2, period_ms=10_000, clients=[row])
+    expected = ClientLoad("ann", HOST, "app", reads=15, watches=2, watch_lag=4, leases=7)
+    assert asker.result().clients == [expected]
+
+
+def test_it_names_the_members_without_an_answer_or_a_limit() -> None:
+    asker = Asker(3, 3, 3, 3, 2)
+    limit = kvnodepb.LimitRequest(user="ann", rate=5, duration_ms=60_000)
+    asker.surveys.ask(limit, Mock(), asker.done)
+    assert [Survey.decode(one).member for one in asker.sent] == [1, 2, 3, 4]
+    asker.answer(2, 0, 2, limits=[{"user": "ann", "rate": 5}])
+    asker.answer(3, 0, 0)
+    asker.wait(ANSWER_SECONDS)
+    load = asker.result()
+    assert [member.problem for member in load.members] == [
+        "",
+        "only 1 of its 2 gateways answered",
+        "it can't be reached",
+        "it did not answer within 1.5 s",
+        "it runs kvnode 0.1, which has neither reports nor limits",
+    ]
+    assert "on n1, n2 (partly), but is not known to be on n3, n4, n5." in limit_line(load.limits[0])
+    assert load.clients[0].limited
+
+
+def test_a_flood_of_questions_is_shared_and_bounded() -> None:
+    asker = Asker(3)
+    for depth in [0] * 20 + list(range(WAITING_MAX + 1)):
+        asker.surveys.ask(kvnodepb.LoadRequest(depth=depth), Mock(), asker.done)
+    assert [call.args[0] for call in asker.done.call_args_list] == [0, Code.TOO_MANY_REQUESTS]
+    asker.wait(10)
+    assert (len(asker.sent), asker.done.call_count) == (1 + WAITING_MAX, 21 + WAITING_MAX)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"user": "ann", "address": HOST},
+        {"user": "a" * 501},
+        {"address": f"{HOST}:80"},
+        {"user": "ann", "rate": 1},
+        {"user": "ann", "rate": 1, "duration_ms": 2**64 - 1},
+    ],
+)
+def test_an_invalid_limit_is_not_taken_from_another_member(fields: dict[str, Any]) -> None:
+    asker = Asker(3, 3)
+    request = kvnodepb.LimitRequest(**fields)
+    assert limit_problem(request)
+    for body in (request.SerializeToString(), b"\xff"):
+        asker.surveys.on_frame(Frame.SURVEY, Survey(9, 2, 0, 1, Kind.LOAD_LIMIT, body).encode())
+    assert not asker.sent and not asker.limits.in_force
+
+
+@pytest.mark.parametrize(
+    "noise", [{"errors": 5}, {"watches": 900}, {"leases": 900}, {"bytes_out": 1e7}, {"work": 1e5}]
+)
+def test_a_client_that_stands_out_in_any_column_comes_first(noise: dict[str, Any]) -> None:
+    honest = [ClientLoad("app", f"10.0.0.{n}", "", reads=1000 + n, watches=3) for n in range(20)]
+    noisy = ClientLoad("app", "10.0.1.1", "", **noise)
+    assert ranked([*honest, noisy])[0] == noisy
+    assert [row.watches for row in grouped(honest, "user")] == [60]
