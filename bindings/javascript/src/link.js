@@ -29,6 +29,7 @@ export class Link {
 
   #requests = new Map(); // All unanswered requests by id, oldest first.
   #unsent = new Set(); // The requests that have not been sent on this connection yet.
+  #limited = []; // The requests that a rate limit has just refused on this connection.
   #sending = null;
   #lastId = 0;
 
@@ -102,6 +103,7 @@ export class Link {
   async #useConnection(addresses, helloMs) {
     const connection = this.#connection;
     let limits = null;
+    this.#limited = []; // A new connection resends all requests.
     for await (const responses of connection.run(() => addresses.next(), this.#hello(), helloMs)) {
       if (limits !== connection.limits) this.#onHelloOk(connection.limits);
       if (!limits) this.#unsent = new Set(this.#requests.values());
@@ -209,7 +211,7 @@ export class Link {
     }
     if (code === Code.RATE_LIMITED) { // All members have the same limit, so it stays on this one.
       this.#lastFailure = error.message;
-      this.#resendLater(request);
+      if (this.#limited.push(request) === 1) setTimeout(() => this.#resendLimited(), PAUSE_MS);
     } else if (RETRY.has(code) || needsLogin || evicted) {
       // The next HELLO renews the login or the session, if that is needed.
       this.#lastFailure = error.message;
@@ -220,11 +222,10 @@ export class Link {
     }
   }
 
-  async #resendLater(request) {
-    const { connection } = request; // A new connection resends all requests anyway.
-    await sleep(PAUSE_MS);
-    if (!this.#requests.has(request.id) || connection !== this.#connection) return;
-    this.#unsent.add(request);
+  // They go first, because the unsent writes may be waiting for their sequences to close.
+  #resendLimited() {
+    const wanted = this.#limited.splice(0).filter(request => this.#requests.has(request.id));
+    this.#unsent = new Set([...wanted, ...this.#unsent]);
     this.#sendRequests();
   }
 
