@@ -8,6 +8,7 @@ import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.base.codes import Grpc, Kind
+from kvnode.base.connections.authors import author_of
 from kvnode.base.limits import KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
@@ -126,6 +127,16 @@ def test_waiting_calls_leave_the_places_of_their_connection_free() -> None:
     pair.run()
     assert revoke.status == Grpc.NOT_FOUND
     assert [(row.connections, row.waiting) for row in member.report().clients] == [(1, 11)]
+
+
+def test_a_certificate_names_the_user_without_authentication() -> None:
+    member = MeteredMember()
+    member.limits.set(Target(user=b"apiserver"), rate=1, seconds=60)
+    pair = Pair(member.http2, peer=(HOST, 1), author=author_of((HOST, 1), "apiserver"))
+    for _ in range(3):
+        pair.call(Kind.PUT.request.rpc, message(PUT.SerializeToString()))
+    (row,) = member.report().clients
+    assert (row.user, row.writes, row.waiting) == ("apiserver", 1, 2)
 
 
 def test_only_failed_logins_wait_in_the_queue() -> None:
