@@ -139,7 +139,6 @@ class Finisher:
                     hit("deciding")
                     self._sender.send(proposal)
             elif attempt.phase is Phase.ABORTED:
-                hit("lifting")
                 for alarm in attempt.alarms:
                     self._sender.send(Lift(alarm))
             elif attempt.fence >= fence_min:

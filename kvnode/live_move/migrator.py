@@ -132,13 +132,10 @@ class Migrator:
         name = self._setup.names(self._setup.member)
         self._say(f"Following member {name} from entry {self._log.tail.index}")
         self._comparer.start()
-        try:
-            while self._record.stage != Stage.SWITCHED:
-                time.sleep(self.turn())
-        except (LogGapError, CorruptionError) as error:
-            if self._record.stage != Stage.FOLLOWING:
-                raise
-            raise CallerError(f"{error}. {START_AGAIN}") from None
+        pause = 0.0
+        while self._record.stage != Stage.SWITCHED:
+            time.sleep(pause)
+            pause = self.turn()
 
     def turn(self) -> float:
         """Reads on in the log, and takes one step. Returns the seconds until the next turn."""
@@ -177,7 +174,7 @@ class Migrator:
             yield from self._log.read()
         except (LogGapError, CorruptionError) as error:
             if self._record.stage == Stage.FOLLOWING:
-                raise
+                raise CallerError(f"{error}. {START_AGAIN}") from None
             self._store(Stage.REFUSED, str(error))
 
     def _apply_up_to(self, entry: EtcdEntry) -> None:
@@ -293,8 +290,6 @@ class Migrator:
             self._sender.send(Abort(self._record.fence, "no decision came in time"))
         elif self._own_vote() not in self._log.attempt.votes:
             self._sender.send(self._own_vote())
-        else:
-            hit("voted")
 
     def _resume(self) -> None:
         self._store(Stage.FOLLOWING)

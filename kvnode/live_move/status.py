@@ -69,7 +69,7 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     evidence = [setup.decode_evidence(token) for token in directory.read(Evidence).tokens]
     found = verdict(own, attempt, evidence)
     running = directory.has_migrator()
-    advice = _advice(found, record, attempt, f"--data-dir {quote(str(directory.path))}")
+    advice = _advice(found, record, attempt, quote(str(directory.path)))
     if log_error and own.stage is Stage.FOLLOWING:
         advice = f"this member can't move: {log_error}. {START_AGAIN}."
     elif not running and own.stage is not Stage.STARTED:
@@ -77,11 +77,11 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     return MoveStatus(found, advice, own.stage, running, setup.encode_evidence(own), progress)
 
 
-def _advice(found: Verdict, record: Record, attempt: Attempt, flag: str) -> str:
-    abort = f"run `kvnode migrate --abort {flag}`, which needs a majority of the etcd members"
+def _advice(found: Verdict, record: Record, attempt: Attempt, path: str) -> str:
+    abort = f"run `kvnode migrate --abort --data-dir {path}`, which needs a quorum of etcd"
     ask_others = (
         "take the evidence that this command prints on the other machines, and run "
-        f"`kvnode migrate --finish {flag} --evidence TOKEN,TOKEN` here"
+        f"`kvnode migrate --finish --data-dir {path} --evidence TOKEN,TOKEN` here"
     )
     match found, record.stage:
         case Verdict.ETCD, Stage.FOLLOWING | Stage.READY:

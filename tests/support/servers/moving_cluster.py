@@ -77,6 +77,13 @@ class Machine:
     def status(self) -> MoveStatus:
         return read_status(MoveDirectory(str(self.data_dir)))
 
+    def crash(self) -> None:
+        """Kills all programs. The service manager will start a node again."""
+        if self.node.running():
+            self.start_file.touch()
+        for server in (self.migrator, self.etcd, self.node):
+            server.kill()
+
     def tend(self) -> None:
         if self.stop_file.exists():
             self.stop_file.unlink()
@@ -89,14 +96,13 @@ class Machine:
 class MovingCluster:
     """Use it in `with`, which starts etcd and the writer, and saves the snapshot."""
 
-    def __init__(self, folder: Path, size: int = 3, *etcd_flags: str) -> None:
+    def __init__(self, folder: Path, size: int = 3) -> None:
         require("etcd")
         self.folder = folder
         members = etcd_cluster(folder, size)
         self.machines = [Machine(folder, f"n{i}", etcd) for i, etcd in enumerate(members)]
         for etcd in members:
             etcd.argv.remove("--unsafe-no-fsync")
-            etcd.argv += etcd_flags
         self.etcd = Client([machine.url for machine in self.machines], 60)
         self.kvnode = Client([machine.node.endpoint for machine in self.machines], 60)
         self.acknowledged: dict[bytes, int] = {}
@@ -116,8 +122,7 @@ class MovingCluster:
         self.etcd.close()
         self.kvnode.close()
         for machine in self.machines:
-            for server in (machine.migrator, machine.etcd, machine.node):
-                server.kill()
+            machine.crash()
 
     def start_etcd(self) -> None:
         stopped = [machine.etcd for machine in self.machines if not machine.etcd.running()]

@@ -1,0 +1,236 @@
+"""Runs a migrator turn by turn, as member 1 of three, on a log that the test writes."""
+
+from __future__ import annotations
+
+import os
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode._core.codec.messages import encode_put, encode_txn
+from kvnode.base.errors import ArgumentError, CallerError, ConfigError
+from kvnode.base.fence import MANUAL_FENCE
+from kvnode.base.limits import TXN_DEPTH_MAX
+from kvnode.base.wire import protos
+from kvnode.base.wire.protobuf_wire import encode_fields
+from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
+from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.live_move import migrator, replica
+from kvnode.live_move.directory import Evidence, MoveDirectory, Progress, Record, Setup
+from kvnode.live_move.messages import Note, RollCall, encode_message
+from kvnode.live_move.protocol import Abort, Fence, Go, Lift, Stage, Standing, Vote
+from kvnode.live_move.rehearsal import warnings
+from kvnode.live_move.status import add_evidence, read_status
+from kvnode.net.members import Member
+from kvnode.server.bootstrap.data_directory import open_data_dir
+from kvnode.state.members import MemberTable
+from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.files import DiskFullError
+from tests.support.files.etcd_databases import database
+from tests.support.files.etcd_logs import commit_record, entry_record, log_of, write_segment
+
+ALARM = MANUAL_FENCE + 1
+PUT = encode_fields([(4, encode_put(b"key", b"value"))])
+ROLE_ADD = encode_fields([(1200, protos.AuthRoleAddRequest.encode(name="role"))])
+SNAPSHOT_INDEX, SNAPSHOT_REVISION = 5, 41
+
+
+class Rig:
+    """etcd runs until the stop command has created the file `stopped`."""
+
+    def __init__(self, folder: Path, sender: Mock) -> None:
+        self.sender = sender
+        self.wal = folder / "etcd/member/wal"
+        self.wal.mkdir(parents=True)
+        db = folder / "etcd/member/snap/db"
+        db.parent.mkdir()
+        db.write_bytes(database())
+        self.records = [(1, encode_fields([(1, 1), (2, 9)]))]
+        self.index = SNAPSHOT_INDEX
+        self.log()
+        table = MemberTable.of(Member(i, f"n{i}", (f"http://n{i}:2380",)) for i in (1, 2, 3))
+        self.setup = Setup(str(self.wal), 9, 1, table.encode().hex(), SNAPSHOT_INDEX, "origin")
+        self.directory = MoveDirectory(str(folder / "new"))
+        with self.directory.lock(), closing(EtcdDatabaseFile(db)) as snapshot:
+            replica.create_replica(self.directory, self.setup, snapshot, str(folder / "log"))
+        for content in (Record(), Evidence([]), Progress(SNAPSHOT_INDEX), self.setup):
+            self.directory.write(content)
+        self.options = migrator.Options(
+            source_data_dir=str(folder / "etcd"),
+            source_wal_dir="",
+            data_dir=str(folder / "new"),
+            wal_dir="",
+            snapshot="",
+            stop_command=f": > {folder}/stopped",
+            start_command=":",
+            quota_backend_bytes=0,
+            compare_every=1,
+        )
+
+    def log(
+        self, *requests: bytes | Fence | Lift | Note, commits: bool = True, kind: int = 0
+    ) -> None:
+        for one in requests:
+            data = one if isinstance(one, bytes) else encode_fields([(10, encode_message(one))])
+            self.index += 1
+            self.records.append(entry_record(self.index, 2, data, kind))
+        if commits:
+            self.records.append(commit_record(self.index))
+        write_segment(self.wal, log_of(*self.records))
+
+    def run(self) -> tuple[str, str]:
+        """Starts a migrator, and ends it without a flush. Returns its stage and the verdict."""
+        with closing(migrator.Migrator(self.options, self.directory, Mock(), print)) as running:
+            running.turn()
+            running.turn()
+        status = read_status(self.directory)
+        return status.stage, status.verdict
+
+    @property
+    def sent(self) -> Note:
+        return self.sender.send.call_args.args[0]
+
+    def vote(self, alarm: int = ALARM) -> Vote:
+        self.log(Fence(alarm))
+        assert self.run() == ("ready", "undecided")
+        self.log(*(replace(self.sent, member=member) for member in (1, 2, 3)))
+        return self.sent
+
+    def hear(self, member: int, stage: Stage, fence: int) -> None:
+        add_evidence(self.directory, [self.setup.encode_evidence(Standing(member, stage, fence))])
+
+
+@pytest.fixture
+def rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Rig:
+    sender = Mock()
+    monkeypatch.setattr(migrator, "Sender", lambda _: sender)
+    monkeypatch.setattr(migrator, "is_running", lambda *_: not (tmp_path / "stopped").exists())
+    monkeypatch.setattr(migrator, "INFORM_SECONDS", 0)
+    monkeypatch.setattr(DiskSpace, "segment_bytes", lambda *_: 1 << 16)
+    return Rig(tmp_path, sender)
+
+
+def test_a_node_can_start_only_after_a_committed_go(rig: Rig, tmp_path: Path) -> None:
+    owner = os.geteuid() or 1234
+    os.chown(rig.wal.with_name("snap"), owner, -1)
+    rig.log(Go(rig.vote().fence), commits=False)
+    assert rig.run() == ("ready", "undecided")
+    with pytest.raises(ConfigError, match="has not finished"):
+        open_data_dir(rig.options.data_dir)
+    rig.log()
+    assert rig.run() == ("switched", "kvnode")
+    with pytest.raises(CallerError, match="status 3"):
+        migrator.follow(replace(rig.options, start_command="exit 3"), Mock(), print)
+    migrator.follow(rig.options, Mock(), print)
+    files = [rig.directory.path, *tmp_path.glob("new/member/**/*"), *tmp_path.glob("log/*")]
+    assert {path.lstat().st_uid for path in files} == {owner}
+    os.close(open_data_dir(rig.options.data_dir))
+
+
+def test_writes_under_an_aborted_fence_stay_refused(rig: Rig) -> None:
+    rig.log(PUT)
+    fence = rig.vote().fence
+    rig.log(PUT, Abort(fence, "test"), Go(fence), PUT)
+    assert rig.run() == ("following", "etcd")
+    assert rig.sent == Lift(ALARM)
+    rig.log(Lift(ALARM), PUT)
+    second = rig.vote(ALARM + 1)
+    assert second.revision == SNAPSHOT_REVISION + 2
+    rig.log(Lift(ALARM), Abort(fence, "late"), Go(second.fence))
+    assert rig.run() == ("switched", "kvnode")
+
+
+@pytest.mark.parametrize("commits", [False, True])
+@pytest.mark.parametrize(
+    ("harm", "kind"), [(Lift(ALARM), 0), (ROLE_ADD, 0), (b"", ENTRY_CONF_CHANGE)]
+)
+def test_after_harm_only_a_majority_allows_the_switch(
+    rig: Rig, tmp_path: Path, harm: bytes | Lift, kind: int, commits: bool
+) -> None:
+    fence = rig.vote().fence
+    rig.log(Go(fence))
+    rig.log(harm, commits=commits, kind=kind)
+    assert rig.run() == ("refused", "undecided")
+    assert (tmp_path / "stopped").exists() != commits
+    rig.hear(2, Stage.SWITCHED, fence)
+    rig.hear(2, Stage.STARTED, fence)
+    with pytest.raises(CallerError, match="kvnode is not started"):
+        rig.run()
+    rig.hear(3, Stage.STARTED, fence)
+    assert rig.run() == ("switched", "kvnode")
+
+
+def test_evidence_replaces_a_missed_decision(rig: Rig) -> None:
+    fence = rig.vote().fence
+    foreign = replace(rig.setup, origin="other").encode_evidence(Standing(2, Stage.GO, fence))
+    with pytest.raises(ArgumentError, match="another move"):
+        add_evidence(rig.directory, [foreign])
+    rig.hear(2, Stage.GO, fence + 1)
+    assert rig.run() == ("ready", "undecided")
+    rig.hear(2, Stage.GO, fence)
+    assert rig.run() == ("switched", "kvnode")
+
+
+def test_a_directory_that_has_not_voted_never_switches(rig: Rig) -> None:
+    fence = rig.index + 1
+    rig.log(Fence(ALARM), *(Vote(fence, member, 1, "") for member in (1, 2, 3)), Go(fence))
+    with pytest.raises(CallerError, match="another directory"):
+        rig.run()
+
+
+def test_a_purged_log_says_how_to_start_again(rig: Rig) -> None:
+    rig.index += 1
+    rig.log(PUT)
+    with pytest.raises(CallerError, match=r"no longer has entry 6\. To start again"):
+        rig.run()
+    assert "To start again" in read_status(rig.directory).advice
+
+
+def test_it_stops_before_the_disk_is_full(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DiskSpace, "free", lambda _: replica.RESERVE_BYTES)
+    rig.run()
+    monkeypatch.setattr(DiskSpace, "free", lambda _: replica.RESERVE_BYTES - 1)
+    with pytest.raises(DiskFullError, match="etcd keeps enough room"):
+        rig.run()
+
+
+@pytest.mark.parametrize("field", [(12, b""), (1300, encode_fields([(1, "3.8.0")]))])
+def test_a_newer_etcd_is_refused(rig: Rig, field: tuple[int, bytes]) -> None:
+    rig.log(encode_fields([(1300, encode_fields([(1, "3.7.0")]))]))
+    rig.run()
+    rig.log(encode_fields([field]))
+    with pytest.raises(CallerError, match="use a newer kvnode"):
+        rig.run()
+
+
+def test_malformed_notes_are_ignored(rig: Rig) -> None:
+    rig.vote()
+    for note in (b"\xff", b"1", b'[2,"Go",{"fence":6}]', b'[1,"Go",{"fence":6.0}]', b"[1,[],1]"):
+        rig.log(encode_fields([(10, encode_fields([(1, 2), (1000, note)]))]))
+    assert rig.run() == ("ready", "undecided")
+
+
+def test_the_report_names_limits_and_a_small_quota(rig: Rig) -> None:
+    def nested(levels: int) -> bytes:
+        operation = protos.RequestOp.encode(request_put=encode_put(b"deep", b""))
+        for _ in range(levels - 1):
+            operation = protos.RequestOp.encode(request_txn=encode_txn(success=[operation]))
+        return encode_txn(success=[operation])
+
+    def scans(count: int) -> bytes:
+        scan = protos.RequestOp.encode(
+            request_range=protos.RangeRequest.encode(key="x", range_end="y")
+        )
+        return encode_txn(success=[scan] * count + [protos.RequestOp.encode(request_txn=nested(1))])
+
+    txns = nested(TXN_DEPTH_MAX), nested(TXN_DEPTH_MAX + 1), scans(8000), scans(8400)
+    rig.options = replace(rig.options, quota_backend_bytes=1000)
+    rig.log(*(encode_fields([(6, txn)]) for txn in txns), RollCall(1, 1))
+    rig.run()
+    depth, work, quota = warnings(rig.directory.read(Progress))
+    assert "entry 7" in depth and "b'deep'" in depth
+    assert "entry 9" in work and "b'x'" in work
+    assert "too small" in quota and rig.sent.obstacle == quota
