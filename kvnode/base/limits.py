@@ -106,6 +106,19 @@ CLOCK_LEAP_MS = 86_400_000  # in an archive, a longer step of a clock is a leap
 ENDED_LEASE_SECONDS = 60  # a restored lease whose TTL the archiver did not learn
 SNAPSHOT_FILES_MAX = 2  # kept for lagging members
 
+# The load of clients, in each gateway
+LOAD_PERIOD_SECONDS = 5.0  # a report covers the current period and the one before
+LOAD_CLIENTS_MAX = 4096  # that a period tells apart
+LOAD_NAMES_MAX = 32  # that it tells apart for one user at one address
+LOAD_ROWS_PER_COLUMN = 100  # a report has the largest rows of each column
+RATE_LIMITS_MAX = 64
+RATE_LIMIT_DAYS_MAX = 365
+RATE_LIMIT_QUEUE_BYTES = 4 * MIB  # of each limit
+RATE_LIMIT_REQUEST_BYTES = 4 * KIB  # what a request takes in that queue, besides its message
+RATE_LIMIT_UNIT_BYTES = 16 * KIB  # this much data counts as one more request
+RATE_LIMIT_UNIT_WORK = 1000  # and so does this much work (_core/shared/work)
+FAILED_LOGIN_REQUESTS = 10  # a failed login counts as this many requests
+
 # The pipeline and the client
 PIPELINE_RUN_BYTES = 16 * MIB  # records of a source that are sorted in memory at once
 PIPELINE_SPOOL_BYTES = 8 * MIB  # a larger spool moves to a temporary file
@@ -114,6 +127,8 @@ PAGE_BYTES = 8 * MIB  # what a client's read of a long range aims for
 PAGE_KEYS_MAX = 20_000
 PIPELINE_REQUESTS_MAX = 4  # reads or writes in flight
 PIPELINE_GUARD_BYTES = 4 * MIB  # further guards of a publication are merged
+TEMPLATE_FOLDER_ENTRIES_MAX = 10_000  # beside a template that computes the name of another
+TEMPLATE_FOLDER_BYTES_MAX = 64 * MIB
 
 # The console
 CONSOLE_PAGE_ENTRIES = 100  # one page of a folder, a search, revisions or leases
@@ -121,3 +136,7 @@ CONSOLE_PREVIEW_BYTES = 2 * MIB  # values that are read for the previews of one 
 CONSOLE_SCAN_KEYS = 20_000  # this and the next end one step of a search
 CONSOLE_SCAN_BYTES = 16 * MIB
 CONSOLE_LEASES_MAX = 1000  # searched for locks; also the keys shown for one lease
+
+# `kvnode cert`
+CA_VALID_DAYS = 3650  # no other certificate may last longer
+COMMON_NAME_BYTES_MAX = 64  # RFC 5280

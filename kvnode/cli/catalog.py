@@ -8,6 +8,7 @@ from kvnode.cli.flags import Command
 _TABLE = """
 Key-value
   get         etcdctl.kv:get          Reads a key, or a range of keys
+  ls          commands.ls:ls          Lists the keys and subfolders of a folder
   put         etcdctl.kv:put          Writes a key
   del         etcdctl.kv:delete       Deletes a key, or a range of keys
   txn         etcdctl.txn:txn         Compares keys, then reads or writes, in one step
@@ -40,6 +41,8 @@ Cluster
   member       etcdctl.member:member        Lists, adds, removes, promotes, updates members
   endpoint     etcdctl.endpoint:endpoint    Shows each endpoint's status, health or hash
   status       etcdctl.endpoint:overview    Prints each member's role, size and history
+  top          commands.load:top            Shows which clients and keys load the cluster
+  limit        commands.load:limit          Slows down a user or an address, for a time
   alarm        etcdctl.alarm:alarm          Lists and disarms alarms
   defrag       etcdctl.defrag:defrag        Shrinks the database files
   upgrade      commands.upgrade:upgrade     Shows the members' versions, finishes upgrades
@@ -50,6 +53,7 @@ Cluster
 
 Authentication
   auth     etcdctl.auth:auth     Enables or disables authentication
+  cert     commands.cert:cert    Creates and renews certificates for TLS
   role     etcdctl.auth:role     Manages roles and their permissions
   user     etcdctl.auth:user     Manages users and their roles
   session  etcdctl.auth:session  Ends the sessions of native clients
@@ -61,7 +65,7 @@ Node
   verify   commands.verify:verify            Checks a data directory offline
   wal      commands.verify:wal               Reads and checks the log of a stopped node
   recover  commands.recover:recover          Recovers a cluster that has lost its quorum
-  migrate  etcdctl.snapshot:migrate_command  Converts an etcd data directory
+  migrate  commands.migrate:migrate          Moves the data of a running or stopped etcd
   zmq-key  commands.node:zmq_key             Creates or shows a key for the native port
 
 Utility

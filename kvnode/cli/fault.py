@@ -85,7 +85,8 @@ def status_for(error: Exception) -> int:
 def hint_for(error: Exception) -> str:
     """Returns the next step to take after an error from the client, or "" if there is none."""
     if isinstance(error, RequestError):
-        return _HINTS.get(error.code, "")
+        is_too_large = "received message larger than max" in error.text  # gRPC's limit has no code
+        return _HINTS.get(Code.REQUEST_TOO_LARGE if is_too_large else error.code, "")
     if isinstance(error, AppliedError):
         return "don't repeat the command; `kvnode get KEY --rev N` reads a key at revision N"
     if isinstance(error, UncertainError):
@@ -98,6 +99,12 @@ def hint_for(error: Exception) -> str:
 
 
 def _hint_for_outage(text: str) -> str:
+    if text.startswith("--discovery-srv"):
+        return "check the domain and the name servers, or give --endpoints instead"
+    if re.search(r"HTTP status 50[234]", text):
+        return (
+            "a proxy has answered, but it can't reach a node: check the proxy's log and the nodes"
+        )
     if "without CURVE keys" in text:
         return _hint_for_last_endpoint(text) or (
             "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "

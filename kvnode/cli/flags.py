@@ -17,7 +17,13 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from kvnode.base.text.times import format_time, parse_period, parse_when
+from kvnode.base.text.times import (
+    format_iso,
+    format_time,
+    maybe_meant_time,
+    parse_period,
+    parse_when,
+)
 from kvnode.cli.fault import EXIT_ARGS, Fault, UsageFault
 from kvnode.cli.output.stdio import report
 
@@ -146,12 +152,29 @@ def number(
             value = int(text)
         except ValueError:
             raise ValueError("invalid syntax: give a whole number without a unit") from None
-        if not least <= value <= most:
-            bound = f"least {least}" if value < least else f"most {most}"
-            raise ValueError(f"value out of range: give at {bound}")
-        return value
+        return _in_range(value, least, most)
 
     return Flag(names, help, default, metavar="INT", parse=parse)
+
+
+def size(
+    names: str, help: str, default: int | None = None, least: int = 0, most: int = INT64_MAX
+) -> Flag:
+    """Returns a flag that accepts a size such as 4096, 256Mi or 1.5GiB. Its value is in bytes."""
+
+    def parse(text: str) -> int:
+        from kvnode.config.option_parsers import parse_size  # few command lines need it
+
+        return _in_range(parse_size(text), least, most)
+
+    return Flag(names, help, default, metavar="BYTES", parse=parse)
+
+
+def _in_range(value: int, least: int, most: int) -> int:
+    if not least <= value <= most:
+        bound = f"least {least}" if value < least else f"most {most}"
+        raise ValueError(f"value out of range: give at {bound}")
+    return value
 
 
 def parse_seconds(text: str, allow_zero: bool = False) -> float:
@@ -172,11 +195,17 @@ def seconds(names: str, help: str, default: float | None, allow_zero: bool = Fal
 def when(names: str, help: str, begins: bool = False, default: int | None = 0) -> Flag:
     """Returns a flag that accepts a revision or a time. Its value is an int or a datetime.
 
-    A time that was pasted from `history` gets a note, unless the flag `begins` a period.
+    A time that was pasted from `history` gets a note, unless the flag `begins` a period. So does a
+    revision that looks like a time.
     """
 
     def parse(text: str) -> object:
         value = parse_when(text)
+        if isinstance(value, int) and (meant := maybe_meant_time(value)):
+            report(
+                f"Note: {text} looks like a time, but a plain number is always a revision",
+                f"for that time, write {format_iso(meant)}",
+            )
         if not begins and not isinstance(value, int) and text == format_time(value):
             report(
                 f"Note: {text} is the start of that second, so it is before the changes that "
@@ -248,7 +277,8 @@ class Command(NamedTuple):
                     )
                 given.add(flag.name)
                 before = getattr(args, flag.name)
-                setattr(args, flag.name, f"{before},{value}" if flag.repeats and before else value)
+                is_added = flag.repeats and before != flag.default
+                setattr(args, flag.name, f"{before},{value}" if is_added else value)
         args.has_extra = bool(args.positional) and not self.usage
         if args.has_extra and is_own(name) and not args.help:
             from kvnode.cli.flag_suggestions import flags_for_argument
@@ -284,8 +314,9 @@ class Command(NamedTuple):
         from kvnode.cli.flag_suggestions import other_form, suggest_flag
 
         typed = word.partition("=")[0]  # the rest may be a password
-        if hint := other_form(name, typed.lstrip("-")):
+        if advice := other_form(name, typed.lstrip("-")):
             meant = ""
+            hint = advice
         else:
             names = [flag[2:] for flag in (*flags, "--help") if flag.startswith("--")]
             meant = suggest_flag(typed.lstrip("-"), names)
@@ -294,7 +325,7 @@ class Command(NamedTuple):
             return UsageFault(f"unknown flag: {typed}{meant}", hint=hint)
         if word[1].isdigit():
             hint = "put -- before an argument that starts with a dash"
-        elif not meant or "-- COMMAND" in self.usage:
+        elif not (meant or advice) or "-- COMMAND" in self.usage:
             hint += "; put -- before arguments that start with a dash"
         return UsageFault(f"unknown shorthand flag: '{word[1]}' in {typed}{meant}", hint=hint)
 

@@ -9,12 +9,6 @@ from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import OptionError, one_line
 
 
-def as_folder(prefix: Data) -> bytes:
-    """Adds the final slash that a prefix lacks, so that /app never includes /app2/x."""
-    prefix = as_bytes(prefix)
-    return prefix + b"/" if prefix and not prefix.endswith(b"/") else prefix
-
-
 def key_below(prefix: bytes, name: bytes) -> bytes:
     """Returns the key for a name in a source. `prefix` is empty or ends with a slash.
 
@@ -30,12 +24,14 @@ def printable(data: bytes) -> str:
     return one_line(data.replace(b"\\", b"\\\\").decode(errors="backslashreplace"))
 
 
-class Exclusions:
-    """The keys that the patterns of --exclude match: `key in exclusions`.
+class KeyPatterns:
+    """The keys that some patterns match: `key in patterns`. Errors: OptionError.
 
     A pattern is a name below the prefix. `*` and `**` match any text, including slashes. A pattern
-    also matches everything below the folder that it names.
+    that ends with a slash matches everything in that folder.
     """
+
+    _NAME_ENDINGS: tuple[bytes, ...] = (b"",)
 
     def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
         if isinstance(patterns, Data):
@@ -46,17 +42,17 @@ class Exclusions:
         for pattern in self.as_given:
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise OptionError(
-                    f'cannot exclude "{printable(pattern)}": a pattern must not be '
+                    f'cannot match "{printable(pattern)}": a pattern must not be '
                     "empty, and * is its only wildcard"
                 )
             if pattern.startswith((b"./", b"!")) or pattern != pattern.strip():
                 raise OptionError(
-                    f'cannot exclude "{printable(pattern)}": write a name below '
+                    f'cannot match "{printable(pattern)}": write a name below '
                     "the prefix, without ./ or ! before it or spaces around it"
                 )
-            names = _spellings(key_below(prefix, pattern).removeprefix(prefix))
+            names = self._spellings(key_below(prefix, pattern).removeprefix(prefix))
             if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
-                names += _spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
+                names += self._spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
             for name in names:
                 first, *rest = re.split(rb"\*+", name)
                 self.patterns.append([prefix + first, *rest])
@@ -66,15 +62,21 @@ class Exclusions:
     def __contains__(self, key: bytes) -> bool:
         return self._match(key) is not None
 
+    def _spellings(self, pattern: bytes) -> list[bytes]:
+        """Expands the folder rules of a pattern into patterns with plain wildcards."""
+        before, any_folders, after = pattern.partition(b"**/")
+        if any_folders:  # as in git, this also matches no folder at all
+            rests = self._spellings(after)
+            return [before + middle + rest for middle in (b"", b"*/") for rest in rests]
+        if not pattern or pattern.endswith((b"/", b"*")):
+            return [pattern + b"*"]
+        return [pattern + ending for ending in self._NAME_ENDINGS]
 
-def _spellings(pattern: bytes) -> list[bytes]:
-    """Expands the folder rules of a pattern into patterns with plain wildcards."""
-    before, any_folders, after = pattern.partition(b"**/")
-    if any_folders:  # as in git, this also matches no folder at all
-        return [before + middle + rest for middle in (b"", b"*/") for rest in _spellings(after)]
-    if not pattern or pattern.endswith((b"/", b"*")):
-        return [pattern + b"*"]
-    return [pattern, pattern + b"/*"]
+
+class Exclusions(KeyPatterns):
+    """The keys of --exclude. Here it is safer to match more, so a name also stands for a folder."""
+
+    _NAME_ENDINGS = (b"", b"/*")
 
 
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:
@@ -83,3 +85,9 @@ def common_length(first: Sequence[object], second: Sequence[object]) -> int:
         if one != other:
             return index
     return min(len(first), len(second))
+
+
+def common_folder(first: bytes, last: bytes) -> bytes:
+    """Returns the deepest folder that holds both keys, or b"" if there is none."""
+    common = first[: common_length(first, last)]
+    return common[: common.rfind(b"/") + 1]

@@ -11,12 +11,13 @@ from typing import Any
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_bytes, prefix_range
+from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
 from kvnode.pipeline.errors import check_switches
-from kvnode.pipeline.keys import Exclusions, as_folder
+from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
+from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.store_reader import open_reader
@@ -66,6 +67,7 @@ def read_source(
     )
     _read(source, exclusions, out)
     contents = out.finish()
+    contents.warnings.extend(collision_warnings(out))
     if validator is not None:
         check_schema(validator, out)
     return contents
