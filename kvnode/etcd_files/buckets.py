@@ -7,7 +7,7 @@ Callers: server/gateway/maintenance/snapshot_exports; server/offline/restore.
     meta             consistent_index, term  u64 BE: how far the log was applied
                      finishedCompactRev, scheduledCompactRev  the compaction, as a record's key
                      confState  JSON: the voters    storageVersion  3.7.0
-    cluster          clusterVersion
+    cluster          empty, so etcd decides on its version. 3.6 would refuse a clusterVersion of 3.7
     members          id in hexadecimal digits -> JSON     members_removed  the same id -> "removed"
     alarm            AlarmMember -> nothing
     auth             authEnabled  one byte      authRevision  u64 BE
@@ -38,11 +38,7 @@ from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteT
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
-from kvnode.base.versions import (
-    ETCD_CLUSTER_VERSION,
-    ETCD_STORAGE_VERSION,
-    FORMAT_FIRST,
-)
+from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST
 from kvnode.etcd_files.without_history import ArchivedEvents, LiveChanges
 from kvnode.etcd_snapshot.meta_bucket import FORMAT_KEY, read_meta
 from kvnode.net.members import Member, decode_members, decode_table
@@ -101,7 +97,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
     alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
     return {
         b"meta": meta,
-        b"cluster": {b"clusterVersion": ETCD_CLUSTER_VERSION.encode()},
+        b"cluster": {},
         b"members": {f"{member.id:x}".encode(): _member(member) for member in members},
         b"members_removed": {f"{m:x}".encode(): b"removed" for m in decode_table(table).removed},
         # An automatic alarm only concerns one member's database, so it is not exported.
