@@ -37,7 +37,7 @@ from kvnode.server.process import NodeLayout
 
 log = logging.getLogger("supervisor")
 
-_BY_HAND = "use `kvnode migrate` (docs/guides/move-from-etcd.md)"
+_BY_HAND = "use `kvnode migrate` (docs/guides/move-with-a-stop.md)"
 
 
 def migrate_in_place(config: Config) -> None:
