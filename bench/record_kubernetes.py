@@ -370,7 +370,7 @@ def main() -> None:
         proxy = Proxy(etcd.address)
         proxy.server.start()
         stack.callback(proxy.server.stop, 0)
-        api = ApiServer(folder, proxy.address, "127.0.0.1")
+        api = ApiServer(folder, [f"--etcd-servers=http://{proxy.address}"], "127.0.0.1")
         # As in a real cluster, it registers its own address, which may not be on loopback.
         api.argv += ["--endpoint-reconciler-type=lease", "--advertise-address=192.0.2.1"]
         stack.callback(api.kill)

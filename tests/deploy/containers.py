@@ -50,6 +50,14 @@ SETTINGS = {
 }
 """Podman's configuration files, by the variables that name them."""
 
+WITH_SYSTEMD = """
+ARG BASE
+FROM $BASE
+USER root
+RUN apt-get update && apt-get install -y --no-install-recommends systemd etcd-server
+"""
+BOOT = "mount -t cgroup2 none /sys/fs/cgroup && exec /lib/systemd/systemd --unit=basic.target"
+
 HOST_FILES = ("/etc/pip.conf", "/usr/local/share/ca-certificates")
 """The base image gets these, so that it reaches the same package mirrors as this machine."""
 
@@ -141,6 +149,32 @@ class Host:
         # The list is true even if the output is empty.
         [output] = wait_until(lambda: [self.run(*words)], pause=0.5, retry_on=AssertionError)
         return output
+
+    def boot_machine(self, *flags: str) -> None:
+        """Starts the container `machine`: IMAGE with systemd, and with Debian's etcd stopped."""
+        (STORE / "with-systemd").write_text(WITH_SYSTEMD)
+        build(STORE / "with-systemd", f"{IMAGE}-systemd", IMAGE)
+        self.podman(
+            "run",
+            "--detach",
+            "--name=machine",
+            "--cgroupns=private",
+            "--tmpfs=/run",
+            "--cap-add=SYS_ADMIN",
+            "--security-opt=seccomp=unconfined",
+            "--env=container=podman",
+            *flags,
+            f"{IMAGE}-systemd",
+            "sh",
+            "-c",
+            BOOT,
+        )
+        self.eventually("podman", "exec", "machine", "systemctl", "is-active", "basic.target")
+
+    def enter_machine(self) -> list[str]:
+        """Returns the words before a command that has to run in that container."""
+        settings = map("=".join, _variables().items())
+        return ["env", *settings, *self.enter, "podman", "exec", "--interactive", "machine"]
 
     @contextmanager
     def docker_api(self, socket: Path) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""A real Kubernetes with three kubelets, which kubelets.sh builds on this machine."""
+"""A real Kubernetes with kubelets, which kubelets.sh builds on this machine."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Kubelets:
 
     runs_pods = True
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, nodes: int) -> None:
         self.folder = folder
         self.kubeconfig = folder / "admin.conf"
         path = [*os.get_exec_path(), *(str(program(name).parent) for name in PROGRAMS)]
@@ -69,6 +69,7 @@ class Kubelets:
             f"FOLDER={folder}",
             f"NAME=kvnode-kubelets-{os.getpid()}",
             f"CONTROLLERS={' '.join(CONTROLLERS)}",
+            f"NODE_COUNT={nodes}",
             SCRIPT,
         )
         self.enter = (*self.script, "lan")
@@ -85,12 +86,15 @@ class Kubelets:
 
 
 @contextmanager
-def kubelets(folder: Path) -> Iterator[Kubelets]:
-    """Runs a cluster whose nodes have IMAGE as REPOSITORY:first. Creates and removes `folder`."""
-    cluster = Kubelets(folder)
+def kubelets(folder: Path, nodes: int = 3, etcd: Path | None = None) -> Iterator[Kubelets]:
+    """Runs a cluster whose nodes have IMAGE as REPOSITORY:first. Creates and removes `folder`.
+
+    Its store is kvnode, or else the program `etcd`.
+    """
+    cluster = Kubelets(folder, nodes)
     folder.mkdir()
     try:
-        print(cluster.run("up", cluster.save(IMAGE)))
+        print(cluster.run("up", cluster.save(IMAGE), etcd or ""))
         yield cluster
     finally:
         print(cluster.run("down"))

@@ -1,8 +1,9 @@
 #!/bin/bash
-# A real Kubernetes on one machine, without a registry: `kubeadm init` and `join`, three kubelets with
+# A real Kubernetes on one machine, without a registry: `kubeadm init` and `join`, kubelets with
 # containerd, kube-proxy, CoreDNS and local volumes. kvnode is kubeadm's etcd. Caller: kubelets.py.
 #
 #   kubelets.sh up FILE             builds the cluster; FILE is kvnode's image, from `podman save`
+#   kubelets.sh up FILE ETCD        the same, but the program ETCD is kubeadm's etcd
 #   kubelets.sh load FILE NAME      gives the nodes one more image
 #   kubelets.sh lan COMMAND...      runs a command in the cluster's network
 #   kubelets.sh on 2 COMMAND...     runs a command on a node
@@ -14,8 +15,8 @@
 set -euo pipefail
 : "${FOLDER:?an empty folder for all files}" "${NAME:?a name for the namespaces and cgroups}"
 : "${CONTROLLERS:?the folders in /sys/fs/cgroup}"
-SELF=$(realpath "$0") REGISTRY=registry.example NODES="1 2 3"
-PATCHES=$(dirname "$SELF")/../../deploy/kubeadm
+SELF=$(realpath "$0") REGISTRY=registry.example NODES=$(seq "${NODE_COUNT:?}")
+PATCHES=$(realpath "$(dirname "$SELF")/../../deploy/kubeadm")
 export KUBECONFIG=$FOLDER/admin.conf KUBECACHEDIR=$FOLDER/cache
 
 cgroup_of() { echo "/sys/fs/cgroup/$1$(grep -E ":(name=)?$1:" /proc/self/cgroup | cut -d: -f3 | sed 's,/$,,')/$NAME"; }
@@ -129,6 +130,7 @@ while True: q, a = s.recvfrom(4096); s.sendto(q[:2] + b"\x81\x83" + q[4:], a)' &
   load "$FOLDER/coredns.tar"
   load_on 1 "$FOLDER/kube.tar" $REGISTRY/kube-{apiserver,controller-manager,scheduler}:"$(version)"
   load "$IMAGE" $REGISTRY/kvnode:first $REGISTRY/etcd:3.7.0-kvnode
+  [ -z "$ETCD" ] || { image etcd null "$ETCD"; load "$FOLDER/etcd.tar" $REGISTRY/etcd:$ETCD_TAG; }
 }
 version() { kubeadm version -o short | grep -oE '^v[0-9.]+'; }
 
@@ -136,12 +138,12 @@ control_plane() {   # Without a comment, a document that starts with a brace is 
   cat > "$FOLDER/kubeadm.yaml" <<END
 # YAML, not JSON
 {apiVersion: kubeadm.k8s.io/v1beta4, kind: InitConfiguration, localAPIEndpoint: {advertiseAddress: 10.77.0.11},
- nodeRegistration: {taints: [], criSocket: "unix:///run/containerd/containerd.sock"}, patches: {directory: "$(realpath "$PATCHES")"},
+ nodeRegistration: {taints: [], criSocket: "unix:///run/containerd/containerd.sock"}, patches: {directory: "$PATCHES"},
  skipPhases: [preflight, addon/kube-proxy]}
 ---
 # YAML, not JSON
 {apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration, kubernetesVersion: $(version), imageRepository: $REGISTRY,
- controlPlaneEndpoint: "10.77.0.11:6443", dns: {imageTag: "1"}, etcd: {local: {imageRepository: $REGISTRY, imageTag: 3.7.0-kvnode}},
+ controlPlaneEndpoint: "10.77.0.11:6443", dns: {imageTag: "1"}, etcd: {local: {imageRepository: $REGISTRY, imageTag: $ETCD_TAG}},
  controllerManager: {extraArgs: [{name: leader-elect, value: "false"}]}, scheduler: {extraArgs: [{name: leader-elect, value: "false"}]}}
 ---
 # YAML, not JSON
@@ -154,7 +156,7 @@ END
 
 workers() {
   join=$(on 1 kubeadm token create --print-join-command)
-  for n in ${NODES#1 }; do on "$n" $join --skip-phases preflight &> "$FOLDER/join$n.log"; done
+  for n in ${NODES#1}; do on "$n" $join --skip-phases preflight &> "$FOLDER/join$n.log"; done
 }
 
 addons() {   # Adds eight local volumes on each node, and waits for DNS.
@@ -176,7 +178,8 @@ addons() {   # Adds eight local volumes on each node, and waits for DNS.
 }
 
 up() {
-  IMAGE=$(realpath "$1")
+  IMAGE=$(realpath "$1") ETCD=${2:-} ETCD_TAG=3.7.0-kvnode
+  [ -z "$ETCD" ] || ETCD_TAG=3.7.0 PATCHES=
   for step in machines control_plane workers addons; do $step; echo "$step: done after $SECONDS s"; done
 }
 

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import json
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
+from kvnode.client.credentials import Credentials
 from tests.deploy.kubelets import Kubelets
 from tests.support.paths import ROOT
-from tests.support.servers.authority import SERVER, Authority
+from tests.support.servers.authority import SERVER, Authority, client_context
 from tests.support.servers.node import Node
 from tests.support.servers.process import Server, free_ports
 from tests.support.servers.programs import program
@@ -31,6 +33,16 @@ def run(*words: str | Path, stdin: str = "") -> str:
     return done.stdout
 
 
+def tls_storage_flags(endpoints: str, login: Credentials) -> list[str]:
+    """Returns the flags with which an API server logs in to its store with a certificate."""
+    return [
+        f"--etcd-servers={endpoints}",
+        f"--etcd-cafile={login.cacert}",
+        f"--etcd-certfile={login.cert}",
+        f"--etcd-keyfile={login.key}",
+    ]
+
+
 class ApiServer(Server):
     """The API server at `host`. It enforces RBAC and pod security."""
 
@@ -38,7 +50,7 @@ class ApiServer(Server):
     runs_pods = False
     enter = ()  # the words before a command that has to reach it
 
-    def __init__(self, folder: Path, storage_address: str, host: str) -> None:
+    def __init__(self, folder: Path, storage_flags: Sequence[str], host: str) -> None:
         self.host, (self.port,) = host, free_ports(1)
         self.ca = Authority(folder, "kubernetes-ca")
         serving = self.ca.issue("apiserver", uses=(SERVER,), hosts=(host,))
@@ -46,7 +58,7 @@ class ApiServer(Server):
         super().__init__(
             [
                 str(program("kube-apiserver")),
-                f"--etcd-servers=http://{storage_address}",
+                *storage_flags,
                 f"--bind-address={host}",
                 f"--secure-port={self.port}",
                 f"--advertise-address={host}",
@@ -84,6 +96,9 @@ class ApiServer(Server):
                 }
             )
         )
+
+    def connect(self) -> HTTPSConnection:
+        return HTTPSConnection(self.host, self.port, context=client_context(self.ca.root.cert))
 
     def is_ready(self) -> bool:
         try:
@@ -145,7 +160,7 @@ class Namespace:
 def api_server(folder: Path, host: str = "127.0.0.1") -> Iterator[ApiServer]:
     """Runs an API server with its files in `folder`."""
     storage = Node(folder / "storage")
-    server = ApiServer(folder, storage.address, host)
+    server = ApiServer(folder, [f"--etcd-servers=http://{storage.address}"], host)
     with storage:
         try:
             server.start(SECONDS_MAX)

@@ -227,12 +227,6 @@ def test_compose_runs_three_members_that_keep_their_data(host: Host, tmp_path: P
                 assert got == "a\n1\nb\n2\n"
 
 
-WITH_SYSTEMD = """
-ARG BASE
-FROM $BASE
-USER root
-RUN apt-get update && apt-get install -y --no-install-recommends systemd
-"""
 UNIT_SETTINGS = """
 ETCD_NAME=first
 ETCD_AUTO_TLS=true
@@ -247,30 +241,15 @@ WITHOUT_QUORUM = """
 ETCD_DATA_DIR=/var/lib/kvnode/another
 ETCD_INITIAL_CLUSTER=first=https://127.0.0.1:2380,second=https://127.0.0.1:2390
 """
-BOOT = "mount -t cgroup2 none /sys/fs/cgroup && exec /lib/systemd/systemd --unit=basic.target"
 
 
 def test_the_unit_runs_a_node_under_systemd(host: Host, tmp_path: Path) -> None:
     """The image has /opt/kvnode and the user kvnode, as a machine that was set up for the unit."""
-    (tmp_path / "Containerfile").write_text(WITH_SYSTEMD)
-    containers.build(tmp_path / "Containerfile", f"{IMAGE}-systemd", IMAGE)
     (tmp_path / "settings").write_text(UNIT_SETTINGS)
-    host.podman(
-        "run",
-        "--detach",
-        "--name=machine",
+    host.boot_machine(
         "--network=none",
-        "--cgroupns=private",
-        "--tmpfs=/run",
-        "--cap-add=SYS_ADMIN",
-        "--security-opt=seccomp=unconfined",
-        "--env=container=podman",
         f"--volume={ROOT}/deploy/kvnode.service:/etc/systemd/system/kvnode.service:ro",
         f"--volume={tmp_path}/settings:/etc/default/kvnode:ro",
-        f"{IMAGE}-systemd",
-        "sh",
-        "-c",
-        BOOT,
     )
 
     def inside(*words: str) -> str:
@@ -279,7 +258,6 @@ def test_the_unit_runs_a_node_under_systemd(host: Host, tmp_path: Path) -> None:
     def state(name: str) -> str:
         return inside("systemctl", "show", "--value", f"--property={name}", "kvnode").strip()
 
-    host.eventually("podman", "exec", "machine", "systemctl", "is-active", "basic.target")
     assert inside("sh", "-c", "systemd-analyze verify kvnode.service 2>&1") == ""
     inside("systemd-analyze", "security", "--threshold=20", "kvnode")  # 2.0 of 10
     try:

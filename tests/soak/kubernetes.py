@@ -10,12 +10,11 @@ from http import HTTPStatus
 from http.client import HTTPException, HTTPSConnection
 from typing import Any
 
-from tests.deploy.kubernetes import ApiServer
+from tests.deploy.kubernetes import ApiServer, tls_storage_flags
 from tests.soak.evidence import Evidence
 from tests.soak.members import Members
 from tests.soak.users import User
 from tests.support.checkers.linear import OK, OPEN, blank
-from tests.support.servers.authority import client_context
 
 NAMESPACE = "/api/v1/namespaces/soak"
 PREFIXES = {resource: f"/registry/{resource}/soak/" for resource in ("configmaps", "events")}
@@ -29,22 +28,14 @@ class Api(ApiServer):
     """An API server that logs in to the store with a certificate."""
 
     def __init__(self, evidence: Evidence, members: Members) -> None:
-        super().__init__(evidence.folder / "keys", "", "127.0.0.1")
-        login = members.certificate("kubernetes")
-        # Without RBAC, the start needs few writes. It exits if they take more than 30 s.
-        self.argv = [
-            *(one for one in self.argv if not one.startswith(("--etcd", "--authorization"))),
-            f"--etcd-servers={','.join(members.urls['grpc'])}",
-            f"--etcd-cafile={login.cacert}",
-            f"--etcd-certfile={login.cert}",
-            f"--etcd-keyfile={login.key}",
+        flags = [
+            *tls_storage_flags(",".join(members.urls["grpc"]), members.certificate("kubernetes")),
             f"--etcd-compaction-interval={COMPACTION_SECONDS}s",
             f"--event-ttl={EVENT_SECONDS}s",
         ]
-        self._context = client_context(self.ca.root.cert)
-
-    def connect(self) -> HTTPSConnection:
-        return HTTPSConnection(self.host, self.port, context=self._context)
+        super().__init__(evidence.folder / "keys", flags, "127.0.0.1")
+        # Without RBAC, the start needs few writes. It exits if they take more than 30 s.
+        self.argv.remove("--authorization-mode=RBAC")
 
 
 def send(http: HTTPSConnection, method: str, path: str, body: object = None) -> Any:

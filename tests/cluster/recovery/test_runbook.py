@@ -13,7 +13,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import textwrap
 import time
 from collections.abc import Iterator
 from itertools import count
@@ -28,6 +27,7 @@ from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
+from tests.support.checkers.pages import shell_blocks
 from tests.support.files.archives import wait_archived
 from tests.support.files.handmade_archives import add_snapshot
 from tests.support.paths import ROOT
@@ -39,12 +39,7 @@ from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
 PAGE = (ROOT / "docs/guides/operations.md").read_text()
-BLOCKS = {
-    section.partition("\n")[0]: [
-        textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-    ]
-    for section in re.split(r"^##? ", PAGE, flags=re.MULTILINE)[1:]
-}
+BLOCKS = shell_blocks(PAGE)
 EXPORTS, FIRST_LOOK, HEALTH_PAGES = BLOCKS["Handle an outage"]
 LOST_ID, HEALTHY_ID, DATA_DIR = "2f5225878c2ecb2d", "8e9e05c52164694d", "/var/lib/kvnode"
 END_JOBS = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n"

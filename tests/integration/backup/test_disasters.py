@@ -230,7 +230,7 @@ def test_kubernetes_gets_a_deleted_namespace_back(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path / "members", 3)
     url = f"http://{cluster.nodes[0].address}"
     server, archiver = (
-        ApiServer(tmp_path, url[7:], "127.0.0.1"),
+        ApiServer(tmp_path, [f"--etcd-servers={url}"], "127.0.0.1"),
         ArchiverProcess(archive.storage.place, url),
     )
 

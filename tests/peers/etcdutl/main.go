@@ -1,4 +1,4 @@
-// Command etcdutl has the snapshot commands of etcd's tool of that name, which can't be imported
+// Command etcdutl has `snapshot` and `migrate` of etcd's tool of that name, which can't be imported
 // as a whole.
 package main
 
@@ -12,7 +12,7 @@ import (
 func main() {
 	root := &cobra.Command{Use: "etcdutl"}
 	root.PersistentFlags().StringVarP(&etcdutl.OutputFormat, "write-out", "w", "simple", "the output's format")
-	root.AddCommand(etcdutl.NewSnapshotCommand())
+	root.AddCommand(etcdutl.NewSnapshotCommand(), etcdutl.NewMigrateCommand())
 	if root.Execute() != nil {
 		os.Exit(1)
 	}

@@ -43,6 +43,7 @@ type client struct {
 	gap          time.Duration
 	events       map[write]int
 	watched      int64 // the revision of the last event
+	reopened     int
 	watchEnded   bool
 }
 
@@ -58,7 +59,8 @@ func newClient(config clientv3.Config, ttl int) *client {
 	}
 	first := must(store.Put(store.Ctx(), c.sessionKey(), "", clientv3.WithLease(session.Lease())))
 	c.answeredAt = time.Now()
-	go c.watch(first.Header.Revision)
+	c.watched = first.Header.Revision - 1
+	go c.watch()
 	return c
 }
 
@@ -66,13 +68,28 @@ func (c *client) sessionKey() string {
 	return c.prefix + "session"
 }
 
-// watch opens one watch. Only etcd's client resumes it.
-func (c *client) watch(revision int64) {
-	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(revision)}
-	for response := range c.store.Watch(c.store.Ctx(), c.prefix, options...) {
-		if err := response.Err(); err != nil {
-			log.Print("watch: ", err)
+// watch leaves the resuming to etcd's client. That gives up if a member does not know its token,
+// so only then the watch is opened again, as the guide advises.
+func (c *client) watch() {
+	for !c.watchEnded {
+		err := c.watchOnce()
+		log.Print("a watch has ended: ", err)
+		c.mutex.Lock()
+		if strings.Contains(fmt.Sprint(err), rpctypes.ErrInvalidAuthToken.Error()) {
+			c.reopened++
+		} else {
+			c.watchEnded = true
 		}
+		c.mutex.Unlock()
+	}
+}
+
+func (c *client) watchOnce() (err error) {
+	watcher := clientv3.NewWatcher(c.store) // a new stream logs in again
+	defer watcher.Close()
+	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(c.watched + 1)}
+	for response := range watcher.Watch(c.store.Ctx(), c.prefix, options...) {
+		err = response.Err()
 		c.mutex.Lock()
 		for _, event := range response.Events {
 			c.watched = event.Kv.ModRevision
@@ -80,9 +97,7 @@ func (c *client) watch(revision int64) {
 		}
 		c.mutex.Unlock()
 	}
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-	c.watchEnded = true
+	return err
 }
 
 // startWriters begins an attempt every `interval`, until `writing` ends.
@@ -168,5 +183,6 @@ func (c *client) finish(found *report) {
 	count("sessions lost", c.session.Ctx().Err() != nil || revisions[c.sessionKey()] == 0)
 	found.Acknowledged += len(c.acknowledged)
 	found.Refused += len(c.refused)
+	found.Reopened += c.reopened
 	found.GapSeconds = max(found.GapSeconds, c.gap.Seconds())
 }

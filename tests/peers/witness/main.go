@@ -29,6 +29,7 @@ const patience = 2 * time.Minute
 type report struct {
 	Acknowledged int            `json:"acknowledged"`
 	Refused      int            `json:"refused"`
+	Reopened     int            `json:"reopened"`
 	GapSeconds   float64        `json:"gap_seconds"`
 	Faults       map[string]int `json:"faults"`
 }

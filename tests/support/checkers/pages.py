@@ -1,15 +1,26 @@
-"""Runs the `console` blocks of a page, which show commands and their output."""
+"""Finds the `sh` blocks of a page, and runs its `console` blocks, which also show the output."""
 
 from __future__ import annotations
 
 import re
 import subprocess
+import textwrap
 from collections.abc import Callable, Iterator
 
 CONSOLE = re.compile(r"^```console\n(.*?)^```", re.S | re.M)
 PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
 TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC")
 DIGEST = re.compile(r"--digest [0-9a-f]{6}\b")
+
+
+def shell_blocks(page: str, depth: int = 2) -> dict[str, list[str]]:
+    """Returns the `sh` blocks under each heading that has at most `depth` number signs."""
+    return {
+        section.partition("\n")[0]: [
+            textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+        ]
+        for section in re.split(rf"^#{{1,{depth}}} ", page, flags=re.MULTILINE)[1:]
+    }
 
 
 def masked(output: str) -> str:

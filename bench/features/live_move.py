@@ -1,0 +1,170 @@
+"""Measures the move from a running etcd: `python -m bench.features.live_move`.
+
+It runs the shell blocks of docs/guides/move-from-etcd.md on three members with mutual TLS and
+users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+import time
+from bisect import bisect_right
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from threading import Event, Thread
+from typing import Self
+
+from kvnode import put
+from kvnode.client.client import Client
+from kvnode.live_move.directory import MoveDirectory, Progress
+from tests.support.moves.guide import FOLDER, Machine
+from tests.support.moves.installation import RELEASES, USER, running_etcd
+from tests.support.moves.witness import Witness
+
+VALUE_BYTES = 800  # a million keys then take 1 GB in etcd
+TXN_PUTS = 1000
+RATE = 1000
+SESSION_SECONDS = 10
+CLIENT_FLAGS = ("--clients=4", f"--rate={RATE}", f"--ttl={SESSION_SECONDS}", f"--user={USER}")
+SAMPLE_SECONDS = 0.05
+GAP_SECONDS_MAX = 5
+LAG_SECONDS_MAX = 1
+MEMORY_MIB_MAX = 512
+GROWTH_MIB_MAX = 16
+FAULTS = (
+    "writes lost",
+    "refused writes executed",
+    "events missed",
+    "events repeated",
+    "sessions lost",
+)
+
+
+def fill(client: Client, keys: int) -> None:
+    def send(first: int) -> None:
+        numbers = range(first, min(first + TXN_PUTS, keys))
+        client.txn(then=[put(f"fill/{n:09}", random.randbytes(VALUE_BYTES)) for n in numbers])
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(send, range(0, keys, TXN_PUTS)))
+
+
+class MemorySampler:
+    """Within `with`, it samples the largest migrator's anonymous and shared memory, in MiB."""
+
+    def __init__(self, machines: Sequence[Machine]) -> None:
+        self.samples: list[float] = []
+        self._pid_files = [machine.path("/run/kvnode-migrator.pid") for machine in machines]
+        self._done = Event()
+        self._thread = Thread(target=self._run)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._done.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        while not self._done.wait(SAMPLE_SECONDS):
+            self.samples.append(max(map(self._read, self._pid_files)))
+
+    @staticmethod
+    def _read(pid_file: Path) -> float:
+        # Unlike smaps_rollup, this file costs no walk through the map of the database.
+        try:
+            lines = Path(f"/proc/{pid_file.read_text().strip()}/status").read_text().splitlines()
+        except OSError:
+            return 0  # the migrator does not run
+        private = (line for line in lines if line.startswith(("RssAnon", "RssShmem")))
+        return sum(int(line.split()[1]) for line in private) / 1024
+
+
+def longest_lag(client: Client, machines: Sequence[Machine], seconds: float) -> float:
+    """Returns the migrators' longest lag within the next `seconds`.
+
+    It does not rely on their own figure. Each notes its revision once a second, and the lag is
+    how long etcd has had a later one by then.
+    """
+    folders = [MoveDirectory(machine.adapt("/var/lib/kvnode")) for machine in machines]
+    revisions, times, notes = [], [], set()
+    until = time.time() + seconds
+    while time.time() < until:
+        revisions.append(client.range("any").header.revision)
+        times.append(time.time())
+        for folder in folders:
+            progress = folder.read(Progress)
+            notes.add((progress.revision, progress.written_at))
+        time.sleep(SAMPLE_SECONDS)
+    # The sample before the later revision gives an upper bound.
+    return max(at - times[max(0, bisect_right(revisions, known) - 1)] for known, at in notes)
+
+
+def row(name: str, value: float, limit: float | None = None) -> bool:
+    """Prints a row of the table. Returns whether the value is within its limit."""
+    print(f"| {name} | {round(value, 2):,} | {'' if limit is None else limit} |", flush=True)
+    return limit is None or value <= limit
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Prints a table in Markdown. Returns 1 if a figure misses its limit."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--keys", type=int, default=1_000_000, help="of 1 kB (default: 1000000)")
+    parser.add_argument("--seconds", type=float, default=30, help="of following (default: 30)")
+    parser.add_argument("--etcd", choices=RELEASES, default="3.7")
+    parser.add_argument("--back", action="store_true", help="measure the way back too")
+    args = parser.parse_args(argv)
+    print("| measure | result | at most |\n|---|---|---|")
+    settings = {"max-txn-ops": str(TXN_PUTS)}
+    with (
+        TemporaryDirectory() as folder,
+        running_etcd(Path(folder), args.etcd, settings=settings) as (site, operator),
+        site.client() as client,
+        MemorySampler(operator.machines) as memory,
+    ):
+        fill(client, args.keys)
+        operator.rehearse()
+        snapshot = operator.machines[0].path(f"{FOLDER}/etcd.db")
+        row("etcd's database, MB", snapshot.stat().st_size // 10**6)
+        with Witness(*site.client_flags, *CLIENT_FLAGS) as witness:
+            earlier_writes = witness.wait_for_writes()
+            first_sample, begun = len(memory.samples), time.monotonic()
+            lag = longest_lag(client, operator.machines, args.seconds)
+            rate = (witness.wait_for_writes() - earlier_writes) / (time.monotonic() - begun)
+            steady = memory.samples[first_sample:]
+            operator.finish()
+            witness.wait_for_writes()
+            operator.clean_up()
+            time.sleep(SESSION_SECONDS)  # a session that is not renewed would end
+            report = witness.report()
+        growth = max(steady) - max(steady[: len(steady) // 2])
+        passed = [
+            row("writes a second", round(rate)) and rate > 0.95 * RATE,
+            row("a migrator's longest lag, s", lag, LAG_SECONDS_MAX),
+            row("a migrator's private memory: peak, MiB", max(memory.samples), MEMORY_MIB_MAX),
+            row("its growth in the second half of following, MiB", growth, GROWTH_MIB_MAX),
+            row("longest gap between acknowledged writes, s", report.gap_seconds, GAP_SECONDS_MAX),
+            row("writes refused with DATA_LOSS", report.refused),
+            row("watches reopened after `invalid auth token`", report.reopened),
+            *(row(fault, report.faults.get(fault, 0), 0) for fault in FAULTS),
+        ]
+        if args.back:
+            with Witness(*site.client_flags, *CLIENT_FLAGS) as witness:
+                operator.restore_etcd()
+                operator.lift_fence()
+                report = witness.report()
+            row("back: longest gap, s", report.gap_seconds)
+            row("back: watches reopened", report.reopened)
+            for fault in FAULTS:
+                limit = None if fault == "sessions lost" else 0  # etcd's start may take longer
+                passed.append(row(f"back: {fault}", report.faults.get(fault, 0), limit))
+    return int(not all(passed))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,74 @@
+"""Follows the guides from etcd and back, with mutual TLS and users, while Go clients work."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.moves.guide import WAY_BACK
+from tests.support.moves.installation import RELEASES, USER, running_etcd
+from tests.support.moves.witness import PATIENT, Witness
+
+pytestmark = pytest.mark.slow(seconds=60)
+
+WRITE = "etcdctl put key value"
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_move_and_the_way_back_lose_nothing(tmp_path: Path, release: str) -> None:
+    with (
+        running_etcd(tmp_path, release) as (site, operator),
+        Witness(*site.client_flags, f"--user={USER}", PATIENT) as witness,
+    ):
+        first = operator.machines[0]
+        operator.rehearse()
+        operator.on_one("kvnode user add early:one")
+        operator.finish()
+        witness.wait_for_writes()
+        operator.clean_up()
+        with pytest.raises(AssertionError, match="permission denied"):
+            first.run(f"{WRITE} --user early:one")
+        operator.on_one("kvnode user grant-role early app")
+        with pytest.raises(AssertionError):  # The check notices a kvnode that still runs.
+            operator.on_one(WAY_BACK["4. Lift the fence"][0])
+
+        operator.restore_etcd()
+        with pytest.raises(AssertionError, match="corrupt cluster"):
+            first.run(WRITE)
+        operator.lift_fence()
+        first.run(f"{WRITE} --user early:one")
+        assert f'"version":"{release}.' in operator.on_one("kvnode endpoint status -w json")
+        report = witness.report()
+    assert report.faults == {}, report
+
+
+def test_a_store_that_was_left_changes_no_key_when_it_comes_back(tmp_path: Path) -> None:
+    with running_etcd(tmp_path, count=1) as (_, operator):
+
+        def check_fenced_after(block: str) -> None:
+            operator.on_one(block)
+            operator.machines[0].wait_for(f"! {WRITE} 2>&1", "corrupt cluster")
+
+        start_kvnode = "systemctl stop etcd; sh start-kvnode"
+        operator.rehearse()
+        operator.finish()
+        operator.clean_up()
+        check_fenced_after(*WAY_BACK["With systemd"])
+        operator.on_one(start_kvnode)
+        operator.machines[0].wait_for(WRITE, "OK")
+        operator.restore_etcd()
+        operator.lift_fence()
+        check_fenced_after(start_kvnode)
+
+
+def test_the_witness_sees_what_a_way_back_without_the_fence_loses(tmp_path: Path) -> None:
+    with running_etcd(tmp_path, count=1) as (site, operator):
+        operator.rehearse()
+        operator.finish()
+        operator.clean_up()
+        operator.on_one("kvnode snapshot save kvnode.db")
+        with Witness(*site.client_flags, PATIENT) as witness:
+            operator.on_one(*WAY_BACK["2. Restore it for etcd"])
+            operator.on_one(*WAY_BACK["With systemd"])
+            assert witness.report().faults.keys() >= {"writes lost", "sessions lost"}

@@ -1,0 +1,117 @@
+"""Follows the guides from etcd and back, under the real systemd and under a real kubelet.
+
+Each has one member. `pytest -s` shows the pauses, as the reports' `gap_seconds`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.deploy import containers
+from tests.deploy.kubelets import kubelets, why_not
+from tests.support.moves.guide import MEMBERS, STAND_INS, THIS_KVNODE, Machine, Operator
+from tests.support.moves.installation import USER, Installation, start_etcd
+from tests.support.moves.witness import PATIENT, Witness
+from tests.support.paths import ROOT
+from tests.support.servers.etcd import require
+from tests.support.servers.manifests import as_variables
+
+pytestmark = [
+    pytest.mark.deploy,
+    pytest.mark.skipif(os.geteuid() != 0, reason="building and running containers needs root"),
+    pytest.mark.timeout(2 * containers.BUILD_SECONDS_MAX),
+]
+
+PKI = "/etc/kubernetes/pki/etcd"
+NODE = "10.77.0.11"
+
+
+def move_and_go_back(
+    operator: Operator, new_witness: Callable[[], Witness], check_moved: Callable[[], None]
+) -> None:
+    operator.rehearse()
+    with new_witness() as witness:
+        operator.finish()
+        way_in = witness.report()
+    operator.clean_up()
+    check_moved()
+    with new_witness() as witness:
+        operator.restore_etcd()
+        operator.lift_fence()
+        way_back = witness.report()
+    print(f"the way in: {way_in}\nthe way back: {way_back}")
+    assert way_in.faults == way_back.faults == {}
+
+
+def test_debians_etcd_moves_under_systemd() -> None:
+    containers.build_image()
+    with TemporaryDirectory() as name, containers.new_host() as host:
+        folder = Path(name)
+        folder.chmod(0o755)  # for the user etcd, unlike tmp_path
+        site = Installation(folder, "3.5", 1)
+        (folder / "settings").write_text(as_variables(site.settings("n1")))
+        shared = folder, require("etcdctl"), require("etcdutl")
+        host.boot_machine(
+            "--network=host",
+            "--workdir=/",
+            "--tmpfs=/tmp",  # or else systemd mounts one over the shared files
+            "--image-volume=ignore",
+            f"--volume={folder}/settings:/etc/default/etcd:ro",
+            *(f"--volume={path}:{path}:ro" for path in shared),
+        )
+        own = site.own("n1") | {"/var/lib/etcd": "/var/lib/etcd/default"}
+        machine = Machine(host.enter_machine(), own)
+
+        def check_moved() -> None:
+            machine.run("systemctl restart etcd; etcdctl put after restart")
+            assert machine.run("find /var/lib/kvnode ! -user etcd") == ""
+
+        flags = *site.client_flags, f"--user={USER}", PATIENT
+        try:
+            machine.run("rmdir /var/lib/kvnode")  # the image's
+            start_etcd([machine])
+            new_witness = partial(Witness, *flags, enter=host.enter)
+            move_and_go_back(Operator([machine]), new_witness, check_moved)
+        finally:
+            print(machine.run("journalctl -n 20 -u kvnode-migrator; journalctl -n 20 -u etcd"))
+
+
+@pytest.mark.skipif(bool(why_not()), reason=why_not())
+def test_kubeadms_etcd_moves_under_a_kubelet(tmp_path: Path) -> None:
+    containers.build_image()
+    with kubelets(tmp_path / "cluster", nodes=1, etcd=require("etcd")) as cluster:
+        own = {
+            MEMBERS: f"n1=https://{NODE}:2380",
+            "10.0.0.1": NODE,
+            "/etc/etcd/client": f"{PKI}/healthcheck-client",
+            "/etc/etcd": PKI,
+            "ETCDCTL_USER='root:PASSWORD'": "",
+            "/path/to/kvnode": str(ROOT),
+            "crictl pull": "true",  # The node has the image, and there is no registry.
+            "systemctl": f"{STAND_INS}/systemctl",  # for the migrator's unit
+            "etcdutl": str(require("etcdutl")),
+        }
+        machine = Machine([*cluster.script, "on", "1"], own | THIS_KVNODE)
+        flags = (
+            f"--endpoints=https://{NODE}:2379",
+            f"--cacert={PKI}/ca.crt",
+            f"--cert={PKI}/healthcheck-client.crt",
+            f"--key={PKI}/healthcheck-client.key",
+            PATIENT,
+        )
+
+        def check_moved() -> None:
+            machine.wait_for("kubectl -n kube-system get pod etcd-n1 -o yaml", "3.7.0-kvnode")
+            machine.wait_for("kubectl create configmap moved", "created")
+
+        api_server = machine.run("pidof kube-apiserver")
+        new_witness = partial(Witness, *flags, enter=machine.enter)
+        move_and_go_back(Operator([machine], "kubeadm"), new_witness, check_moved)
+        machine.wait_for("kubectl delete configmap moved", "deleted")
+        assert machine.run("pidof kube-apiserver") == api_server

@@ -1,0 +1,118 @@
+"""An operator who runs the shell blocks of the guides, and takes the steps that are in prose."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support.checkers.pages import shell_blocks
+from tests.support.paths import ROOT
+from tests.support.waiting import wait_until
+
+WAY_IN = shell_blocks((ROOT / "docs/guides/move-from-etcd.md").read_text(), depth=3)
+WAY_BACK = shell_blocks((ROOT / "docs/guides/go-back-to-etcd.md").read_text(), depth=3)
+SETTINGS, SHELL = WAY_IN["1. Prepare"]
+MEMBERS = "n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380"
+FOLDER = "/var/lib/kvnode-move"
+THIS_KVNODE = {"/opt/kvnode/bin": str(Path(sys.executable).parent)}
+STAND_INS = Path(__file__).parent
+"""The folder with `systemctl`."""
+SECONDS_MAX = 300
+
+
+@dataclass
+class Machine:
+    enter: Sequence[str | Path]
+    """The words before a command that has to run there."""
+    own: Mapping[str, str]
+    """What replaces the examples of the guides. At each place, the first match counts."""
+
+    def adapt(self, text: str) -> str:
+        return re.sub("|".join(map(re.escape, self.own)), lambda found: self.own[found[0]], text)
+
+    def path(self, example: str) -> Path:
+        return Path(self.adapt(example))
+
+    def run(self, block: str) -> str:
+        """Runs a block, and answers yes. Returns its output or raises AssertionError."""
+        script = self.adapt(block)
+        done = subprocess.run(
+            [*self.enter, "env", "ETCDCTL_COMMAND_TIMEOUT=30s", "bash", "-ec", script],
+            input="y\n",
+            capture_output=True,
+            text=True,
+            timeout=SECONDS_MAX,
+        )
+        assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def wait_for(self, block: str, text: str) -> None:
+        """Repeats a block until it succeeds and prints `text`."""
+        wait_until(
+            lambda: text in self.run(block), block, SECONDS_MAX, pause=1, retry_on=AssertionError
+        )
+
+
+class Operator:
+    """`manager` is "systemd" or "kubeadm"."""
+
+    def __init__(self, machines: Sequence[Machine], manager: str = "systemd") -> None:
+        self.machines = machines
+        self._section = f"With {manager}"
+
+    def on_one(self, block: str) -> str:
+        return self.machines[0].run(SHELL + block)
+
+    def on_each(self, block: str) -> list[str]:
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(lambda machine: machine.run(SHELL + block), self.machines))
+
+    def _copy(self, name: str) -> None:
+        original, *copies = (machine.path(f"{FOLDER}/{name}") for machine in self.machines)
+        for copy in copies:
+            shutil.copy(original, copy)
+
+    # --- the way in
+
+    def rehearse(self) -> None:
+        """Takes steps 1 to 4. Returns when each migrator has compared its data with etcd's."""
+        for machine in self.machines:
+            machine.run(SETTINGS)
+        self.on_each("".join(WAY_IN[self._section]))
+        save, start = WAY_IN["3. Start the migrators"]
+        self.on_one(save)
+        self._copy("etcd.db")
+        self.on_each(start)
+        for machine in self.machines:
+            machine.wait_for(SHELL + WAY_IN["4. Rehearse"][0], "were equal")
+
+    def finish(self) -> None:
+        """Returns at the decision, before kvnode serves."""
+        assert "Go" in self.on_one(WAY_IN["5. Finish"][0])
+
+    def clean_up(self) -> None:
+        self.machines[0].wait_for(SHELL + WAY_IN["5. Finish"][1], "")
+        for machine in self.machines:
+            machine.wait_for(SHELL + WAY_IN["4. Rehearse"][0], "this machine has moved")
+        self.on_each(*WAY_IN["6. Clean up"])
+
+    # --- the way back
+
+    def restore_etcd(self) -> None:
+        """Takes all steps but the last command. Returns when etcd runs, with the fence."""
+        fenced = self.on_one(*WAY_BACK["1. Fence kvnode, and save it"])
+        [revision] = re.findall(r"Fenced at revision (\d+)", fenced)
+        self._copy("kvnode.db")
+        self.on_each(*WAY_BACK["2. Restore it for etcd"])
+        self.on_each(*WAY_BACK[self._section])
+        for machine in self.machines:
+            machine.wait_for(SHELL + WAY_BACK["4. Lift the fence"][0], f": {revision}\n")
+
+    def lift_fence(self) -> None:
+        assert "Lifted" in self.on_one(WAY_BACK["4. Lift the fence"][1])
