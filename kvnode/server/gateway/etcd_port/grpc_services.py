@@ -22,9 +22,16 @@ from kvnode.config.node_config import Config
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
-# This is rarely reached, because clients are no longer read above the lower PENDING_BYTES_MAX.
-HELD_BYTES_MAX = 160 * MIB
 END_STREAMS_SECONDS = 0.2
+
+
+def held_bytes_max(config: Config) -> int:
+    """Return the size of all unanswered requests above which a call is refused.
+
+    Clients are no longer read above the lower PENDING_BYTES_MAX. But incomplete messages may take
+    a fifth of the clients' memory, and they may all get their last bytes in the same turn.
+    """
+    return max(160 * MIB, config.gateway_clients_bytes * 3 // 8)
 
 
 def lease_ttl_min(config: Config) -> int:
@@ -66,7 +73,7 @@ class GrpcServices:
         self.leaderless_since: float | None = None
         self.open_local = http2.open_local
         self.request_turn = turns.soon
-        self.kv = KvMethods(writer, proposer, self.wake, held_bytes_max=HELD_BYTES_MAX)
+        self.kv = KvMethods(writer, proposer, self.wake, held_bytes_max=held_bytes_max(config))
         proposer.complete_grants(random_u64(), lease_ttl_min(config))
         for path, number, streams in METHODS:
             http2.route(path, self.kv, number, server_streams=streams)
