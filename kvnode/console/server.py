@@ -43,6 +43,7 @@ from kvnode.base.text.key_names import Key, key_of
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.console.access import Json, ReadAccess
+from kvnode.console.clients import ClientRoutes
 from kvnode.console.cluster import ClusterRoutes
 from kvnode.console.edits import EditRoutes
 from kvnode.console.history import HistoryRoutes
@@ -118,6 +119,7 @@ class Console:
                 history.export,
                 history.usage,
                 self._cluster.cluster,
+                ClientRoutes(client).clients,
                 leases.leases,
                 leases.locks,
             ],

@@ -4,6 +4,7 @@
 // Preact inserts every string as text, and the content security policy forbids any other way.
 import { html, render, useEffect, useRef, useState } from "./vendor/libraries.js";
 import { events, isOutage, read, session, useData } from "./api.js";
+import { Clients } from "./clients.js";
 import { Cluster } from "./cluster.js";
 import { Folder } from "./folder.js";
 import { History } from "./history.js";
@@ -16,7 +17,7 @@ import { Tree } from "./tree.js";
 import { Usage } from "./usage.js";
 
 const SECTIONS = {
-  folder: "Keys", cluster: "Cluster", leases: "Leases", locks: "Locks",
+  folder: "Keys", cluster: "Cluster", clients: "Clients", leases: "Leases", locks: "Locks",
 };
 // `kind` says whether a view's path is a key or a folder. Views without one have no tree.
 const VIEWS = new Map(Object.entries({
@@ -29,6 +30,7 @@ const VIEWS = new Map(Object.entries({
   edit: { View: EditKey, kind: "key", writes: true },
   search: { View: Search, kind: "search" },
   cluster: { View: Cluster },
+  clients: { View: Clients },
   leases: { View: Leases },
   locks: { View: Locks },
 }));

@@ -321,6 +321,8 @@ def test_cluster(console: Console, store: Client) -> None:
     except RequestError as error:
         assert error.code == Code.UNKNOWN_KIND  # etcd
         assert member["version"].startswith("etcd 3.")
+        assert console.get("clients") == {"supported": False}
     else:
         assert member["version"] == f"kvnode {__version__}"
+        assert console.get("clients", by="address")["rows"][0]["address"] == "127.0.0.1"
         wait_until(lambda: (console.get("cluster")["backup_age"] or 0) >= 7200)

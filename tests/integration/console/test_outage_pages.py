@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Page, expect
 
-from bench.noisy.scenario import Scenario, running_scenario
+from bench.noisy.scenario import PASSWORD, Scenario, running_scenario
 from kvnode import Client, __version__
 from kvnode.console.traffic import PAUSE_SECONDS_MAX
-from tests.integration.console.browsing import MARKS, screenshot, visit
+from tests.integration.console.browsing import HOSTILE, MARKS, click, screenshot, visit
 from tests.support.servers.console import WAIT_SECONDS, Console
 
 pytestmark = MARKS
@@ -63,3 +63,40 @@ def test_an_alarm_is_on_every_page(page: Page, scenario: Scenario) -> None:
         expect(page.get_by_role("alert")).to_contain_text("Data is corrupt")
         screenshot(page, "corrupt")
         store.alarms("DEACTIVATE", "CORRUPT", members[0])
+
+
+def test_who_loads_the_store(page: Page, scenario: Scenario) -> None:
+    load = page.get_by_role("region", name="Load")
+    first = load.locator("tbody tr").first
+    with (
+        scenario.round("shared", "large-lists", "web-1") as current,
+        Console(scenario.urls, f"--user=root:{PASSWORD}") as console,
+        Client(scenario.urls, WAIT_SECONDS, user="shop", password=PASSWORD, name=HOSTILE) as odd,
+    ):
+        visit(page, console, "clients", by="prefix", sort="bytes")
+        expect(first).to_contain_text("/shop/catalog/")
+        screenshot(page, "prefixes")
+        click(page, "1")
+        expect(first.get_by_role("cell").first).to_have_text("/shop/")
+        click(page, "Client", "link")
+        expect(first).to_contain_text(current.noisy.address)
+        scenario.run(f"kvnode limit set address {current.noisy.address} --rate 200", "shared")
+        expect(first).to_contain_text("Limited")
+        expect(page.get_by_role("region", name="Limits")).to_contain_text("n0, n1, n2")
+        screenshot(page, "clients")
+        with odd.watch("/shop/a"), odd.watch("/shop/b"):
+            click(page, "Watches", "link")
+            expect(first).to_contain_text(HOSTILE)
+        assert console.try_get("clients", by="key", sort="leases").status == 400
+        with Console(scenario.urls, f"--user=shop:{PASSWORD}") as restricted:
+            assert restricted.try_get("clients").status == 403
+
+        _, *others = scenario.cluster.nodes
+        try:
+            for node in others:
+                node.kill()
+            expect(page.get_by_text("The load on n2 is missing")).to_be_visible()
+            expect(page.get_by_text("Not on n1, n2")).to_be_visible()
+            screenshot(page, "clients-no-quorum")
+        finally:
+            scenario.cluster.start(others)
