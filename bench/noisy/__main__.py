@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
 import shlex
 import signal
@@ -71,14 +70,12 @@ class Drill:
 
     def _next_round(self, users: str, kind: str) -> Reply:
         self._running.close()
+        self._scenario.wait_until_quiet()
         drawn = self._scenario.round(users, kind, random.choice(PROGRAMS))
         self._round = self._running.enter_context(drawn)
         variables = self._scenario.environment(users)
-        self._env.write_text(
-            "unset KVNODE_USER KVNODE_PASSWORD\n"
-            f"export {' '.join(f'{name}={value}' for name, value in variables.items())}\n"
-            f'export PATH={shlex.quote(os.path.dirname(sys.executable))}:"$PATH"\n'
-        )
+        exports = (f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
+        self._env.write_text("unset KVNODE_USER KVNODE_PASSWORD\n" + "".join(exports))
         return 0, f"One client is noisy. Users: {users}. In each shell, first run: . {self._env}"
 
     def _reveal(self) -> Reply:

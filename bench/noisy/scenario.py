@@ -7,6 +7,9 @@ the noisy one makes its noise as well. So neither its name nor its keys give it 
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,7 +21,10 @@ from typing import NamedTuple
 
 from bench.noisy.noises import FLAG, KEYS, NOISES, PREFIX, Connections
 from kvnode import Client
+from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
+from kvnode.base.wire import protos
+from kvnode.client.load import fetch_load
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.waiting import SECONDS_MAX, wait_until
@@ -95,6 +101,9 @@ class Round(NamedTuple):
     def is_at_full_pace(self) -> bool:
         return self.noise.pace() >= FULL_PACE and not self.harmed()
 
+    def is_solved(self) -> bool:
+        return self.is_noise_slowed() and not self.harmed()
+
 
 class Scenario:
     """Plays rounds on a cluster. Between them, it has no limits, leases or authentication."""
@@ -117,7 +126,14 @@ class Scenario:
     def environment(self, users: str) -> dict[str, str]:
         """Returns the variables of the operator's shell."""
         login = {} if users == "none" else {"KVNODE_USER": "root", "KVNODE_PASSWORD": PASSWORD}
-        return {"KVNODE_ENDPOINTS": self.urls, **login}
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        return {"KVNODE_ENDPOINTS": self.urls, "PATH": path, **login}
+
+    def run(self, script: str, users: str) -> str:
+        """Runs commands in the operator's shell, and returns their output."""
+        variables = os.environ | self.environment(users) | {"KVNODE_COMMAND_TIMEOUT": "60s"}
+        command = "bash", "-ec", script
+        return subprocess.check_output(command, env=variables, text=True, timeout=SECONDS_MAX)
 
     @contextmanager
     def round(self, users: str, kind: str, noisy_name: str) -> Iterator[Round]:
@@ -135,6 +151,7 @@ class Scenario:
             programs = {
                 name: stack.enter_context(self._program(name, users, ended)) for name in PROGRAMS
             }
+            stack.callback(self._lift_limits)
             noisy = programs.pop(noisy_name)
             step, rate = NOISES[kind]
             noise = Habit(partial(step, noisy.connections), rate, ended, NOISE_THREADS)
@@ -165,6 +182,21 @@ class Scenario:
 
             work = Habit(step, HONEST_RATES[number % len(HONEST_RATES)], ended)
             yield Program(name, address, Connections(user, client, stranger, connect), work)
+
+    def _lift_limits(self) -> None:
+        with self._root() as root:
+            for limit in fetch_load(root).limits:
+                lift = protos.LimitRequest.encode(user=limit.user, address=limit.address)
+                root.call(Kind.LOAD_LIMIT, lift)
+
+    def wait_until_quiet(self) -> None:
+        """Waits until `kvnode top` has forgotten the last round, and the writes that ended it."""
+        with self._root() as root:
+            wait_until(
+                lambda: not any(row.writes for row in fetch_load(root).clients),
+                "the last round is forgotten",
+                pause=1,
+            )
 
     def _reset(self) -> None:
         with self._root() as root, ThreadPoolExecutor(32) as pool:

@@ -13,7 +13,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import textwrap
 import time
 from collections.abc import Iterator
 from itertools import count
@@ -28,9 +27,10 @@ from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
+from kvnode.client.load import fetch_load
+from tests.cluster.recovery.runbook import BLOCKS, PAGE
 from tests.support.files.archives import wait_archived
 from tests.support.files.handmade_archives import add_snapshot
-from tests.support.paths import ROOT
 from tests.support.plugins.skips import need_programs
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, MemberNode
@@ -38,13 +38,6 @@ from tests.support.servers.node import CLI
 from tests.support.servers.process import Server, free_ports
 from tests.support.waiting import wait_until
 
-PAGE = (ROOT / "docs/guides/operations.md").read_text()
-BLOCKS = {
-    section.partition("\n")[0]: [
-        textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-    ]
-    for section in re.split(r"^##? ", PAGE, flags=re.MULTILINE)[1:]
-}
 EXPORTS, FIRST_LOOK, HEALTH_PAGES = BLOCKS["Handle an outage"]
 LOST_ID, HEALTHY_ID, DATA_DIR = "2f5225878c2ecb2d", "8e9e05c52164694d", "/var/lib/kvnode"
 END_JOBS = "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n"
@@ -441,6 +434,20 @@ def test_there_are_too_many_connections(operator: Operator) -> None:
     section = PAGE[PAGE.index("## There are too many connections") : PAGE.index("## It is slow")]
     for name in re.findall(r"`((?:kvnode|process)_\w+)`", section):
         assert operator.metric(operator.nodes[0], name) >= 0, name
+
+
+@slow
+def test_a_client_loads_the_store(operator: Operator) -> None:
+    """The operator limits their own address. test_noisy_client.py has real noise."""
+    find, by_keys, limit, clean_up = BLOCKS["A client loads the store"]
+    own: dict[str, object] = {"10.0.3.7": "127.0.0.1"}
+    with operator.root() as client:
+        client.grant(3600)
+        operator.run(by_keys + limit, own)
+        assert re.search(r"root +127\.0\.0\.1", operator.run(find))
+        assert fetch_load(client).limits
+        operator.run(clean_up, own)
+        assert not client.leases().leases and not fetch_load(client).limits
 
 
 @slow
