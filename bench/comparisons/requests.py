@@ -93,7 +93,7 @@ def mix(options: Options) -> Iterator[Row]:
             for side, own in zip(pair.sides, results, strict=True)
         },
     )
-    run = Run(targets={side.name: side.target.urls[0] for side in pair.sides}, cases=[case])
+    run = Run(targets={side.name: side.sandbox.about for side in pair.sides}, cases=[case])
     path = results_path(options.keys, pair.sides[0].name).with_suffix(".html")
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(render(run), encoding="utf-8")

@@ -30,7 +30,7 @@ from kvnode.loadgen.workload import build_workload
 from tests.support.files.archives import ArchiverProcess, wait_archived
 from tests.support.servers.node import CLI
 
-KEYS = {"hot": {"count": 100_000, "value_size": 256}}
+KEYS = {"hot": {"count": 100_000, "value_size": 256, "preload": True}}
 PUTS = {"kind": "put"}
 TXNS = {"kind": "batch", "txn_ops": 100}
 
@@ -193,7 +193,7 @@ def size(options: Options, scale: float) -> Iterator[Figure]:
             TXNS,
             total=round(6000 * scale),
             clients=16,
-            keys={"hot": {"count": 36_000, "value_size": 256}},
+            keys={"hot": {"count": 36_000, "value_size": 256, "preload": True}},
         )
         _catch_up(side, archive)
         restored, peak = _restored_mib(archive.storage.place, Path(plain, "archived"))

@@ -26,7 +26,7 @@ from kvnode.loadgen.results import Figures
 from kvnode.loadgen.workload import build_workload
 from tests.support.servers.node import Node
 
-KEYS = {"hot": {"count": 10_000, "value_size": 100}}
+KEYS = {"hot": {"count": 10_000, "value_size": 100, "preload": True}}
 TXNS = {"kind": "batch", "txn_ops": 100}
 IN_FLIGHT = 200
 LEASES = 100_000

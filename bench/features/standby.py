@@ -58,7 +58,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         for clients in (1, 200):
             workload = build_workload(
                 {
-                    "keys": {"hot": {"count": 1000, "value_size": 256}},
+                    "keys": {"hot": {"count": 1000, "value_size": 256, "preload": True}},
                     "operations": PUTS,
                     "clients": clients,
                     "duration": args.seconds,

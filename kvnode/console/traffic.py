@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from contextlib import closing
 from dataclasses import dataclass, field
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from math import inf
-from urllib.parse import urlsplit
+from itertools import filterfalse
 
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError
-from kvnode.base.limits import MIB
 from kvnode.client.credentials import Credentials
+from kvnode.client.reads.metrics_page import percentile, read_metrics
 from kvnode.console.access import Json
 
 CHART_SECONDS = 300
@@ -23,7 +20,6 @@ PAUSE_SECONDS_MAX = 3.0
 """The page asks again a second after each response. After a longer pause, nobody was looking."""
 SCRAPE_SECONDS_MAX = 20.0
 """This allows for members that don't respond. After a longer scrape, this machine has slept."""
-_PAGE_BYTES_MAX = 16 * MIB
 _LATENCY = "etcd_server_request_duration_seconds_bucket"
 # The histogram can't count the requests: a write that the state machine refuses is its "success".
 _HANDLED = "grpc_server_handled_total", "kvnode_native_handled_total"
@@ -52,7 +48,9 @@ class MemberMetrics:
 def parse_metrics(page: str, read_at: float) -> MemberMetrics:
     """Parses a /metrics page that was read at a monotonic time. Errors: ValueError."""
     metrics = MemberMetrics(read_at)
-    for family in text_string_to_metric_families("\n".join(filter(_is_needed, page.splitlines()))):
+    for family in text_string_to_metric_families(
+        "\n".join(filterfalse(_is_unused, page.splitlines()))
+    ):
         for name, labels, value, *_ in family.samples:
             if name == _BACKUP_AGE:
                 metrics.backup_age_seconds = value
@@ -67,11 +65,9 @@ def parse_metrics(page: str, read_at: float) -> MemberMetrics:
     return metrics
 
 
-def _is_needed(line: str) -> bool:
-    """The parser is slow, and a page has thousands of lines."""
-    if line.startswith(_HANDLED):
-        return not line.endswith(" 0")
-    return line.startswith((_LATENCY, _BACKUP_AGE, _QUOTA, _VERSION))
+def _is_unused(line: str) -> bool:
+    """The parser is slow, and most pairs of a method and a code never occur."""
+    return line.startswith(_HANDLED) and line.endswith(" 0")
 
 
 def _series_of(labels: dict[str, str]) -> str:
@@ -86,35 +82,11 @@ def _series_of(labels: dict[str, str]) -> str:
 
 def maybe_fetch_metrics(url: str, credentials: Credentials, timeout: float) -> MemberMetrics | None:
     """Returns the metrics of the member with this client URL, or None if it does not serve them."""
-    parts = urlsplit(url)
-    connection: HTTPConnection
+    names = *_HANDLED, _LATENCY, _BACKUP_AGE, _QUOTA, _VERSION
     try:
-        if parts.scheme == "https":
-            context = credentials.context("http/1.1")
-            connection = HTTPSConnection(parts.netloc, timeout=timeout, context=context)
-        else:
-            connection = HTTPConnection(parts.netloc, timeout=timeout)
-        with closing(connection):
-            connection.request("GET", "/metrics")
-            response = connection.getresponse()
-            page = response.read(_PAGE_BYTES_MAX)
-        return parse_metrics(page.decode(), time.monotonic()) if response.status == 200 else None
-    except (OSError, HTTPException, ValueError, CallerError):
+        return parse_metrics(read_metrics(url, credentials, timeout, *names), time.monotonic())
+    except (OSError, ValueError, CallerError):
         return None
-
-
-def percentile(buckets: Counter[float], part: float) -> float | None:
-    """Estimates a percentile in seconds, as Prometheus does. Returns None without requests."""
-    rank = part * buckets[inf]
-    lower = 0.0
-    below = 0
-    for bound, count in sorted(buckets.items()):
-        if count >= rank > 0:
-            share = (rank - below) / (count - below)
-            return lower if bound == inf else lower + (bound - lower) * share
-        lower = bound
-        below = count
-    return None
 
 
 def _is_gap(last_ended: float, started: float, ended: float) -> bool:

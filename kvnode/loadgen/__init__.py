@@ -7,4 +7,5 @@ collects their `results`, which `summary` prepares for the `terminal` and the `r
 
 from kvnode.base.extras import need
 
-need("bench", "hdrh", "kvnode bench")
+for _package in ("hdrh", "prometheus_client"):
+    need("bench", _package, "kvnode bench")

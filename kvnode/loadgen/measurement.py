@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import numpy as np
+from msgspec.structs import replace
 
 from kvnode._core.loadgen.history import History
 from kvnode._core.loadgen.key_set import KeySet
@@ -31,6 +32,7 @@ from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, QuotaShare
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.request_plans import sources
 from kvnode.loadgen.results import Figures, Measurement
+from kvnode.loadgen.servers import ServerMetrics
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
 
@@ -141,7 +143,9 @@ class LoadDriver:
         """The highest compact revision for which a watch was canceled, or 0."""
         return max((stream.compacted for stream in self._streams), default=0)
 
-    def run(self, observer: Observer, needed_bytes: int = 0) -> Measurement:
+    def run(
+        self, observer: Observer, needed_bytes: int = 0, servers: ServerMetrics | None = None
+    ) -> Measurement:
         """Sends the load. It writes nothing if the quota has no room for `needed_bytes`.
 
         Errors: UnavailableError if it can't start, and those of `QuotaShare`.
@@ -149,6 +153,7 @@ class LoadDriver:
         self._needed_bytes = needed_bytes
         allowed = self._quota.begin(delete_bytes(self._sets), needed_bytes)
         self._allow(answered=0, room=allowed if allowed >= needed_bytes else 0)
+        readings = servers.read() if servers else {}
         guard = threading.Thread(target=self._renew_login_and_quota, daemon=True)
         guard.start()
         switch_seconds = sys.getswitchinterval()
@@ -166,12 +171,15 @@ class LoadDriver:
                 finally:
                     self._loop.stop()
                 sending.result()
+            cpu = time.process_time() - cpu
+            server_figures, notes = servers.since(readings) if servers else ({}, [])
         finally:
             gc.unfreeze()
             sys.setswitchinterval(switch_seconds)
             guard.join()
             self._quota.end(delete_bytes(self._sets))
-        return self._result(time.process_time() - cpu, observer.stopped)
+        measurement = self._result(cpu, observer.stopped)
+        return replace(measurement, servers=server_figures, notes=measurement.notes + notes)
 
     def _send(self) -> None:
         workload = self._workload

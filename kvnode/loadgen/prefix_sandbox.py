@@ -37,6 +37,7 @@ from kvnode.loadgen.connections import reserve_descriptors
 from kvnode.loadgen.measurement import LoadDriver, Observer
 from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, QuotaError, QuotaShare
 from kvnode.loadgen.results import ALL, Measurement
+from kvnode.loadgen.servers import ServerMetrics, describe_cluster, list_members
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import KeyShape, Workload, WorkloadOperation
 
@@ -64,6 +65,7 @@ class PrefixSandbox:
     verify: check the responses and events.
     compact: allow compactions, and compact after removing keys.
     keep: leave the keys in the store, and use those that an earlier run has left.
+    server_metrics: read the members' /metrics before and after each measurement.
     """
 
     leftover = ""
@@ -78,6 +80,7 @@ class PrefixSandbox:
         verify: bool = False,
         compact: bool = False,
         keep: bool = False,
+        server_metrics: bool = False,
     ) -> None:
         self.target = target
         self.observer = observer or Observer()
@@ -87,6 +90,7 @@ class PrefixSandbox:
         self._verify = verify
         self._compact = compact
         self._keep = keep
+        self._wants_metrics = server_metrics
         self._has_sent = False
         self._shapes: dict[str, KeyShape] = {}
         self._keys: dict[str, KeySet] = {}
@@ -109,13 +113,14 @@ class PrefixSandbox:
                 if self._keep:
                     owner = stack.enter_context(self._client.lease(OWNER_SECONDS))
                     self._own_kept_prefix(owner.id)
-                with suppress(RequestError):
-                    self.about += f" (etcd API {self._client.status().version})"
             except KvnodeError as error:
                 why = str(error)
                 if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
                     why = f"the user may not {needed}"
                 raise CallerError(f"target {self.target.name} can't be used: {why}") from error
+            members = list_members(self._client)
+            self.about += f" ({describe_cluster(self._client, members)})"
+            self._servers = ServerMetrics(self.target, members) if self._wants_metrics else None
             self._cleanup = stack.pop_all()
         return self
 
@@ -193,7 +198,7 @@ class PrefixSandbox:
 
     def _key_set(self, name: str, shape: KeyShape) -> KeySet:
         if self._keep:  # keys of another shape stay beside these
-            sizes = shape.count, shape.key_size, shape.value_sizes, shape.preload, shape.leases
+            sizes = shape.count, shape.key_size, shape.value_sizes, shape.leases
             name += f"-{zlib.crc32(repr(sizes).encode()):08x}"
         return KeySet(
             f"{self.prefix}{name}/".encode(),
@@ -254,7 +259,7 @@ class PrefixSandbox:
         sent = replace(workload, operations=allowed)
         self.observer.on_start(self.target.name, sent, preloading=False)
         load = self._new_driver(sent)
-        measurement = load.run(self.observer)
+        measurement = load.run(self.observer, servers=self._servers)
         if allowed != workload.operations:
             measurement.notes.append("Compactions were left out. --compact allows them.")
         if self._verify and not self.observer.stopped:

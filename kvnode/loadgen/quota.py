@@ -18,15 +18,14 @@ import random
 import re
 import time
 from contextlib import suppress
-from http.client import HTTPException
 from math import ceil, log2
 from typing import NamedTuple
-from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, KvnodeError, RequestError, UnavailableError
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT
 from kvnode.client.client import Client
+from kvnode.client.reads.metrics_page import read_metrics
 from kvnode.loadgen.target import Target
 
 QUOTA_PART = 0.8
@@ -189,7 +188,7 @@ class QuotaShare:
             for url in self._clients:
                 try:
                     sizes.append(MemberSize(*self._sizes(url, timeout)))
-                except (KvnodeError, OSError, HTTPException) as error:
+                except (KvnodeError, OSError) as error:
                     problem = error
             if sizes:
                 return min(sizes, key=lambda size: size.room)
@@ -206,16 +205,13 @@ class QuotaShare:
             return self._sizes_in_metrics(url, timeout)
         try:
             return self._sizes_in_metrics(url, timeout)
-        except (OSError, HTTPException):
+        except OSError:
             return status.db_size_in_use, QUOTA_BYTES_DEFAULT
 
     def _sizes_in_metrics(self, url: str, timeout: float) -> tuple[float, float]:
-        context = self._target.credentials.context("http/1.1") if url.startswith("https:") else None
-        opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
-        with opener.open(f"{url.rstrip('/')}/metrics", timeout=timeout) as response:
-            text = response.read().decode()
-        used = re.search(r"\netcd_mvcc_db_total_size_in_use_in_bytes (\S+)", text)
-        quota = re.search(r"\netcd_server_quota_backend_bytes (\S+)", text)
+        names = "etcd_mvcc_db_total_size_in_use_in_bytes", "etcd_server_quota_backend_bytes"
+        text = read_metrics(url, self._target.credentials, timeout, *names)
+        used, quota = (re.search(rf"{name} (\S+)", text) for name in names)
         if not used or not quota:
             raise OSError(f"{url}/metrics does not show it")
         return float(used[1]), float(quota[1])

@@ -99,6 +99,18 @@ class Point(NamedTuple):
     errors: int
 
 
+class ServerFigures(Struct):
+    """What one member's /metrics have counted in `seconds`, which include the warm-up."""
+
+    seconds: float
+    cpu_seconds: float
+    elections: int
+    sync_seconds: float
+    """The total time of the log's syncs."""
+    sync_buckets: dict[str, int]
+    """How many syncs took at most so many seconds. The last bound is "+Inf"."""
+
+
 class Measurement(Struct):
     """One workload on one target, after the warm-up."""
 
@@ -117,6 +129,8 @@ class Measurement(Struct):
     """What verification found after the load, or could not check. Each fails the run."""
     checked: dict[str, int] = field(default_factory=dict)
     """How much verification has checked, by the names in `summary.CHECKS`, and has `skipped`."""
+    servers: dict[str, ServerFigures] = field(default_factory=dict)
+    """By the name of each member whose /metrics could be read."""
 
     @property
     def is_wrong(self) -> bool:
@@ -163,7 +177,7 @@ class Run(Struct, kw_only=True):
     started: str = field(default_factory=lambda: time.strftime("%Y-%m-%d %H:%M %Z"))
     machine: str = field(default_factory=describe_machine)
     targets: dict[str, str]
-    """The URLs and the version of each target."""
+    """The URLs, the product with its version, and the members of each target."""
     cases: list[Case]
     capacities: dict[str, Capacity] = field(default_factory=dict)
     objectives: str = ""

@@ -34,6 +34,8 @@ def overview(targets: int, rounds: int, **changes: Any) -> list[Workload]:
     workloads = []
     for name, mib in OVERVIEW_MIB.items():
         short = {"count": OVERVIEW_KEYS // targets, "max_written": mib * MIB // measurements}
+        if name != "lease":  # the reads need the keys, and equal sets are written only once
+            short["preload"] = True
         timing = {} if "total" in changes else {"duration": seconds, "warm_up": seconds / 6}
         workloads.append(read_workload(name, **{**short, **timing, **changes}))
     return workloads

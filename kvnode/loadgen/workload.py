@@ -45,7 +45,8 @@ class KeyShape(Struct, forbid_unknown_fields=True):
     count: Annotated[int, Meta(ge=1, le=1_000_000_000)] = 10_000
     key_size: Annotated[int, Meta(ge=0, le=4096)] = 0
     value_size: CountOrRange = 256
-    preload: bool = True
+    preload: bool | None = None
+    """`build_workload` replaces None with whether the load needs the keys."""
     leases: Count = 0
 
     @property
@@ -127,6 +128,7 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 READS = ("range", "list", "count", "read-modify-write")
+_NEED_KEYS = (*READS, "delete", "compact")
 _KINDS_WITH = {
     "txn_ops": ("batch", "swap"),
     "limit": ("range", "list"),
@@ -190,6 +192,7 @@ def build_workload(document: Mapping[str, Any], **changes: Any) -> Workload:
         _change(workload, field, _resolve(field, value, nodes))
     workload = _convert(msgspec.to_builtins(workload))
     _fill_in_key_set(workload)
+    _fill_in_preload(workload)
     _check(workload)
     return workload
 
@@ -267,6 +270,15 @@ def _fill_in_key_set(workload: Workload) -> None:
         (name,) = workload.keys
         for part in _users_of_keys(workload):
             part.keys = part.keys or name
+
+
+def _fill_in_preload(workload: Workload) -> None:
+    """A put or a swap needs no existing key, unless a watch wants the previous value."""
+    needed = {one.keys for one in workload.operations.values() if one.kind in _NEED_KEYS}
+    needed |= {one.keys for one in workload.watchers if one.prev_kv}
+    for name, shape in workload.keys.items():
+        if shape.preload is None:
+            shape.preload = name in needed
 
 
 def _check(workload: Workload) -> None:

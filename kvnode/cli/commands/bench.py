@@ -62,6 +62,7 @@ _FIELDS = {
     "count": number("key-space-size", "Number of keys", default=None, least=1),
     "key_size": size("key-size", "Pad keys to this size; they have about 55 bytes without it"),
     "value_size": size("val-size", "Size of the values"),
+    "preload": switch("preload", "Write all keys first, even if nothing reads them", default=None),
     "txn_ops": number("txn-ops", "Puts per transaction", default=None, least=1),
     "limit": number("limit", "Keys per range, or per page of a list", default=None, least=0),
     "keys_only": switch("keys-only", "Read keys without their values", default=None),
@@ -306,6 +307,7 @@ def _measure(
             verify=args.verify,
             compact=args.compact,
             keep=args.keep_keys,
+            server_metrics=True,
         )
         for target in targets
     ]

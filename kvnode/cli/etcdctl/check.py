@@ -262,14 +262,10 @@ async def _clean_up(args: Args, client: AsyncClient) -> None:
 
 def _memory_bytes(args: Args, endpoint: str) -> float:
     """Reads the member's resident memory from its metrics. Errors: Fault."""
-    from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+    from kvnode.client.reads.metrics_page import read_metrics
 
     (url,) = urls(args, endpoint)
-    context = credentials(args).context("http/1.1") if url.startswith("https:") else None
-    # Like the client, it uses no proxy.
-    direct = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
-    with direct.open(f"{url}/metrics", timeout=_CLEANUP_SECONDS) as response:
-        for line in response.read().decode().splitlines():
-            if line.startswith("process_resident_memory_bytes "):
-                return float(line.split()[1])
-    raise Fault("could not read process_resident_memory_bytes from the member's /metrics")
+    name = "process_resident_memory_bytes"
+    if line := read_metrics(url, credentials(args), _CLEANUP_SECONDS, f"{name} "):
+        return float(line.split()[1])
+    raise Fault(f"could not read {name} from the member's /metrics")

@@ -5,13 +5,14 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from math import isfinite, nan
+from math import inf, isfinite, nan
 from typing import NamedTuple
 
 import numpy as np
 
+from kvnode.client.reads.metrics_page import percentile
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
-from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, over_rounds
+from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, ServerFigures, over_rounds
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
@@ -84,7 +85,7 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
 
 
 def tables(run: Run) -> list[TextTable]:
-    """Returns the figures, the ratios between targets, and the errors, if there are any."""
+    """Returns the figures, the ratios between targets, the errors, and the servers' figures."""
     figures = []
     compared = []
     errors = []
@@ -121,8 +122,32 @@ def tables(run: Run) -> list[TextTable]:
         ),
         TextTable(ratios_title, ["", "targets", "throughput", "p99"], compared, labels=2),
         TextTable("Errors", ["", "target", "kind", "count"], errors, labels=3),
+        _servers_table(run),
     ]
     return [_without_empty_columns(table) for table in found if table.rows]
+
+
+def _servers_table(run: Run) -> TextTable:
+    rows = []
+    for case in run.cases:
+        for target, measurements in case.measurements.items():
+            place = [title(case), target if len(run.targets) > 1 else ""]
+            for member in sorted({name for one in measurements for name in one.servers}):
+                rounds = [one.servers[member] for one in measurements if member in one.servers]
+                rows.append([*place, member, *_server_cells(rounds)])
+    head = ["", "target", "member", "sync mean", "sync p99", "CPU", "elections"]
+    return TextTable("Servers: syncs of the log in ms, and CPU in cores", head, rows, labels=3)
+
+
+def _server_cells(rounds: Sequence[ServerFigures]) -> list[str]:
+    buckets = Counter[float]()
+    for one in rounds:
+        buckets.update({float(bound): count for bound, count in one.sync_buckets.items()})
+    mean = sum(one.sync_seconds for one in rounds) / (buckets[inf] or nan)
+    p99 = percentile(buckets, 0.99) or nan
+    cores = sum(one.cpu_seconds for one in rounds) / sum(one.seconds for one in rounds)
+    elections = sum(one.elections for one in rounds)
+    return [figure(mean * 1000), figure(p99 * 1000), f"{cores:.2f}", str(elections)]
 
 
 def _figure_cells(total: Figures) -> list[str]:

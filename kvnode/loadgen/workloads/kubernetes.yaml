@@ -27,15 +27,15 @@ nodes: 1000
 clients: 1000
 conns: 8
 duration: 20s
-keys:
-  leases: {count: 1 per node, value_size: 304}
-  nodes: {count: 1 per node, value_size: [8500, 8850]}
-  pods: {count: 5 per node, value_size: [4400, 5600]}
-  deployments: {count: 0.5 per node, value_size: 4850}
-  replicasets: {count: 0.65 per node, value_size: [4450, 4670]}
-  endpointslices: {count: 0.5 per node, value_size: [1750, 2950]}
-  endpoints: {count: 0.5 per node, value_size: [1225, 1615]}
-  events: {count: 20 per node, value_size: [520, 610], leases: 11}
+keys:       # A running cluster updates objects that exist.
+  leases: {count: 1 per node, value_size: 304, preload: true}
+  nodes: {count: 1 per node, value_size: [8500, 8850], preload: true}
+  pods: {count: 5 per node, value_size: [4400, 5600], preload: true}
+  deployments: {count: 0.5 per node, value_size: 4850, preload: true}
+  replicasets: {count: 0.65 per node, value_size: [4450, 4670], preload: true}
+  endpointslices: {count: 0.5 per node, value_size: [1750, 2950], preload: true}
+  endpoints: {count: 0.5 per node, value_size: [1225, 1615], preload: true}
+  events: {count: 20 per node, value_size: [520, 610], leases: 11, preload: true}
   idle: {count: 1, preload: false}
 operations:
   node-lease: {kind: swap, keys: leases, rate: 0.1 per node, distribution: sequential}      # 1,202

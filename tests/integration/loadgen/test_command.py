@@ -11,14 +11,18 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 import zmq
 
-from kvnode import Client, Credentials
+from kvnode import Client, Credentials, __version__
 from kvnode.base.limits import MIB
+from kvnode.loadgen.output.terminal import LiveView
+from tests.integration.loadgen.loads import needs_etcd, url
 from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster, EtcdCluster
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
@@ -97,7 +101,9 @@ def test_targets_alternate_and_runs_can_be_compared(
     assert "missed p50<1us" in said
     said = bench(f"compare {old} {new} --report {tmp_path / 'report.html'}")
     assert "new / old/a" in said and "differs in: keys" in said
-    assert "new / old/a" in (tmp_path / "report.html").read_text()
+    page = (tmp_path / "report.html").read_text()
+    assert page.index("new / old/a") < page.index("sync p99") < page.index('class="chart"')
+    assert f"kvnode {__version__}, 1 member: " in page
     assert json.loads(bench(f"compare {old} -w json")) == json.loads(old.read_text())
 
 
@@ -184,6 +190,42 @@ def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, 
         assert "choose another --prefix" in bench(f"{line} --user bob:secret", 1)
         assert "may not compact" in bench(f"{line} --user bob:secret --prefix /bob/ --compact", 1)
         assert "secret" not in bench(f"{line} --user bob:secret --prefix /bob/ --slo max<1h -wjson")
+
+
+@pytest.mark.slow(seconds=10)
+def test_puts_leave_only_their_own_history(bench: Bench, node: Node, client: Client) -> None:
+    before = client.status()
+    print(bench(f"put --total 6000 --endpoints {node.address}"))
+    after = client.status()
+    assert after.revision - before.revision == 6000 + 1  # one delete removes the keys
+    assert after.db_size_in_use - before.db_size_in_use < 8 * MIB
+
+
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("way", ["native", "etcd"])
+def test_one_endpoint_shows_an_election_on_all_members(
+    bench: Bench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    def move_leader(*_: object) -> None:
+        if cluster.leader() is old:
+            with Client(old.address, timeout=60) as client:
+                client.move_leader(cluster.status(new).header.member_id)
+            for member in cluster.nodes:
+                with Client(member.address, timeout=60) as client:
+                    client.put("seen", "the new leader")
+
+    product = "etcd 3" if needs_etcd(way) else f"kvnode {__version__}"
+    cluster = (EtcdCluster if way == "etcd" else Cluster)(tmp_path)
+    with ExitStack() as stack:
+        stack.callback(cluster.kill)
+        cluster.start()
+        old, new = cluster.leader(), cluster.followers()[0]
+        monkeypatch.setattr(LiveView, "on_samples", move_leader)
+        said = bench(f"put {SMALL} --slo errors<=100% --endpoints {url(new, way)}")
+    print(said)
+    names = re.search(rf"\({product}[\d.]*, 3 members: (\S+), (\S+), (\S+)\)", said).groups()
+    for name in names:
+        assert re.search(rf"put +{name}( +[\d.,]+){{3}} +[1-9]", said)
 
 
 @pytest.mark.slow

@@ -78,7 +78,7 @@ def test_a_list_returns_each_key_once(node: Node) -> None:
 
 def test_the_warm_up_is_not_counted(node: Node, client: Client) -> None:
     before = client.range("any").revision
-    measurement = load(url(node), read_workload("put", preload=False, total=50, warm_up=3600))
+    measurement = load(url(node), read_workload("put", total=50, warm_up=3600))
     assert client.range("any").revision > before + 50
     assert measurement.operations[ALL].count == 0
     assert any("ended during its warm-up" in note for note in measurement.notes)
@@ -97,9 +97,7 @@ def test_a_rate_that_is_out_of_reach_leaves_no_request_uncounted(
     node: Node, warm_up: float
 ) -> None:
     """The million requests of a warm-up are not errors. One client never gets beyond them."""
-    workload = read_workload(
-        "put", preload=False, rate=1e7, duration=0.1, warm_up=warm_up, clients=1
-    )
+    workload = read_workload("put", rate=1e7, duration=0.1, warm_up=warm_up, clients=1)
     figures = load(url(node), workload).operations[ALL]
     unsent = figures.errors["not sent: the load fell behind its rate"]
     assert unsent + (0 if warm_up else figures.count) == 1_000_000
@@ -175,7 +173,7 @@ def test_a_request_that_timed_out_is_in_the_percentiles(node: Node) -> None:
         PrefixSandbox(target := Target("test", [proxy], 60)) as sandbox,
     ):
         sandbox.target = replace(target, timeout=2)
-        figures = sandbox.run(read_workload("put", preload=False, total=3)).operations[ALL]
+        figures = sandbox.run(read_workload("put", total=3)).operations[ALL]
         ended.set()
     assert (figures.count, figures.errors) == (0, {"timed out": 3}) and figures.latency(50) >= 2
 
@@ -189,7 +187,7 @@ def test_kept_keys_serve_the_next_run(node: Node, client: Client) -> None:
     def records(operation: dict[str, Any], **fields: Any) -> Workload:
         return build_workload(
             {
-                "keys": {"a": {"count": 250}},
+                "keys": {"a": {"count": 250, "preload": True}},
                 "operations": {"x": operation},
                 "total": 20,
                 "clients": 1,
@@ -225,7 +223,7 @@ def test_the_generator_says_when_it_was_the_limit(node: Node) -> None:
 @pytest.mark.parametrize("way", ["grpc", "native", ETCD])
 def test_the_load_goes_on_when_the_leader_dies(tmp_path: Path, way: str) -> None:
     cluster = EtcdCluster(tmp_path) if needs_etcd(way) else Cluster(tmp_path)
-    workload = read_workload("put", preload=False, rate=300, total=600, conns=3, streams=3)
+    workload = read_workload("put", rate=300, total=600, conns=3, streams=3)
     try:
         cluster.start()
         leader = cluster.leader()
@@ -297,7 +295,7 @@ def test_a_compaction_with_nothing_to_discard_is_no_error(node: Node) -> None:
 @pytest.mark.parametrize("way", ["grpc", "native"])
 def test_requests_and_watches_leave_a_frozen_member(tmp_path: Path, way: str) -> None:
     cluster = Cluster(tmp_path)
-    workload = read_workload("put", preload=False, rate=100, total=300, conns=3, streams=3)
+    workload = read_workload("put", rate=100, total=300, conns=3, streams=3)
     try:
         cluster.start()
         freeze = Disturbance(
@@ -315,7 +313,7 @@ def test_requests_and_watches_leave_a_frozen_member(tmp_path: Path, way: str) ->
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["grpc", "native"])
 def test_the_load_logs_in_again_when_its_token_ends(tmp_path: Path, way: str) -> None:
-    workload = read_workload("put", preload=False, rate=100, warm_up=0, duration=100)
+    workload = read_workload("put", rate=100, warm_up=0, duration=100)
     with Node(tmp_path) as node, Client(url(node), 60, user="root", password="pw") as client:
         client.user_add("root", "pw")
         client.user_grant_role("root", "root")

@@ -53,7 +53,7 @@ def quota_of(stack: ExitStack, target: Target) -> QuotaShare:
 def test_a_load_stops_before_the_quota(tmp_path: Path, way: str, value_size: int) -> None:
     with server_with_quota(tmp_path, way, 16) as server, Client(url(server), timeout=60) as client:
         with pytest.raises(QuotaError):
-            load(url(server), read_workload("put"))
+            load(url(server), read_workload("put", preload=True))
         for _ in range(3):
             measurement = load(
                 url(server), read_workload("bulk", value_size=value_size, duration=600)

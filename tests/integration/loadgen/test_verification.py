@@ -38,7 +38,7 @@ def workload(names: str, **fields: Any) -> Workload:
             "total": 40,
             "clients": 1,
             "conns": 1,
-            "keys": {"a": {"count": 3, "leases": 1}},
+            "keys": {"a": {"count": 3, "leases": 1, "preload": True}},
             "operations": {name: OPERATIONS[name] for name in names.split() if name != "watch"},
             "watchers": [{"prev_kv": True}] if "watch" in names else [],
             **fields,

@@ -113,3 +113,14 @@ def test_the_ten_hottest_keys_get_the_share_that_ycsb_gives_them(count: int) -> 
 def test_the_seed_decides_the_plan() -> None:
     assert (drawn("ycsb-a") == drawn("ycsb-a")).all()
     assert (drawn("ycsb-a") != drawn("ycsb-a", seed=2)).any()
+
+
+def test_keys_are_written_first_only_if_the_load_needs_them() -> None:
+    def preloaded(name: str, **changes: bool) -> list[str]:
+        return [name for name, keys in read_workload(name, **changes).keys.items() if keys.preload]
+
+    assert not any(map(preloaded, ("put", "txn", "watch", "lease", "bulk")))
+    assert all(map(preloaded, ("range", "list", "ycsb-a", "ycsb-f")))
+    assert preloaded("put", preload=True) and preloaded("watch", prev_kv=True)
+    assert not preloaded("range", preload=False)
+    assert {*read_workload("kubernetes").keys} - {*preloaded("kubernetes")} == {"idle"}

@@ -1,0 +1,57 @@
+"""Reads a member's /metrics. Callers: the console, the load generator, `kvnode check`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from math import inf
+from urllib.parse import urlsplit
+
+from kvnode.base.limits import MIB
+from kvnode.client.credentials import Credentials
+
+_PAGE_BYTES_MAX = 16 * MIB
+
+
+def read_metrics(url: str, credentials: Credentials, timeout: float, *names: str) -> str:
+    """Returns the lines that start with one of `names`. Parsing all would take long.
+
+    url: a client URL. Like the client, this uses no proxy.
+    timeout: how many seconds the member may be silent.
+
+    Errors: OSError. CallerError if the certificates can't be loaded.
+    """
+    connection: HTTPConnection
+    try:
+        parts = urlsplit(url)
+        if parts.scheme == "https":
+            context = credentials.context("http/1.1")
+            connection = HTTPSConnection(parts.netloc, timeout=timeout, context=context)
+        elif parts.scheme == "http":
+            connection = HTTPConnection(parts.netloc, timeout=timeout)
+        else:
+            raise OSError(f"{url} has no /metrics")
+        with closing(connection):
+            connection.request("GET", "/metrics")
+            response = connection.getresponse()
+            page = response.read(_PAGE_BYTES_MAX).decode()
+    except (HTTPException, ValueError) as error:
+        raise OSError(f"{url}/metrics can't be read: {error!r}") from error
+    if response.status != 200:
+        raise OSError(f"{url}/metrics has the HTTP status {response.status}")
+    return "\n".join(line for line in page.splitlines() if line.startswith(names))
+
+
+def percentile(buckets: Counter[float], part: float) -> float | None:
+    """Estimates a percentile in seconds, as Prometheus does. Returns None without samples."""
+    rank = part * buckets[inf]
+    lower = 0.0
+    below = 0
+    for bound, count in sorted(buckets.items()):
+        if count >= rank > 0:
+            share = (rank - below) / (count - below)
+            return lower if bound == inf else lower + (bound - lower) * share
+        lower = bound
+        below = count
+    return None
