@@ -16,7 +16,7 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from os import getpid
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -49,21 +49,28 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.fixture
-def kvnode_node(request: pytest.FixtureRequest) -> Iterator[Node]:
-    """An empty node for one test, or the node of --kvnode-url. It has `url` and `native_url`."""
+def kvnode_node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+    """An empty node for one test, or the node of --kvnode-url. It has `url` and `native_url`.
+
+    It never follows KVNODE_ENDPOINTS. It sets that variable to `url`, for the code under test.
+    """
+    with _chosen_node(request) as node:
+        monkeypatch.setenv("KVNODE_ENDPOINTS", node.url)
+        yield node
+
+
+def _chosen_node(request: pytest.FixtureRequest) -> AbstractContextManager[Node]:
     url = request.config.getoption("--kvnode-url")
     native_url = request.config.getoption("--kvnode-native-url")
     if not url and not native_url:
-        with temporary_node() as node:
-            yield node
-    elif "kvnode_prefix" in request.fixturenames:
-        yield Node(url or native_url, native_url or url)
-    else:
+        return temporary_node()
+    if "kvnode_prefix" not in request.fixturenames:
         pytest.fail(
             "this test expects an empty node, and could change the keys of the running one: "
             "give it the fixture kvnode_prefix, and keep its keys below that prefix",
             pytrace=False,
         )
+    return nullcontext(Node(url or native_url, native_url or url))
 
 
 @pytest.fixture

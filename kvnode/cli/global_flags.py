@@ -289,11 +289,10 @@ def _wants_tls(args: Args) -> bool:
 
 def urls(args: Args, only: str = "") -> list[str]:
     """Returns all endpoints, or those in `only`, each with a scheme."""
-    scheme = "https://" if _wants_tls(args) else "http://"
-    return [
-        url if "://" in url else scheme + url
-        for url in (only.split(",") if only else endpoints(args))
-    ]
+    from kvnode.client.endpoints import with_scheme
+
+    tls = _wants_tls(args)
+    return [with_scheme(url, tls) for url in (only.split(",") if only else endpoints(args))]
 
 
 def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Client:

@@ -29,6 +29,7 @@ from kvnode.client.messages import (
     as_bytes,
     wrong_type,
 )
+from kvnode.client.results import GrantResult, LeaseStatus
 from kvnode.client.shared_docstrings import complete_help
 
 T = TypeVar("T")
@@ -61,7 +62,8 @@ def integer(value: Any, least: int = -1 << 63, most: int = (1 << 63) - 1) -> int
 
 def lease_id(value: Any) -> int:
     """Checks a lease or its ID, and returns the ID."""
-    is_lease = hasattr(type(value), "alive")  # the classes of leases are imported on first use
+    is_kept_alive = hasattr(type(value), "alive")  # those classes are imported on first use
+    is_lease = is_kept_alive or isinstance(value, (GrantResult, LeaseStatus))
     return integer(int(value) if is_lease else value)
 
 

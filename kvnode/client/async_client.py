@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.client.arguments import public
 from kvnode.client.credentials import Credentials, Login, Token
-from kvnode.client.endpoints import parse_endpoints
+from kvnode.client.endpoints import endpoints_in_environment, parse_endpoints
 from kvnode.client.links.link import Link
 from kvnode.client.messages import Data, as_bytes, key_range
 from kvnode.client.operations.auth import AuthOperations
@@ -54,7 +54,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
     @public
     def __init__(
         self,
-        endpoints: str | Sequence[str],
+        endpoints: str | Sequence[str] | None = None,
         timeout: float | None = TIMEOUT_SECONDS,
         *,
         user: str = "",
@@ -70,6 +70,8 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
             first member that responds, and the next one after a failure. "http://HOST:2379" and
             "https://..." use etcd's API, on kvnode or on etcd 3.5 or newer. "tcp://HOST:2382" uses
             kvnode's native protocol, which adds batches and executes writes exactly once.
+            "HOST:2379" means http://, or https:// if `credentials` has a setting for TLS. None
+            reads the variable KVNODE_ENDPOINTS, but no other variable and no context.
         timeout: how many seconds a call may take, including retries. None means no limit.
         user: the user to log in as, if authentication is enabled.
         password: that user's password.
@@ -82,10 +84,12 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
         Errors: CallerError if an endpoint or a CURVE key is not usable, or if a security setting
         can't take effect, such as a CA for tcp://.
         """
-        self.endpoints = parse_endpoints(endpoints)
+        if endpoints is None:
+            endpoints = endpoints_in_environment()
+        self._credentials = credentials or Credentials()
+        self.endpoints = parse_endpoints(endpoints, tls=self._credentials.imply_tls)
         self._timeout = timeout
         self._login = Login(user, password, token)
-        self._credentials = credentials or Credentials()
         for endpoint in self.endpoints:
             self._credentials.require_effect(endpoint.scheme)
         self._credentials.curve_keys()  # reports a bad key early

@@ -21,8 +21,9 @@ from kvnode.client.concurrency.loop_thread import BackgroundLoop
 from kvnode.client.concurrency.resource import AsyncResource, ClientPart
 from kvnode.client.concurrency.threads import job_starter
 from kvnode.client.messages import Condition, Data
+from kvnode.client.misuse import EndlessIterator, WithoutTruth
 from kvnode.client.reads.watch import AsyncWatch
-from kvnode.client.recipes.lease import AsyncLease
+from kvnode.client.recipes.lease import AsyncLease, LeaseHandle
 from kvnode.client.recipes.lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvnode.client.recipes.mirror import AsyncMirror, MirrorView
 from kvnode.client.recipes.registration import AsyncRegistration
@@ -113,7 +114,7 @@ class _OpenResource(_Wrapper[Resource]):
         self.close()
 
 
-class _BlockingIterator(Iterator[T]):
+class _BlockingIterator(EndlessIterator, Iterator[T]):
     """Returns each result of `step`. Unlike a generator, it is usable after an error."""
 
     def __init__(self, owner: _Wrapper[Any], step: Callable[[], Awaitable[T]]) -> None:
@@ -136,7 +137,7 @@ class _BlockingIterator(Iterator[T]):
 
 @public
 @same_help(AsyncWatch)
-class Watch(_OpenResource[AsyncWatch], Iterator[Event]):
+class Watch(_OpenResource[AsyncWatch], EndlessIterator, Iterator[Event]):
     revision = _InnerAttribute[int]("The revision up to which all events have been delivered.")
     connected = _InnerAttribute[bool]("Whether a member is serving the watch now.")
 
@@ -178,7 +179,7 @@ class Mirror(MirrorView, _OpenResource[AsyncMirror]):
 
 
 @same_help(AsyncLease)
-class Lease(_OpenResource[AsyncLease]):
+class Lease(_OpenResource[AsyncLease], LeaseHandle):
     id = _InnerAttribute[int]("The lease's ID.")
     ttl = _InnerAttribute[int]("How many seconds the lease lasts without a renewal.")
     alive = _InnerAttribute[bool]("Whether the lease is certain to exist now.")
@@ -189,14 +190,18 @@ class Lease(_OpenResource[AsyncLease]):
 
 
 @same_help(AsyncRegistration)
-class Registration(_OpenResource[AsyncRegistration]):
+class Registration(_OpenResource[AsyncRegistration], WithoutTruth):
+    _instead_of_truth = AsyncRegistration._instead_of_truth
+
     key = _InnerAttribute[str]("The entry's key, NAME/ADDRESS.")
     registered = _InnerAttribute[bool]("Whether this instance's entry is in the store.")
 
 
 @public
 @same_help(AsyncLock)
-class Lock(_Wrapper[AsyncLock]):
+class Lock(_Wrapper[AsyncLock], WithoutTruth):
+    _instead_of_truth = AsyncLock._instead_of_truth
+
     name = _InnerAttribute[bytes]("The lock's name.")
     key = _InnerAttribute[bytes]("The key that stands for this holder in the store.")
     value = _InnerAttribute[bytes]("The value of that key.")
@@ -250,7 +255,9 @@ class Leadership(Lock):
 
 @public
 @same_help(AsyncElection)
-class Election(_Wrapper[AsyncElection]):
+class Election(_Wrapper[AsyncElection], WithoutTruth):
+    _instead_of_truth = AsyncElection._instead_of_truth
+
     name = _InnerAttribute[bytes]("The election's name.")
 
     @same_help(AsyncElection.lead)

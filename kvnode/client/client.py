@@ -112,7 +112,7 @@ class Client:
     @same_help(AsyncClient.__init__)
     def __init__(
         self,
-        endpoints: str | Sequence[str],
+        endpoints: str | Sequence[str] | None = None,
         timeout: float | None = TIMEOUT_SECONDS,
         *,
         user: str = "",

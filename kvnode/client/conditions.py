@@ -13,16 +13,18 @@ from typing import Any, SupportsInt
 from kvnode.client import messages
 from kvnode.client.arguments import Check, integer, lease_id, public
 from kvnode.client.messages import Condition, Data, Operation, as_bytes, key_range
+from kvnode.client.misuse import WithoutTruth
 
 _OPERANDS: dict[str, Check] = {"value": as_bytes, "lease": lease_id}
 
 
-class KeyProperty:
+class KeyProperty(WithoutTruth):
     """A property of a key. Comparing it with ==, !=, < or > produces a condition.
 
     With `range_end` or `prefix`, the comparison must hold for every existing key in the range.
     """
 
+    _instead_of_truth = "compare it with a value, and pass that condition to a client's txn()"
     __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, target: str, key: Data, range_end: Data, prefix: bool) -> None:

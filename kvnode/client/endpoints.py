@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 from collections.abc import Sequence
@@ -13,6 +14,7 @@ from kvnode.client.arguments import public
 from kvnode.client.concurrency.threads import in_thread
 
 SCHEMES = "tcp", "http", "https"
+VARIABLE = "KVNODE_ENDPOINTS"
 
 
 class Endpoint(NamedTuple):
@@ -33,11 +35,27 @@ class Endpoint(NamedTuple):
         return f"{self.scheme}://{self.authority}"
 
 
-def parse_endpoints(endpoints: str | Sequence[str]) -> list[Endpoint]:
-    """Parses a list of URLs, or a string of comma-separated URLs. Errors: CallerError."""
+def endpoints_in_environment() -> str:
+    """Returns the value of VARIABLE. Errors: CallerError, as a default could be the wrong store."""
+    if text := os.getenv(VARIABLE):
+        return text
+    raise CallerError(f'no endpoint given: pass one such as "localhost:2379", or set {VARIABLE}')
+
+
+def with_scheme(address: str, tls: bool) -> str:
+    """Returns the URL for an address. HOST:PORT means etcd's API."""
+    scheme = "https" if tls else "http"
+    return address if "://" in address else f"{scheme}://{address}"
+
+
+def parse_endpoints(endpoints: str | Sequence[str], tls: bool = False) -> list[Endpoint]:
+    """Parses a list of addresses, or a string with commas between them. Errors: CallerError.
+
+    tls: an address without a scheme gets https:// instead of http://.
+    """
     texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     refuse_logins(texts)
-    found = [_parse(text.strip()) for text in texts if text.strip()]
+    found = [_parse(with_scheme(text.strip(), tls)) for text in texts if text.strip()]
     if not found:
         raise CallerError(
             "no endpoint given: use http://HOST:2379 (etcd's API) or tcp://HOST:2382 (kvnode's)"
@@ -57,8 +75,8 @@ def refuse_logins(urls: Sequence[str]) -> None:
 
 
 def _parse(text: str) -> Endpoint:
-    scheme, separator, rest = text.partition("://")
-    if not separator or scheme not in SCHEMES:
+    scheme, _, rest = text.partition("://")
+    if scheme not in SCHEMES:
         raise CallerError(
             f'endpoint "{text}" is neither tcp://HOST:PORT (kvnode\'s native port is 2382) nor '
             "https://HOST:PORT or http://HOST:PORT (etcd's API, 2379)"

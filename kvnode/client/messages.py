@@ -17,6 +17,7 @@ from typing import NamedTuple, SupportsInt
 from kvnode._core.codec import messages as codec
 from kvnode.base.text.times import When, as_time, to_ms
 from kvnode.base.wire import protos
+from kvnode.client.misuse import WithoutTruth
 
 Data = bytes | bytearray | memoryview | str
 
@@ -31,19 +32,19 @@ _OP_DELETE_RANGE = protos.RequestOp.numbers["request_delete_range"]
 _OP_TXN = protos.RequestOp.numbers["request_txn"]
 
 
-class Condition(bytes):
+class Condition(WithoutTruth, bytes):
     """An encoded comparison, which the server evaluates in a transaction."""
 
-    def __bool__(self) -> bool:
-        # Otherwise `a and b` would silently drop the condition `a`.
-        raise TypeError(
-            "only the server can evaluate a condition: pass each one to txn() as an "
-            "argument of its own, without `and`, `or`, `not` or `if`"
-        )
+    _instead_of_truth = (
+        "only the server can evaluate a condition, so pass each one to txn() as an "
+        "argument of its own, without `and`, `or`, `not` or `if`"
+    )
 
 
-class Operation(bytes):
+class Operation(WithoutTruth, bytes):
     """An encoded request inside a transaction."""
+
+    _instead_of_truth = "it has not been executed, so pass it to a client's txn()"
 
 
 class RangeGuard(NamedTuple):

@@ -10,6 +10,7 @@ those that the class lists in `numbers`. `Unsigned` is a uint64, a Literal is an
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, ClassVar, Literal, Self, dataclass_transform
 
@@ -18,6 +19,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.text.times import from_ms
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
+from kvnode.client.messages import Data, as_bytes
+from kvnode.client.misuse import refuse_plain_value
 
 Unsigned = int
 
@@ -49,7 +52,10 @@ class _Slots(type):
 
 @dataclass_transform(kw_only_default=True)
 class Result(metaclass=_Slots):
-    """The base class of results, which compare and print by their fields."""
+    """The base class of results, which compare and print by their fields.
+
+    A result that answers a question, or lists things, defines its truth. The others are true.
+    """
 
     _types: ClassVar[dict[str, str]]
     _message_type: ClassVar[MessageType]
@@ -72,6 +78,7 @@ class Result(metaclass=_Slots):
 
     def __eq__(self, other: object) -> bool:
         if type(other) is not type(self):
+            refuse_plain_value(self, other, f"one of its fields ({', '.join(self._types)})")
             return NotImplemented
         return all(getattr(self, name) == getattr(other, name) for name in self._types)
 
@@ -144,12 +151,34 @@ class RangeResult(Response, numbers={"revision_at": protos.RangeResponse.numbers
     """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short.
 
     After a read at a time, `revision_at` is the revision that was read. Otherwise it is 0.
+    Truth, `len`, `for` and `in` refer to `kvs`. `in` looks for a key, as bytes or str.
     """
 
     kvs: list[KeyValue]
     more: bool
     count: int
     revision_at: int
+
+    def __len__(self) -> int:
+        return len(self.kvs)
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        return iter(self.kvs)
+
+    def __contains__(self, key: Data | KeyValue) -> bool:
+        if isinstance(key, KeyValue):
+            return key in iter(self)
+        return as_bytes(key) in (kv.key for kv in self)
+
+
+class CountResult(RangeResult, numbers=RangeResult._message_type.numbers):
+    """The result of `count_only`. Truth and `len` refer to `count`, because `kvs` is empty."""
+
+    def __len__(self) -> int:
+        return self.count
+
+    def __iter__(self) -> Iterator[KeyValue]:
+        raise TypeError("a read with count_only=True has no keys: use keys_only=True")
 
 
 class RevisionAtResult(Response):
@@ -197,12 +226,20 @@ class DeleteResult(Response):
     deleted: int
     prev_kvs: list[KeyValue]
 
+    def __bool__(self) -> bool:
+        """Whether a key was deleted."""
+        return self.deleted > 0
+
 
 class TxnResult(Response):
     """`succeeded` is set if all conditions held. Each executed operation has a response."""
 
     succeeded: bool
     responses: list[OperationResult]
+
+    def __bool__(self) -> bool:
+        """Whether all conditions held."""
+        return self.succeeded
 
 
 OperationResult = RangeResult | PutResult | DeleteResult | TxnResult
@@ -226,6 +263,10 @@ class BatchResult(Response):
     first_revision: int
     last_revision: int
     applied: Unsigned
+
+    def __bool__(self) -> bool:
+        """Whether no item was refused."""
+        return not self.refused
 
 
 class RangePart(Result):
@@ -272,6 +313,9 @@ class GrantResult(Response):
     ttl: int
     error: str
 
+    def __int__(self) -> int:
+        return self.id
+
 
 class RevokeResult(Response):
     """The lease has ended and its keys are deleted."""
@@ -283,6 +327,10 @@ class KeepAliveResult(Response):
     id: int
     ttl: int
 
+    def __bool__(self) -> bool:
+        """Whether the lease was renewed."""
+        return self.ttl > 0
+
 
 class TimeToLiveResult(Response):
     """`ttl` is the seconds left, or -1 if the lease is gone. `keys` is filled if requested."""
@@ -292,17 +340,28 @@ class TimeToLiveResult(Response):
     granted_ttl: int
     keys: list[bytes]
 
+    def __bool__(self) -> bool:
+        """Whether the lease exists."""
+        return self.ttl >= 0
+
 
 class LeaseStatus(Result):
     """The ID of a lease."""
 
     id: int
 
+    def __int__(self) -> int:
+        return self.id
+
 
 class LeasesResult(Response):
     """All leases."""
 
     leases: list[LeaseStatus]
+
+    def __bool__(self) -> bool:
+        """Whether there is a lease."""
+        return bool(self.leases)
 
 
 # --- members --------------------------------------------------------------------------------------
@@ -344,12 +403,20 @@ class AlarmResult(Response):
 
     alarms: list[Alarm]
 
+    def __bool__(self) -> bool:
+        """Whether there is an alarm."""
+        return bool(self.alarms)
+
 
 class DowngradeInfo(Result):
     """The state of a cluster downgrade."""
 
     enabled: bool
     target_version: str
+
+    def __bool__(self) -> bool:
+        """Whether a downgrade is in progress."""
+        return self.enabled
 
 
 class StatusResult(
@@ -393,6 +460,10 @@ class EndSessionsResult(Response):
     """The number of sessions that were ended."""
 
     ended: int
+
+    def __bool__(self) -> bool:
+        """Whether a session was ended."""
+        return self.ended > 0
 
 
 class HashResult(Response):
@@ -458,6 +529,10 @@ class AuthStatusResult(Response):
     enabled: bool
     auth_revision: Unsigned
 
+    def __bool__(self) -> bool:
+        """Whether authentication is on."""
+        return self.enabled
+
 
 class AuthenticateResult(Response):
     """A token."""
@@ -475,6 +550,10 @@ class UsersResult(Response):
     """All users' names."""
 
     users: list[str]
+
+    def __bool__(self) -> bool:
+        """Whether there is a user."""
+        return bool(self.users)
 
 
 class Permission(Result):
@@ -495,6 +574,10 @@ class RolesResult(Response):
     """All roles' names."""
 
     roles: list[str]
+
+    def __bool__(self) -> bool:
+        """Whether there is a role."""
+        return bool(self.roles)
 
 
 RESULTS: dict[int, type[Response]] = {

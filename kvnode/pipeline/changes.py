@@ -54,6 +54,10 @@ class Summary:
         """The number of all changes."""
         return self.added + self.changed + self.deleted
 
+    def __bool__(self) -> bool:
+        """Whether there is a change."""
+        return self.total > 0
+
 
 @dataclass(kw_only=True)
 class Result(Summary):

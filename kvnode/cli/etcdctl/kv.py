@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 import sys
 import time
+from functools import partial
 from typing import Any
 
-from kvnode.base.codes import Kind
 from kvnode.cli import message_flag
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
@@ -19,7 +19,7 @@ from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.terminal_notes import note_if_folder, note_undo, warn_if_dropped
 from kvnode.client import messages
 from kvnode.client.client import Client
-from kvnode.client.results import DeleteResult, PutResult, RangeResult
+from kvnode.client.results import RangeResult
 
 _PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
@@ -186,6 +186,7 @@ def is_serializable(word: str) -> bool:
         default="0",
     ),
     switch("prev-kv", "Also print the key with its previous value"),
+    number("ttl", "Delete the key after this many seconds", default=None, least=1),
     message_flag.MESSAGE,
 )
 def put(args: Args) -> None:
@@ -197,21 +198,24 @@ def put(args: Args) -> None:
     # Store a file, and say why
     kvnode put config/app.yaml -m "Raise the pool size" < app.yaml
 
+    # Write a key that expires in five minutes
+    kvnode put maintenance on --ttl 300
+
     # Write a value that starts with a dash
     kvnode put -- offset -1
 
-    Without VALUE, it reads the value from standard input. For a key that expires, see `kvnode lease
-    grant --help`.
+    Without VALUE, it reads the value from standard input. --ttl gives the key a lease of its own.
+    For keys that expire together, see `kvnode lease grant --help`.
     """
     from_stdin = len(args.positional) == 1 and not args.ignore_value
     options = _put_options(args, sys.stdin.buffer.read() if from_stdin else b"")
+    if args.ttl and (options["lease"] or args.ignore_lease):
+        raise Fault(
+            "--ttl gives the key a new lease, so it excludes --lease and --ignore-lease", EXIT_ARGS
+        )
     out = output(args, unsupported=["table"])
     with connect(args) as client:
-        response = message_flag.write(
-            args.message,
-            lambda: message_flag.put(client, args.message, **options),
-            lambda: PutResult.decode(client.call(Kind.PUT, messages.put_request(**options))),
-        )
+        response = message_flag.write(args.message, partial(client.put, ttl=args.ttl, **options))
         out.show(response, out.put)
 
 
@@ -274,14 +278,9 @@ def delete(args: Args) -> None:
     `kvnode revert` that brings the keys back. Otherwise `kvnode history` shows the revision.
     """
     options = _del_options(args)
-    body = messages.delete_range_request(**options)
     out = output(args, unsupported=["table"])
     with connect(args) as client:
-        response = message_flag.write(
-            args.message,
-            lambda: message_flag.delete(client, args.message, **options),
-            lambda: DeleteResult.decode(client.call(Kind.DELETE_RANGE, body)),
-        )
+        response = message_flag.write(args.message, partial(client.delete, **options))
         out.show(response, out.delete)
         if response.deleted:
             note_undo(args, client, options["key"], options["range_end"], response)

@@ -148,6 +148,9 @@ def parse_request(line: str) -> bytes:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, str(error)) from None
     if getattr(args, "message", ""):
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, "a transaction can't have -m")
+    if getattr(args, "ttl", None):
+        hint = "a transaction can't have --ttl: use --lease with an ID from `kvnode lease grant 60`"
+        raise Fault(f"invalid txn request: {line}", EXIT_INPUT, hint)
     return op(body(args))
 
 

@@ -181,6 +181,7 @@ _LABELS = {
         "lease": "Lease",
     },
     "RangeResult": {"kvs": "", "more": "More", "count": "Count"},
+    "CountResult": {"more": "More", "count": "Count"},
     "PutResult": {"prev_kv": "Prev"},
     "DeleteResult": {"deleted": "Deleted", "prev_kvs": "Prev"},
     "TxnResult": {"succeeded": "Succeeded", "responses": ""},
@@ -254,8 +255,8 @@ def show_endpoint(url: str, response: Any, as_hex: bool) -> None:
         fields(
             Errors=f"[{' '.join(response.errors)}]",
             Endpoint=quote(url),
-            DowngradeTargetVersion=quote(info.target_version if info else ""),
-            DowngradeEnabled=bool(info and info.enabled),
+            DowngradeTargetVersion=quote("" if info is None else info.target_version),
+            DowngradeEnabled=bool(info),
         )
     else:
         fields(Endpoint=quote(url), Hash=response.hash, HashRevision=response.hash_revision)

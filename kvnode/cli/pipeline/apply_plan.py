@@ -54,7 +54,7 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
     finally:
         signal.signal(signal.SIGTERM, handler)
         result = plan.result
-        if result and (succeeded or result.total or result.unknown):
+        if result is not None and (succeeded or result.total or result.unknown):
             undo = undo_command(
                 args, result.revisions, result.prefix, result.digest, atomic=not args.no_atomic
             )

@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from typing import Any, Protocol, SupportsInt, cast
+from typing import Any, SupportsInt
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import AppliedError, LockLostError
 from kvnode.base.text.times import When
 from kvnode.base.wire import protos
 from kvnode.client import messages
 from kvnode.client.arguments import public
-from kvnode.client.links.link import conditions_held
-from kvnode.client.messages import Condition, Data, Operation, RangeGuard, key_range
+from kvnode.client.messages import Condition, Data, Operation, RangeGuard, as_bytes, key_range
 from kvnode.client.operations.sender import RequestSender
+from kvnode.client.operations.single_write import Guard, PutFields, SingleWrite
 from kvnode.client.reads.revision_lookup import times_unknown
 from kvnode.client.results import (
     BatchResult,
     CompactResult,
+    CountResult,
     DeleteResult,
     Event,
     KeyValue,
-    OperationResult,
     PutResult,
     RangePart,
     RangeResult,
@@ -29,19 +28,9 @@ from kvnode.client.results import (
 )
 
 
-class Guard(Protocol):
-    """A lock, or the leadership in an election."""
-
-    @property
-    def name(self) -> bytes: ...
-
-    @property
-    def condition(self) -> bytes: ...
-
-
-def _decode_range(revision: When, response: bytes) -> RangeResult:
+def _decode_range(revision: When, response: bytes, count_only: bool = False) -> RangeResult:
     """Decodes a RangeResponse. etcd ignores a time, and its current state must not pass for it."""
-    result = RangeResult.decode(response)
+    result = (CountResult if count_only else RangeResult).decode(response)
     if not (isinstance(revision, int) or result.revision_at):
         raise times_unknown()
     return result
@@ -56,6 +45,8 @@ class KeyOperations(RequestSender):
         key: Data,
         value: Data = b"",
         *,
+        ttl: int | None = None,
+        message: str = "",
         lease: SupportsInt = 0,
         prev_kv: bool = False,
         ignore_value: bool = False,
@@ -66,18 +57,19 @@ class KeyOperations(RequestSender):
         """Writes a key.
 
         Durability: when this returns, the write is on disk on a quorum, and later reads see it.
+
+        ttl: the key is deleted after this many seconds, unless it is written again. It gets a lease
+            of its own, which nobody renews. By default, the shortest lease lasts 2 seconds.
+        message: why the change is made, in at most 1,024 bytes, for the revision's stamp. Needs
+            kvnode. With `prev_kv`, `guard` or an `ignore_` option, it needs read permission too.
         """
-        body = messages.put_request(
-            key,
-            value,
-            lease=int(lease),
-            prev_kv=prev_kv,
-            ignore_value=ignore_value,
-            ignore_lease=ignore_lease,
+        put = PutFields(
+            as_bytes(key), as_bytes(value), int(lease), prev_kv, ignore_value, ignore_lease
         )
-        if guard is not None:
-            return cast(PutResult, await self._guarded(guard, messages.op_put(body), timeout))
-        return PutResult.decode(await self._call(Kind.PUT, body, timeout))
+        write = self._single_write(guard, timeout)
+        if ttl is None:
+            return await write.put(put, message)
+        return await write.put_with_ttl(put, message, ttl)
 
     async def get(
         self,
@@ -142,7 +134,7 @@ class KeyOperations(RequestSender):
             min_create_revision=await self._first_revision(min_create_revision, timeout),
             max_create_revision=await self._last_revision(max_create_revision, timeout),
         )
-        return _decode_range(revision, await self._call(Kind.RANGE, body, timeout))
+        return _decode_range(revision, await self._call(Kind.RANGE, body, timeout), count_only)
 
     async def range_stream(
         self,
@@ -193,18 +185,18 @@ class KeyOperations(RequestSender):
         range_end: Data = b"",
         *,
         prefix: bool = False,
+        message: str = "",
         prev_kv: bool = False,
         guard: Guard | None = None,
         timeout: float | None = None,
     ) -> DeleteResult:
-        """Deletes a key or a range."""
+        """Deletes a key or a range. The result is true if a key was deleted.
+
+        message: why the change is made, in at most 1,024 bytes, for the revision's stamp. Needs
+            kvnode and read permission. Above 100,000 keys or 32 MiB, it raises CallerError.
+        """
         key, range_end = key_range(key, range_end, prefix)
-        body = messages.delete_range_request(key, range_end, prev_kv=prev_kv)
-        if guard is not None:
-            return cast(
-                DeleteResult, await self._guarded(guard, messages.op_delete_range(body), timeout)
-            )
-        return DeleteResult.decode(await self._call(Kind.DELETE_RANGE, body, timeout))
+        return await self._single_write(guard, timeout).delete(key, range_end, prev_kv, message)
 
     async def txn(
         self,
@@ -219,11 +211,10 @@ class KeyOperations(RequestSender):
             client.txn(version("a") == 0, then=[put("a", "1")], otherwise=[get("a")])
 
         Build the conditions and operations with the functions in `kvnode`, such as those above.
+        The result is true if all conditions held.
         """
         body = messages.txn_request(conditions, then, otherwise)
-        if guard is not None:
-            return cast(TxnResult, await self._guarded(guard, messages.op_txn(body), timeout))
-        return TxnResult.decode(await self._call(Kind.TXN, body, timeout))
+        return await self._single_write(guard, timeout).txn(body)
 
     async def compact(
         self, revision: When, *, physical: bool = False, timeout: float | None = None
@@ -320,19 +311,5 @@ class KeyOperations(RequestSender):
         async for events in replay(self._link, key, range_end, start, stamps, self._timeout):
             yield events
 
-    async def _guarded(
-        self, guard: Guard, operation: bytes, timeout: float | None
-    ) -> OperationResult:
-        """Executes one operation only if a lock is held, and returns its result."""
-        body = messages.txn_request([guard.condition], [operation])
-        try:
-            response = TxnResult.decode(await self._call(Kind.TXN, body, timeout))
-        except AppliedError as applied:  # its `succeeded` is about the guard, not the operation
-            if conditions_held(applied):
-                raise AppliedError(applied.revision) from None
-            raise LockLostError(guard.name) from None
-        if not response.succeeded:
-            raise LockLostError(guard.name)
-        result = response.responses[0]
-        result.header = response.header
-        return result
+    def _single_write(self, guard: Guard | None, timeout: float | None) -> SingleWrite:
+        return SingleWrite(self._link, self._timeout if timeout is None else timeout, guard)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import SupportsInt
 
 from kvnode.base.codes import Kind
+from kvnode.base.errors import UncertainError
 from kvnode.base.wire import protos
 from kvnode.client.arguments import public
+from kvnode.client.links.link import Link, not_done
 from kvnode.client.operations.sender import RequestSender
 from kvnode.client.results import (
     GrantResult,
@@ -15,6 +17,19 @@ from kvnode.client.results import (
     RevokeResult,
     TimeToLiveResult,
 )
+
+
+async def grant_new_lease(link: Link, ttl: int, timeout: float | None, failure: str) -> GrantResult:
+    """Grants a lease as the first step of something else. `failure` says that this was not done.
+
+    A lease whose response is lost has no keys, and simply expires. So no outcome is unknown.
+    """
+    link.check_open()
+    body = protos.LeaseGrantRequest.encode(TTL=ttl)
+    try:
+        return GrantResult.decode(await link.call(Kind.LEASE_GRANT, body, timeout, repeats=True))
+    except UncertainError as error:
+        raise not_done(failure, error) from error
 
 
 @public

@@ -16,11 +16,13 @@ from contextlib import suppress
 from typing import Any, Self
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.errors import CallerError, PeerError, RequestError, UncertainError
+from kvnode.base.errors import CallerError, PeerError, RequestError
 from kvnode.base.wire import protos
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.resource import AsyncResource
-from kvnode.client.links.link import Link, not_done
+from kvnode.client.links.link import Link
+from kvnode.client.misuse import WithoutTruth, refuse_plain_value
+from kvnode.client.operations.leases import grant_new_lease
 
 RENEWALS = 3
 """Renewals per TTL, so that two of them may fail."""
@@ -28,8 +30,20 @@ PAUSE_SECONDS_MAX = 1.0
 """A failed renewal is retried at most this long after it started."""
 
 
+class LeaseHandle(WithoutTruth):
+    """What a lease refuses, with and without asyncio: `if lease` and `kv.lease == lease`."""
+
+    _instead_of_truth = "test `alive`, or `is None`"
+
+    def __eq__(self, other: object) -> bool:
+        refuse_plain_value(self, other, "its `id`")
+        return NotImplemented
+
+    __hash__ = object.__hash__
+
+
 @public
-class AsyncLease(AsyncResource):
+class AsyncLease(AsyncResource, LeaseHandle):
     """A lease that is kept alive until it is closed.
 
     Closing revokes a lease that this object created, which deletes its keys. If the object was
@@ -81,14 +95,9 @@ class AsyncLease(AsyncResource):
             if self.lost:
                 raise RequestError(Code.LEASE_NOT_FOUND)
         else:
-            body = protos.LeaseGrantRequest.encode(TTL=self.ttl)
-            # A lease whose response is lost has no keys, and simply expires.
-            try:
-                granted = await self._link.request(
-                    Kind.LEASE_GRANT, body, self._timeout, repeats=True
-                )
-            except UncertainError as error:
-                raise not_done("the lease was not opened", error) from error
+            granted = await grant_new_lease(
+                self._link, self.ttl, self._timeout, "the lease was not opened"
+            )
             self.id = granted.id
             self._on_renewed(started, granted.ttl)
         self._task = self._link.spawn(self._keep_alive())

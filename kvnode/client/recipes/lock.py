@@ -44,6 +44,7 @@ from kvnode.client.messages import (
     range_request,
     txn_request,
 )
+from kvnode.client.misuse import WithoutTruth
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
 from kvnode.client.recipes.lease import AsyncLease
 from kvnode.client.results import KeyValue, RangeResult, TxnResult
@@ -55,7 +56,7 @@ PAUSE_SECONDS = 1.0
 
 
 @public
-class AsyncLock(ClientPart):
+class AsyncLock(ClientPart, WithoutTruth):
     """A lock that one program holds at a time.
 
     Tasks or threads that share this object also exclude each other. Pass it as `guard` to writes
@@ -66,6 +67,8 @@ class AsyncLock(ClientPart):
     revision: the revision that created that key, or 0 if the lock is not held. Each new holder has
         a higher one.
     """
+
+    _instead_of_truth = "test `held`, the result of `acquire()`, or `is None`"
 
     def __init__(
         self,
@@ -338,8 +341,10 @@ def oldest_request(name: bytes) -> bytes:
 
 
 @public
-class AsyncElection(ClientPart):
+class AsyncElection(ClientPart, WithoutTruth):
     """An election that a program can observe or run in."""
+
+    _instead_of_truth = "test the result of `leader()`, or `is None`"
 
     def __init__(self, watches: WatchStream, name: Data, ttl: int) -> None:
         self.name = as_bytes(name)

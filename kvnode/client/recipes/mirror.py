@@ -18,21 +18,23 @@ import asyncio
 import logging
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator, ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar, overload
 from weakref import WeakSet
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import CompactedError, StoreReplacedError, UnavailableError
+from kvnode.base.errors import CallerError, CompactedError, StoreReplacedError, UnavailableError
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.concurrency.threads import in_thread
-from kvnode.client.messages import Data, as_bytes, prefix_range, range_request
+from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range, range_request
 from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
+from kvnode.client.recipes.bytes_dict import BytesDict
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
+from kvnode.client.recipes.nested_data import LIST_FORMS, nest, text_fault, tree_faults
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000
@@ -57,6 +59,12 @@ class MirrorView(Mapping[Data, bytes]):
     def _source(self) -> AsyncMirror:
         raise NotImplementedError
 
+    def _loaded(self) -> AsyncMirror:
+        source = self._source()
+        if not source._revision:
+            raise CallerError("the mirror is not open yet: use `await` or `async with` on it")
+        return source
+
     @property
     def revision(self) -> int:
         """The revision of the last change that was applied."""
@@ -79,7 +87,7 @@ class MirrorView(Mapping[Data, bytes]):
         return max(0.0, time.time() - self._source()._current_at) if self.stale else 0.0
 
     def __getitem__(self, key: Data) -> bytes:
-        kv = self._source()._kvs.get(as_bytes(key))
+        kv = self._loaded()._kvs.get(as_bytes(key))
         if kv is None:
             raise KeyError(key)
         return kv.value
@@ -96,7 +104,7 @@ class MirrorView(Mapping[Data, bytes]):
 
         Errors: TypeError for a key of another type.
         """
-        kv = self._source()._kvs.get(as_bytes(key))
+        kv = self._loaded()._kvs.get(as_bytes(key))
         return default if kv is None else kv.value
 
     @public
@@ -105,17 +113,45 @@ class MirrorView(Mapping[Data, bytes]):
 
         Errors: TypeError for a key of another type.
         """
-        return self._source()._kvs.get(as_bytes(key))
+        return self._loaded()._kvs.get(as_bytes(key))
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.copy())
 
     def __len__(self) -> int:
-        return self._source()._count
+        return self._loaded()._count
 
-    def copy(self) -> dict[bytes, bytes]:
-        """Returns all keys and values as of one revision. Errors: none."""
-        return {key: kv.value for key, kv in self._source()._kvs.copy().items() if kv is not None}
+    def __eq__(self, other: object) -> bool:
+        return self.copy() == other
+
+    def copy(self) -> BytesDict:
+        """Returns all keys and values as of one revision. A str finds them too. Errors: none."""
+        kvs = self._loaded()._kvs.copy()
+        return BytesDict({key: kv.value for key, kv in kvs.items() if kv is not None})
+
+    @public
+    def nested(self, *, lists: str = "json") -> dict[str, Any]:
+        """Returns the keys of one revision as nested data, as `kvnode export --format json` does.
+
+        Below /shop/, the key /shop/db/port with the value 5432 gives {"db": {"port": 5432}}.
+        Plain numbers, true, false, null and imported lists get their types. The rest is str.
+        Unlike an export, it includes the keys that have a lease.
+
+        lists: how the keys hold lists, as at the import: "json", "numbered" or "padded".
+
+        Errors: ValueError if a key is also a folder, or if a key or its value is not UTF-8.
+        """
+        if lists not in LIST_FORMS:
+            raise ValueError(f"lists must be one of {', '.join(LIST_FORMS)}, not {lists!r}")
+        folder = self._source()._folder
+        pairs = sorted((key, value) for key, value in self.items() if key.startswith(folder))
+        if faults := tree_faults(pairs, folder, text_fault):
+            raise ValueError("\n".join(["these keys can't be nested", *faults]))
+        return nest(pairs, folder, lists)
+
+    def keys(self) -> KeysView[bytes]:
+        """Returns all keys as of one revision. Errors: none."""
+        return self.copy().keys()
 
     def items(self) -> ItemsView[bytes, bytes]:
         """Returns all (key, value) pairs as of one revision. Errors: none."""
@@ -138,6 +174,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._revision = 0
         self._kvs: dict[bytes, KeyValue | None] = {}  # None marks a key that is being deleted
         self._count = 0
+        self._folder = as_folder(prefix)
         self._readers: WeakSet[AsyncChanges] = WeakSet()
         self._link = watches.link
         self._watches = watches

@@ -25,6 +25,7 @@ from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.conditions import get, mod_revision, put
 from kvnode.client.links.link import Link
 from kvnode.client.messages import txn_request
+from kvnode.client.misuse import WithoutTruth
 from kvnode.client.recipes.health_checks import HealthCheck
 from kvnode.client.recipes.lease import AsyncLease
 
@@ -58,7 +59,7 @@ def entry_for(name: str, address: str, dns: str, dns_path: str, ttl: int) -> dic
 
 
 @public
-class AsyncRegistration(AsyncResource):
+class AsyncRegistration(AsyncResource, WithoutTruth):
     """A service's entry, which exists while its check passes. Closing removes it.
 
     It returns by itself after an outage, or if someone deletes it. The logger "kvnode" reports each
@@ -66,6 +67,8 @@ class AsyncRegistration(AsyncResource):
 
     key: the entry's key, NAME/ADDRESS.
     """
+
+    _instead_of_truth = "test `registered`, or `is None`"
 
     def __init__(
         self,

@@ -61,12 +61,6 @@ class List(Map):
     __slots__ = ()
 
 
-def item_names(count: int, lists: str | None) -> list[str]:
-    """Returns the names of a list's items in keys. Padded numbers sort as the items do."""
-    width = len(str(count - 1)) if lists == "padded" else 0
-    return [str(number).zfill(width) for number in range(count)]
-
-
 def unquoted(text: str) -> UnquotedValue | str:
     """Types a value as YAML 1.2 does. But 0123 stays a string, because parsers disagree on it."""
     if text in _WORDS:

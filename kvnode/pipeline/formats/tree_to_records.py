@@ -10,7 +10,8 @@ from typing import Any
 
 import msgspec
 
-from kvnode.pipeline.formats.tree import Entry, List, Map, UnquotedValue, item_names, plain
+from kvnode.client.recipes.nested_data import item_names
+from kvnode.pipeline.formats.tree import Entry, List, Map, UnquotedValue, plain
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import Shape
 

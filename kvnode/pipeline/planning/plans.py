@@ -281,6 +281,10 @@ class Plan:
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
 
+    def __bool__(self) -> bool:
+        """Whether it would change a key."""
+        return bool(self.summary)
+
     @property
     def is_empty(self) -> bool:
         """Whether the source has no key, and nothing would be deleted."""

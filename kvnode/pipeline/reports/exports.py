@@ -8,7 +8,7 @@ Only env and properties change names, into those that programs expect.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -20,12 +20,13 @@ from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
-from kvnode.pipeline.errors import OptionError, PipelineError
+from kvnode.client.recipes.nested_data import LIST_FORMS, FaultOf, text_fault, tree_faults
+from kvnode.pipeline.errors import OptionError, PipelineError, one_line
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.assignments import encode_env, encode_properties
 from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.formats.jsonl import encode_line
-from kvnode.pipeline.keys import Exclusions, key_below, printable
+from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
@@ -36,8 +37,6 @@ from kvnode.pipeline.source.kinds import Store, read_store
 from kvnode.pipeline.spool import Spool
 
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
-_DEPTH_MAX = 100
-_FAULTS_MAX = 20
 _FILE_NAME_BYTES_MAX = 255
 
 
@@ -82,7 +81,7 @@ def export(
     read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
     contents = collector.finish()
     if format in ("yaml", "json", "files"):
-        _check_tree(contents.records, prefix, _file_fault if format == "files" else _text_fault)
+        _check_tree(contents.records, prefix, _file_fault if format == "files" else text_fault)
     records = _with_progress(contents.records, progress)
     if format == "files":
         _write_folder(records, prefix, path)
@@ -98,7 +97,7 @@ def export(
 def _check_options(path: str, format: str, lists: str) -> None:
     if format not in FORMATS:
         raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
-    if lists not in ("json", "numbered", "padded"):
+    if lists not in LIST_FORMS:
         raise OptionError("--lists must be json, numbered or padded")
     if format == "files" and (not path or (os.path.exists(path) and names_in(path))):
         raise OptionError("--format files needs a new or empty folder as its --output")
@@ -126,43 +125,11 @@ def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Recor
         progress("exporting", done, records.item_count)
 
 
-def _check_tree(
-    records: Iterable[Record], prefix: bytes, fault_of: Callable[[bytes, bytes], str]
-) -> None:
+def _check_tree(records: Iterable[Record], prefix: bytes, fault_of: FaultOf) -> None:
     """Raises PipelineError if a tree of names cannot hold these sorted records."""
-    faults: list[str] = []
-    shorter: list[bytes] = []  # the earlier keys that the current key starts with
-    for record in records:
-        key = record.key
-        name = key.removeprefix(prefix)
-        shorter = [other for other in shorter if key.startswith(other)]
-        parents = [other for other in shorter if key.startswith(other + b"/")]
-        if parents:
-            fault = f"{printable(parents[0])} has a value, so it cannot also be a folder"
-        elif not name or key_below(prefix, name) != key:
-            fault = "the name after the prefix is empty"
-        elif name.count(b"/") > _DEPTH_MAX:
-            fault = f"it is nested deeper than {_DEPTH_MAX}"
-        else:
-            fault = fault_of(name, record.value)
-        if fault and len(faults) == _FAULTS_MAX:
-            faults.append("... and more")
-            break
-        if fault:
-            faults.append(f"the key {printable(key)}: {fault}")
-        shorter.append(key)
-    if faults:
+    if faults := tree_faults(((one.key, one.value) for one in records), prefix, fault_of):
         heading = "this format cannot hold these keys; export JSONL, or --exclude them"
-        raise PipelineError("\n".join([heading, *faults]))
-
-
-def _text_fault(name: bytes, value: bytes) -> str:
-    try:
-        name.decode()
-        value.decode()
-    except UnicodeDecodeError:
-        return "the key or its value is not UTF-8"
-    return ""
+        raise PipelineError("\n".join([heading, *map(one_line, faults)]))
 
 
 def _file_fault(name: bytes, value: bytes) -> str:

@@ -51,6 +51,10 @@ class History:
     gaps: list[Gap] = field(default_factory=list)
     """What an archive lacks of the period, also before its beginning and after its end."""
 
+    def __bool__(self) -> bool:
+        """Whether a revision was found."""
+        return bool(self.revisions)
+
 
 @dataclass
 class _Selection:

@@ -114,6 +114,9 @@ MISTAKES: dict[type[Exception], list[Callable[[Any], object]]] = {
         lambda client: Client("https://a:1", credentials=kvnode.Credentials(insecure="no")),
     ],
     ValueError: [
+        lambda client: client.put("a", ttl=0),
+        lambda client: client.put("a", ttl=5, lease=7),
+        lambda client: client.put("a", ttl=5, ignore_lease=True),
         lambda client: client.delete("a", "b", prefix=True),
         lambda client: client.get("a", timeout=float("nan")),
         lambda client: client.get("a", timeout=-1),

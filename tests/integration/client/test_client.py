@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import kvnode
+from kvnode import Credentials
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.base.versions import ETCD_VERSION
@@ -118,7 +119,6 @@ def test_prefix_end(prefix: bytes, end: bytes) -> None:
     "text",
     [
         "",
-        "127.0.0.1:2382",
         "ipc://x",
         "tcp://host",
         "tcp://:1",
@@ -129,6 +129,20 @@ def test_prefix_end(prefix: bytes, end: bytes) -> None:
 def test_bad_endpoints(text: str) -> None:
     with pytest.raises(CallerError, match="tcp://"):
         Client(text)
+
+
+def test_addresses_as_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    def urls(*args: str, **options: Credentials) -> list[str]:
+        with Client(*args, **options) as client:
+            return [one.url for one in client.endpoints]
+
+    with pytest.raises(CallerError, match="set KVNODE_ENDPOINTS"):
+        urls()
+    monkeypatch.setenv("KVNODE_ENDPOINTS", "a:1, [::1]:2")
+    assert urls() == ["http://a:1", "http://[::1]:2"]
+    assert urls("b:1", credentials=Credentials(cacert="ca.crt")) == ["https://b:1"]
+    with pytest.raises(CallerError, match="no endpoint"):
+        urls("")
 
 
 def test_endpoints() -> None:

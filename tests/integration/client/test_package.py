@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import socket
@@ -11,8 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from kvnode import connect, testing
+from kvnode import connect, pipeline, testing
+from tests.support.clients.http_requests import ask
 from tests.support.servers.node import ROOT, Node
+from tests.support.servers.process import free_ports
+from tests.support.waiting import wait_until
 
 EXAMPLE = ROOT / "examples" / "typed_service.py"
 APPLICATION_TESTS = """
@@ -22,7 +26,7 @@ import kvnode, pytest
 def test_starts_empty(kvnode_client, kvnode_node, again):
     assert kvnode_client.endpoint and kvnode_client.get("a") is None
     kvnode_client.put("a", "1")
-    with kvnode.connect(kvnode_node.url) as other:
+    with kvnode.connect() as other:
         assert other.get("a").value == b"1"
 """
 OTHER_SYSTEM = """
@@ -58,6 +62,7 @@ def run_application_tests(folder: Path, *arguments: str, status: int = 0) -> str
         PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
         TMPDIR=str(folder),
         ETCD_INITIAL_CLUSTER="nonsense",
+        KVNODE_ENDPOINTS="nonsense",
     )
 
 
@@ -99,6 +104,40 @@ def test_the_example_runs(node: Node, tmp_path: Path) -> None:
     assert output(tmp_path, sys.executable, EXAMPLE, node.endpoint) == (
         "instances: 1\nrun 1\nPUT /service/result = hello\n"
     )
+
+
+@pytest.mark.slow(seconds=10)
+def test_the_fastapi_example_follows_valid_settings(node: Node) -> None:
+    def settings() -> dict[str, object]:
+        return json.loads(ask(port, "GET", "/")[1])
+
+    (port,) = free_ports(1)
+    with connect(node.address, timeout=60) as client:
+        pipeline.plan(client, ROOT / "examples/shop", prefix="/shop/").apply()
+        with subprocess.Popen(
+            [
+                sys.executable,
+                "-m",
+                "uvicorn",
+                "--app-dir=examples",
+                f"--port={port}",
+                "fastapi_service:app",
+            ],
+            cwd=ROOT,
+            env=os.environ | {"KVNODE_ENDPOINTS": node.address},
+            stderr=subprocess.PIPE,
+            text=True,
+        ) as service:
+            try:
+                first = wait_until(settings, retry_on=OSError)
+                assert first == {"port": 8080, "languages": ["en", "de"]}
+                client.put("/shop/web/port", "eighty")
+                assert any("keeping the last valid" in line for line in service.stderr)
+                assert settings() == first
+                client.put("/shop/web/port", "9090")
+                wait_until(lambda: settings()["port"] == 9090)
+            finally:
+                service.kill()
 
 
 @pytest.fixture(scope="module")

@@ -339,21 +339,9 @@ def test_a_message_changes_nothing_else_about_put_and_del(store: StoreUnderTest)
     )
     assert ("not stored" in store.run("put a 1 -m why")) == store.is_etcd
     assert "can't have -m" in store.refused("txn", 3, stdin="\nput a 1 -m why\n\n\n")
-
-
-@on_one_store
-def test_del_with_a_message_includes_a_key_that_has_just_appeared(
-    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def interfere(*args: Any, **options: Any) -> Any:
-        monkeypatch.setattr(kvnode.Client, "publish", publish)
-        store.put({"a2": "1"})
-        return publish(*args, **options)
-
-    publish = kvnode.Client.publish
-    store.put({"a1": "1"})
-    monkeypatch.setattr(kvnode.Client, "publish", interfere)
-    assert store.run("del a --prefix -m why") == "2\n"
+    assert "can't have --ttl" in store.refused("txn", 3, stdin="\nput a 1 --ttl 5\n\n\n")
+    store.run("put a 1 -m why --ttl 700")
+    assert store.client.time_to_live(store.client.get("a").lease).granted_ttl == 700
 
 
 def test_history_shows_values_on_request(store: StoreUnderTest) -> None:

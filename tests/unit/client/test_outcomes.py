@@ -19,12 +19,12 @@ from kvnode.base.errors import (
     UncertainError,
 )
 from kvnode.base.wire.protocol import VERSION, Opcode
-from kvnode.client.async_client import AsyncClient
 from kvnode.client.conditions import mod_revision
 from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.link import ConnectionLost
 from kvnode.client.links.native_link import NativeLink
+from kvnode.client.operations.single_write import SingleWrite
 from kvnode.client.recipes.lock import AsyncLock
 from kvnode.client.recipes.transaction import AsyncTransaction, Conflict
 from kvnode.net.native import decode_header, encode_message
@@ -157,9 +157,9 @@ def test_a_transaction_whose_response_is_lost_is_repeated_only_if_it_failed(
 def test_a_guarded_write_whose_response_is_lost_is_not_done_only_if_the_guard_failed(
     succeeded: bool | None, error: type[Exception]
 ) -> None:
-    client = Mock(_call=AsyncMock(side_effect=AppliedError(5, succeeded)))
+    link = Mock(request=AsyncMock(side_effect=AppliedError(5, succeeded)))
     with pytest.raises(error):
-        asyncio.run(AsyncClient._guarded(client, Mock(condition=mod_revision("l") == 1), b"", None))
+        asyncio.run(SingleWrite(link, None, Mock(condition=mod_revision("l") == 1)).txn(b""))
 
 
 @pytest.mark.parametrize(

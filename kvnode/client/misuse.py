@@ -1,0 +1,37 @@
+"""Errors for questions to which Python's default answer would mislead.
+
+By default every object is true, and differs from every value of another type. So `if lock:` would
+pass without the lock, and `client.get("a") == b"1"` would be false whatever the key holds.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+_PLAIN_TYPES = str, bytes, bytearray, memoryview, int, float, list, tuple, dict, set, frozenset
+
+
+def refuse_plain_value(own: object, other: object, part: str) -> None:
+    """Raises TypeError if `own` is compared with a built-in value. `part` is what to compare."""
+    if isinstance(other, _PLAIN_TYPES):
+        raise TypeError(
+            f"{type(own).__name__} can't be compared with {type(other).__name__}: compare {part}"
+        )
+
+
+class WithoutTruth:
+    """Makes `if`, `and`, `or` and `not` raise TypeError."""
+
+    _instead_of_truth: ClassVar[str]
+
+    def __bool__(self) -> bool:
+        raise TypeError(
+            f"{type(self).__name__} is neither true nor false: {self._instead_of_truth}"
+        )
+
+
+class EndlessIterator:
+    """Makes `in` raise TypeError. It would consume the items, and then wait for ever."""
+
+    def __contains__(self, item: object) -> bool:
+        raise TypeError("`in` can't search changes that have no end: read them with `for`")

@@ -1,0 +1,111 @@
+"""The copy of a mirror: a mapping of bytes to bytes, in which a str stands for its UTF-8."""
+
+from __future__ import annotations
+
+from collections.abc import (
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    Set,
+    ValuesView,
+)
+from typing import Any
+
+from kvnode.client.messages import Data, as_bytes
+
+
+def _encoded(item: Any) -> Any:
+    """Encodes a str, or each str in a pair. Anything else stays, and so matches nothing."""
+    if isinstance(item, tuple):
+        return tuple(map(_encoded, item))
+    return item.encode() if isinstance(item, str) else item
+
+
+class _EncodingSet(Set[Any]):
+    """`Set` derives all its operators from these methods and from `in`."""
+
+    @classmethod
+    def _from_iterable(cls, items: Iterable[Any]) -> set[Any]:
+        return set(map(_encoded, items))
+
+    def __le__(self, other: Set[Any]) -> bool:
+        return super().__le__(self._from_iterable(other))
+
+    def __sub__(self, other: Iterable[Any]) -> set[Any]:
+        return set(self) - self._from_iterable(other)
+
+
+class _Keys(_EncodingSet, KeysView[bytes]):
+    pass
+
+
+class _Items(_EncodingSet, ItemsView[bytes, bytes]):
+    def __contains__(self, item: object) -> bool:
+        return super().__contains__(_encoded(item))
+
+
+class _Values(ValuesView[bytes]):
+    def __contains__(self, value: Any) -> bool:
+        return super().__contains__(as_bytes(value))
+
+
+class BytesDict(MutableMapping[Data, bytes]):
+    """Like a dict of bytes to bytes. But a str finds, replaces and equals its UTF-8.
+
+    Errors: TypeError for a key or a value that is neither bytes nor a str.
+    """
+
+    def __init__(self, contents: dict[bytes, bytes]) -> None:
+        self._contents = contents
+
+    def __getitem__(self, key: Data) -> bytes:
+        return self._contents[as_bytes(key)]
+
+    def __setitem__(self, key: Data, value: Data) -> None:
+        self._contents[as_bytes(key)] = as_bytes(value)
+
+    def __delitem__(self, key: Data) -> None:
+        del self._contents[as_bytes(key)]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._contents)
+
+    def __len__(self) -> int:
+        return len(self._contents)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, Mapping):
+            return NotImplemented
+        return self._contents == dict(map(_encoded, other.items()))
+
+    def __or__(self, other: Mapping[Any, Any]) -> BytesDict:
+        merged = self.copy()
+        merged.update(other.items())
+        return merged
+
+    def __ror__(self, other: Mapping[Any, Any]) -> BytesDict:
+        return BytesDict({}) | other | self
+
+    def __repr__(self) -> str:
+        return repr(self._contents)
+
+    def copy(self) -> BytesDict:
+        """Returns an independent copy."""
+        return BytesDict(self._contents.copy())
+
+    __copy__ = copy
+
+    def keys(self) -> KeysView[bytes]:
+        """Returns a view of the keys."""
+        return _Keys(self)
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        """Returns a view of the (key, value) pairs."""
+        return _Items(self._contents)
+
+    def values(self) -> ValuesView[bytes]:
+        """Returns a view of the values."""
+        return _Values(self._contents)

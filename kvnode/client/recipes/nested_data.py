@@ -1,0 +1,137 @@
+"""Turns keys into nested data: db/port with the value 5432 becomes {"db": {"port": 5432}}.
+
+The store keeps no types. So a value gets one only if an import of the result would write exactly
+the same bytes. Callers: mirrors, and the pipeline's exports. It needs none of the extras.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+from kvnode.base.text.log_text import log_text
+
+LIST_FORMS = "json", "numbered", "padded"
+_DEPTH_MAX = 100
+_FAULTS_MAX = 20
+_BRACKETS_DEEP_MAX = 40  # with the depth of its key, a value stays within what an import reads
+_PLAIN_NUMBER = re.compile(r"(?!-0\Z)-?(0|[1-9][0-9]*)(\.0|\.[0-9]*[1-9])?")
+"""Other spellings would not survive a parser: 1.10 becomes 1.1, and 010 becomes 8."""
+_DIGITS_MAX = 15  # Helm and JavaScript read every number as a double
+
+Pairs = Iterable[tuple[bytes, bytes]]
+"""Keys with their values, sorted by key."""
+FaultOf = Callable[[bytes, bytes], str]
+"""Says why a format can't hold a name with its value, or returns ""."""
+
+
+def item_names(count: int, lists: str | None) -> list[str]:
+    """Returns the names of a list's items in keys. Padded numbers sort as the items do."""
+    width = len(str(count - 1)) if lists == "padded" else 0
+    return [str(number).zfill(width) for number in range(count)]
+
+
+def text_fault(name: bytes, value: bytes) -> str:
+    """The `FaultOf` of `nest`."""
+    try:
+        name.decode()
+        value.decode()
+    except UnicodeDecodeError:
+        return "the key or its value is not UTF-8"
+    return ""
+
+
+def tree_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> list[str]:
+    """Returns a line for each of the first keys that a tree of names can't hold."""
+    faults = _all_faults(pairs, prefix, fault_of)
+    first = list(islice(faults, _FAULTS_MAX))
+    return [*first, "... and more"] if any(faults) else first
+
+
+def _all_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> Iterator[str]:
+    shorter: list[bytes] = []  # the earlier keys that the current key starts with
+    for key, value in pairs:
+        name = key.removeprefix(prefix)
+        shorter = [other for other in shorter if key.startswith(other)]
+        parents = [other for other in shorter if key.startswith(other + b"/")]
+        if parents:
+            fault = f"{log_text(parents[0])} has a value, so it cannot also be a folder"
+        elif not name or (prefix and name.startswith(b"/")):
+            fault = "the name after the prefix is empty"
+        elif name.count(b"/") > _DEPTH_MAX:
+            fault = f"it is nested deeper than {_DEPTH_MAX}"
+        else:
+            fault = fault_of(name, value)
+        if fault:
+            yield f"the key {log_text(key)}: {fault}"
+        shorter.append(key)
+
+
+def nest(
+    pairs: Pairs, prefix: bytes, lists: str, number: Callable[[str], Any] | None = None
+) -> dict[str, Any]:
+    """Returns the tree of keys that have no `tree_faults`.
+
+    lists: how the keys hold lists, one of LIST_FORMS.
+    number: converts the text of each number. By default it becomes an int or a float.
+    """
+    decode = json.JSONDecoder(parse_int=number, parse_float=number).decode
+    root: dict[str, Any] = {}
+    for key, value in pairs:
+        *folders, name = key.removeprefix(prefix).decode().split("/")
+        parent = root
+        for folder in folders:
+            parent = parent.setdefault(folder, {})
+        text = value.decode()
+        is_typed = _is_literal(text) or (lists == "json" and _is_list(text))
+        parent[name] = decode(text) if is_typed else text
+    if lists == "json":
+        return root
+    return {name: _with_lists(item, lists) for name, item in root.items()}
+
+
+def _is_literal(text: str) -> bool:
+    if _PLAIN_NUMBER.fullmatch(text):
+        return len(text.lstrip("-").replace(".", "")) <= _DIGITS_MAX
+    return text in ("true", "false", "null", "{}")
+
+
+class _NumberText(str):
+    """A number in JSON, as it was written."""
+
+
+def _is_list(text: str) -> bool:
+    """Returns whether this is a list in exactly the JSON that an import writes."""
+    if text.startswith("["):
+        with suppress(ValueError, RecursionError):
+            items = json.loads(text, parse_int=_NumberText, parse_float=_NumberText)
+            return _compact_json(items, _BRACKETS_DEEP_MAX) == text
+    return False
+
+
+def _compact_json(tree: Any, levels: int) -> str:
+    """Unlike `json.dumps`, it keeps the spelling of numbers. Errors: ValueError."""
+    if isinstance(tree, _NumberText):
+        return tree
+    if not isinstance(tree, dict | list):
+        return json.dumps(tree, ensure_ascii=False, allow_nan=False)
+    if not levels:
+        raise ValueError("the value is nested too deeply")
+    if isinstance(tree, list):
+        return "[" + ",".join(_compact_json(item, levels - 1) for item in tree) + "]"
+    entries = (":".join(_compact_json(part, levels - 1) for part in pair) for pair in tree.items())
+    return "{" + ",".join(entries) + "}"
+
+
+def _with_lists(tree: Any, lists: str) -> Any:
+    """Turns each map whose names are 0, 1, and so on into a list."""
+    if not isinstance(tree, dict) or not tree:
+        return tree
+    numbers = item_names(len(tree), lists)
+    if tree.keys() == set(numbers):
+        return [_with_lists(tree[number], lists) for number in numbers]
+    return {name: _with_lists(item, lists) for name, item in tree.items()}
