@@ -78,6 +78,7 @@ _OTHER_FORMS = (
     ("ls", "r R recursive recurse", "`kvnode get --prefix PREFIX --keys-only` lists all levels"),
     ("ls", "l la long", "`kvnode blame --prefix PREFIX` lists keys with their last change"),
     ("ls", _POINT_IN_TIME, "`kvnode get --prefix PREFIX --keys-only --at WHEN` lists old keys"),
+    ("cert renew", "users members", "give the names as arguments: `kvnode cert renew n1 alice`"),
     ("del", "dry-run", "`kvnode get --prefix PREFIX --keys-only` lists what it would delete"),
     ("blame", "archive", "`kvnode history KEY --archive PLACE` reads an archive"),
 )

@@ -152,7 +152,8 @@ def split(words: list[str], program: str = "kvnode") -> tuple[str, list[str]]:
     first = words[0].partition("=")[0]
     if first in _HELP_COMMANDS or not first.startswith("-"):
         return words[0], words[1:]
-    if first in ("--version", "-version"):
+    # etcd accepts -v, and ignores it. Whoever types only that does not want to start a node.
+    if first in ("--version", "-version") or (words in (["-v"], ["-V"]) and program != "etcd"):
         return "version", ["--all", *words[1:]]
     at = _command_at(words, known_only=True)
     if at is None:

@@ -34,19 +34,19 @@ def warn_if_dropped(args: Args, used: int, hint: str) -> None:
 
 
 def note_if_folder(args: Args, client: Client, name: str, key: bytes, range_end: bytes) -> None:
-    """Explains why the command `name` has found nothing, if its one key is a folder."""
+    """Explains why the command `name` finds nothing, if its one key is a folder, or FOLDER/*."""
     if range_end or not _is_for_a_person(args):
         return
     from kvnode.base.text.key_names import name_of
     from kvnode.cli.pipeline.undo_hint import command_line
 
-    folder = as_folder(key)
+    folder = key.removesuffix(b"*") if key.endswith(b"/*") else as_folder(key)
     with suppress(KvnodeError):
         if client.range(*prefix_range(folder), count_only=True, serializable=True).count:
             report(
                 f"Note: {name_of(folder)} is a folder",
-                f"`{command_line(args, 'ls', name_of(folder))}` lists it; for all its keys, use "
-                f"`{command_line(args, name, '--prefix', os.fsdecode(folder))}`",
+                f"`{command_line(args, 'ls', key=name_of(folder))}` lists it; for all its keys, "
+                f"use `{command_line(args, name, '--prefix', key=os.fsdecode(folder))}`",
             )
 
 

@@ -53,7 +53,7 @@ def parse_flag(value: object) -> bool:
     return BOOLEANS[text]
 
 
-_SIZE = re.compile(r"(\S+?)\s*([KMGTPkmgtp])[iI]?[bB]?")
+_SIZE = re.compile(r"([-+0-9._]+)\s*(B|[KMGTP]i?B?)", re.IGNORECASE | re.ASCII)
 _DECIMAL = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 _UNIT_BYTES = {"B": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40, "P": 1 << 50}
 
@@ -66,7 +66,7 @@ def parse_size(value: object) -> int:
     """
     match = _SIZE.fullmatch(value) if isinstance(value, str) else None
     number, unit = match.groups() if match else (value, "B")
-    unit_bytes = _UNIT_BYTES[unit.upper()]
+    unit_bytes = _UNIT_BYTES[unit[0].upper()]
     if match and _DECIMAL.fullmatch(match[1]):
         return ceil(float(match[1]) * unit_bytes)
     try:

@@ -12,6 +12,7 @@ from kvnode.cli.flags import Args, positional
 from kvnode.cli.global_flags import acting_user, client_command, connect, output
 from kvnode.cli.output.formats import print_json
 from kvnode.cli.output.stdio import is_terminal, report, write_line
+from kvnode.cli.pipeline.undo_hint import command_line
 from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
 from kvnode.client.reads.folders import FolderEntry, folder_entries
@@ -49,7 +50,11 @@ def ls(args: Args) -> None:
             _print(entry, as_json, with_counts)
             is_empty = False
     if is_empty and path:
-        report(f"Note: {name_of(as_folder(path))} has no keys", "`kvnode ls` lists the top level")
+        above, slash, _ = path.removesuffix(b"/").rpartition(b"/")
+        report(
+            f"Note: {name_of(as_folder(path))} has no keys",
+            f"`{command_line(args, 'ls', key=name_of(above + slash))}` lists the level above",
+        )
     elif is_empty:
         report("Note: no key was found")
 

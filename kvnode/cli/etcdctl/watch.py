@@ -20,7 +20,7 @@ from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.formats import quote
 from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import report, write_line
-from kvnode.cli.terminal_notes import warn_if_dropped
+from kvnode.cli.terminal_notes import note_if_folder, warn_if_dropped
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
@@ -62,6 +62,8 @@ def watch(args: Args) -> None:
         return
     span, words = _range_and_command(args)
     with connect(args) as client:
+        if span[0].endswith((b"/", b"/*")):
+            note_if_folder(args, client, "watch", *span)
         client._background.run(
             lambda: _print(_PrintedWatch(client._async._watches, args, span), out, words)
         )

@@ -1,6 +1,6 @@
 """Builds commands that a user can paste into a shell, above all the one that undoes a write.
 
-Callers: apply_plan, terminal_notes.
+Callers: apply_plan, ls, terminal_notes.
 """
 
 from __future__ import annotations
@@ -29,14 +29,16 @@ def undo_command(
     return command_line(args, *words)
 
 
-def command_line(args: Args, *arguments: str) -> str:
-    """Returns `kvnode ARGUMENTS` with the connection flags of `args`, but without secrets."""
+def command_line(args: Args, *arguments: str, key: str = "") -> str:
+    """Returns `kvnode ARGUMENTS KEY` with the connection flags of `args`, but without secrets."""
     words = ["kvnode", *arguments]
     for flag in GLOBAL:
         value = getattr(args, flag.name)
         if value is not None and flag.name not in _LEFT_OUT:
             shown = value.partition(":")[0] if flag.name == "user" else value
             words.append(f"{flag.spellings[-1]}={shown}")
+    if key:
+        words += ["--", key] if key.startswith("-") else [key]
     return " ".join(map(_quote, words))
 
 

@@ -110,10 +110,23 @@ def test_the_undo_of_a_large_delete(
 
 
 def test_a_folder_in_the_place_of_a_key(person: Run, bare: Run) -> None:
-    for line, end in ("get /shop/", b"c\n"), ("get /shop", b"c\n"), ("del /shop", b"3\n"):
+    ends = {"get /shop/": b"c\n", "get /shop": b"c\n", "get /shop/*": b"c\n", "del /shop": b"3\n"}
+    for line, end in ends.items():
         listing, whole = map(shlex.split, re.findall("`kvnode (.*?)`", person(line).err))
         assert b"/shop/db/" in bare(*listing).out and bare(*whole).out.endswith(end)
     assert ok(person("get /none/")) == b"" and ok(person("del /none/")) == b"0\n"
+
+
+def test_hints_for_a_folder_with_a_dash(person: Run, bare: Run, store: Client, url: str) -> None:
+    store.put("-x/a", "")
+    for name, key in ("get", "-x"), ("ls", "-x/*"):
+        hints = re.findall("`kvnode (.*?)`", bare(name, f"--endpoints={url}", "--", key).err)
+        assert {ok(bare(*shlex.split(hint))).strip() for hint in hints} == {b"-x/a"}
+
+
+def test_a_watch_of_a_folder(person: Run, store: Client) -> None:
+    store.compact(store.put("a", "").revision)  # so that the watch ends
+    assert "`kvnode watch --prefix" in person("watch /shop/ --rev 1").err
 
 
 def test_dropped_arguments(person: Run) -> None:

@@ -191,6 +191,7 @@ def test_all_sizes_have_the_same_form() -> None:
     parsers = [flag.parse for name, flag in OWN_FLAGS.items() if is_size(name)]
     parsers += [option.parse for name, option in OPTIONS.items() if is_size(name)]
     assert {(parse("1.5MiB"), parse("256Ki")) for parse in parsers} == {(3 << 19, 256 << 10)}
+    assert {parse("262144B") for parse in parsers} == {256 << 10}
     for parse in OWN_FLAGS["--max-written"].parse, OPTIONS["quota-backend-bytes"].parse:
         assert [*map(parse, ("1TiB", "1.5GiB", "256Mi"))] == [1 << 40, 3 << 29, 1 << 28]
 

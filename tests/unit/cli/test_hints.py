@@ -19,6 +19,7 @@ from kvnode.cli.fault import Fault
 from kvnode.cli.flag_suggestions import _FOR_AN_ARGUMENT, _OTHER_FORMS, MEANINGS
 from kvnode.cli.flags import Args, by_spelling
 from kvnode.cli.help import read_help
+from kvnode.cli.main import split
 from kvnode.cli.output.responses import FORMATS
 from kvnode.config.loader import is_flag
 from tests.support.clients.commands import Run
@@ -67,6 +68,11 @@ def test_what_newcomers_have_typed(bare: Run) -> None:
         "cert create --user a": "--users",
     }
     assert {line: " ".join(meant(bare(*line.split()).err)) for line in wanted} == wanted
+
+
+def test_a_guess_for_the_version_starts_no_node() -> None:
+    assert split(["-v"]) == split(["-V"]) == split(["--version"])
+    assert split(["-v"], "etcd")[0] == split(["-v", "--name=a"])[0] == "serve"
 
 
 def test_an_unrelated_word_gets_no_suggestion(bare: Run) -> None:
