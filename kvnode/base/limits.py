@@ -138,5 +138,6 @@ CONSOLE_SCAN_BYTES = 16 * MIB
 CONSOLE_LEASES_MAX = 1000  # searched for locks; also the keys shown for one lease
 
 # `kvnode cert`
+CERTIFICATE_VALID_DAYS = 365  # the default for members and users
 CA_VALID_DAYS = 3650  # no other certificate may last longer
 COMMON_NAME_BYTES_MAX = 64  # RFC 5280

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -22,15 +23,21 @@ from kvnode.backup.files.storage import Folder
 from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
-from tests.deploy.kubernetes import CHART, SECONDS_MAX, api_server
+from tests.deploy.kubernetes import CHART, SECONDS_MAX, api_server, run
 from tests.deploy.pods import Pods
+from tests.support.clients.commands import KVNODE
 from tests.support.faults.netns import HUB, Net
 from tests.support.files.archives import wait_archived
-from tests.support.servers.authority import CLIENT, SERVER, Authority, Certificate
+from tests.support.paths import ROOT
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 VALUES = {
-    "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
+    "tls": {
+        "serverSecret": "kvnode-server",
+        "clientSecret": "kvnode-root",
+        "peerSecret": "kvnode-peer",
+    },
     "nativeSecret": "native",
     "backup": {"archive": "/backups", "claim": "backups"},
 }
@@ -53,25 +60,18 @@ def pods(tmp_path: Path) -> Iterator[Pods]:
         yield Pods(net, server.new_namespace("shop"), tmp_path)
 
 
+def create_secrets_as_in_the_guide(pods: Pods, folder: Path) -> None:
+    page = (ROOT / "docs/guides/deploy-with-helm.md").read_text()
+    (block,) = re.findall(r"^kvnode cert create[^`]*", page, re.M)
+    kubectl = shlex.join([str(program("kubectl")), *pods.namespace.flags, "--cache-dir=cache"])
+    script = block.replace("kubectl", kubectl).replace("kvnode", shlex.join(KVNODE), 1)
+    run("env", f"--chdir={folder}", f"PYTHONPATH={ROOT}", "bash", "-ec", script)
+
+
 @pytest.fixture
 def client(pods: Pods, tmp_path: Path) -> Iterator[Client]:
     """Installs three members with TLS and authentication. Yields a client of the user root."""
-    ca, peer_ca = Authority(tmp_path), Authority(tmp_path, "peer-ca")
-
-    def create_secret(name: str, certificate: Certificate, ca: Authority = ca) -> None:
-        files = {"tls.crt": certificate.cert, "tls.key": certificate.key, "ca.crt": ca.root.cert}
-        pods.namespace.kubectl(
-            "create",
-            "secret",
-            "generic",
-            name,
-            *(f"--from-file={key}={path}" for key, path in files.items()),
-        )
-
-    root = ca.issue("root")
-    create_secret("client", root)
-    create_secret("server", ca.issue("server", uses=(SERVER,), hosts=[*pods.hosts, pods.service]))
-    create_secret("peer", peer_ca.issue("peer", uses=(SERVER, CLIENT), hosts=pods.hosts), peer_ca)
+    create_secrets_as_in_the_guide(pods, tmp_path)
     (node_public, node_secret), (own_public, own_secret) = zmq.curve_keypair(), zmq.curve_keypair()
     pods.namespace.kubectl(
         "create",
@@ -90,7 +90,8 @@ def client(pods: Pods, tmp_path: Path) -> Iterator[Client]:
     with Client(f"tcp://{pods.service}:2382", timeout=60, credentials=keys) as native:
         native.put("first", "1")
     endpoints = [f"https://{host}:2379" for host in pods.hosts[:3]]
-    credentials = Credentials(ca.root.cert, root.cert, root.key)
+    root = tmp_path / "certs/users/root"
+    credentials = Credentials(root / "ca.crt", root / "client.crt", root / "client.key")
     with Client(endpoints, timeout=60, credentials=credentials) as made:
         made.user_add("root", "secret")
         made.user_grant_role("root", "root")

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.connections.peer_certificate import common_name
 from kvnode.base.extras import need
-from kvnode.base.limits import CA_VALID_DAYS, COMMON_NAME_BYTES_MAX
+from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS, COMMON_NAME_BYTES_MAX
 from kvnode.base.text.log_text import log_text
 from kvnode.base.text.times import format_time
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, command, seconds
 from kvnode.cli.output.stdio import write_line
+from kvnode.config.founder_settings import founder_settings
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -31,8 +32,9 @@ _EXAMPLE = "`kvnode cert create --members n1=10.0.0.1,n1=n1.example.org,n2=10.0.
 _FOLDER = Flag("certs-dir", "The folder of the certificates  [certs]", "certs", metavar="DIR")
 _VALID_FOR = seconds(
     "valid-for",
-    f"How long a member's or a user's certificate lasts, at most {CA_VALID_DAYS}d  [365d]",
-    default=timedelta(days=365).total_seconds(),
+    f"How long a member's or a user's certificate lasts, at most {CA_VALID_DAYS}d  "
+    f"[as before, or {CERTIFICATE_VALID_DAYS}d]",
+    default=None,
 )
 
 
@@ -64,9 +66,11 @@ def create(args: Args) -> None:
     Give each member the folder certs/members/NAME, and each user certs/users/NAME. Keep ca.key and
     peer-ca.key to yourself. docs/guides/start-a-secure-cluster.md has all steps.
 
+    In a new folder, it also writes certs/settings/NAME.env for each member, with its first host.
+
     It never overwrites a key, and you can run it again. It replaces a certificate only if that has
-    expired, or if its hosts or its key have changed. It does not connect to a cluster, so a user
-    also needs `kvnode user add NAME --no-password`.
+    expired, or gets a further host, another key or another lifetime. It does not connect to a
+    cluster, so a user also needs `kvnode user add NAME --no-password`.
     """
     members = _parse_members(args.members)
     users = [_check_name(name) for name in _items(args.users)]
@@ -74,7 +78,11 @@ def create(args: Args) -> None:
         raise Fault("no member and no user is given", EXIT_ARGS, f"as in {_EXAMPLE}")
     folder = _open_folder(args)
     for name, hosts in members.items():
-        folder.add_member(name, hosts)
+        folder.add_member(name, set(hosts))
+    if members:
+        first_hosts = {name: hosts[0] for name, hosts in members.items()}
+        for name, text in founder_settings(first_hosts, folder.cluster_token()).items():
+            folder.add_settings(name, text)
     for name in users:
         folder.add_user(name)
     _write(folder)
@@ -82,7 +90,7 @@ def create(args: Args) -> None:
 
 @command("[NAME...]", _FOLDER, _VALID_FOR)
 def renew(args: Args) -> None:
-    """Renews certificates, and keeps their keys, names and hosts.
+    """Renews certificates, and keeps their keys, hosts and lifetimes.
 
     # Renew the CAs, and the certificates of all members and users
     kvnode cert renew
@@ -131,8 +139,8 @@ def _open_folder(args: Args) -> CertificateFolder:
     _need_extra()
     from kvnode.net.tls.certificate_folder import CertificateFolder
 
-    valid_for = timedelta(seconds=args.valid_for)
-    if valid_for > timedelta(days=CA_VALID_DAYS):
+    valid_for = timedelta(seconds=args.valid_for) if args.valid_for else None
+    if valid_for and valid_for > timedelta(days=CA_VALID_DAYS):
         raise Fault(f"--valid-for can be at most {CA_VALID_DAYS}d, like the CAs", EXIT_ARGS)
     if not args.certs_dir:
         raise Fault("--certs-dir is empty", EXIT_ARGS, "a dot means the current folder")
@@ -141,7 +149,7 @@ def _open_folder(args: Args) -> CertificateFolder:
 
 def _write(folder: CertificateFolder) -> None:
     for action, path, certificate in folder.write():
-        write_line(f"{action} {_describe(path, certificate)}")
+        write_line(f"{action} {_describe(path, certificate) if certificate else path}")
 
 
 def _describe(path: Path, certificate: x509.Certificate) -> str:
@@ -162,14 +170,14 @@ def _items(text: str) -> list[str]:
     return [item.strip() for item in text.split(",")] if text else []
 
 
-def _parse_members(text: str) -> dict[str, set[str]]:
+def _parse_members(text: str) -> dict[str, list[str]]:
     """Returns the hosts of each member. Errors: Fault."""
-    members: dict[str, set[str]] = {}
+    members: dict[str, list[str]] = {}
     for item in _items(text):
         name, equals, host = item.partition("=")
         if not equals:
             raise Fault(f'"{item}" in --members is not NAME=HOST', EXIT_ARGS, f"as in {_EXAMPLE}")
-        members.setdefault(_check_name(name), set()).add(_parse_host(host))
+        members.setdefault(_check_name(name), []).append(_parse_host(host))
     return members
 
 

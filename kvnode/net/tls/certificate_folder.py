@@ -4,6 +4,7 @@
     peer-ca.crt, peer-ca.key    the CA of the peer port
     members/NAME/               server.crt, peer.crt, their keys, and copies of both CAs' .crt
     users/NAME/                 client.crt, its key, and a copy of ca.crt
+    settings/NAME.env           the settings of each of the first members
 
 Invariants:
   1. No key is overwritten, not even by two runs at once.
@@ -11,6 +12,7 @@ Invariants:
   3. A key is durable before its certificate. So a second run finishes an interrupted one.
   4. Only a certificate that this folder's CA has signed is replaced.
   5. A user's certificate can't act as a member, and a member's can't log in as a user.
+  6. A new certificate keeps the hosts of the old one, and its lifetime unless another is given.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes as PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -30,10 +33,10 @@ from kvnode.base.connections.peer_certificate import common_name
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.atomic_file import atomic_file, sync_and_close
 from kvnode.base.files.safe_paths import locate
-from kvnode.base.limits import CA_VALID_DAYS
+from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS
 from kvnode.net.tls.certificate_names import names_of
 from kvnode.net.tls.certificates import certificates_in
-from kvnode.net.tls.issuing import Authority, PrivateKey, encode_key, new_key
+from kvnode.net.tls.issuing import Authority, PrivateKey, encode_key, lifetime_of, new_key
 
 
 class _Kind(NamedTuple):
@@ -51,27 +54,29 @@ _KINDS = (_SERVER, _PEER, _CLIENT)
 
 
 class Outcome(NamedTuple):
-    """What happens to a certificate."""
+    """What happens to a certificate, or to a file with settings."""
 
     action: str
     """It is "created", "renewed", "replaced" or "kept"."""
     path: Path
-    certificate: x509.Certificate
+    certificate: x509.Certificate | None
 
 
 class CertificateFolder:
     """Collects changes until `write`. New certificates of members and users last for `valid_for`.
+    If that is None, they last as long as those that they replace.
 
     Names must be valid file names. All methods may raise ConfigError and OSError.
     """
 
-    def __init__(self, path: Path, valid_for: timedelta) -> None:
+    def __init__(self, path: Path, valid_for: timedelta | None) -> None:
         self._path = path
         self._now = datetime.now(UTC)
-        self._end = self._now + valid_for
+        self._valid_for = valid_for
         self._authorities: dict[str, Authority] = {}
         self._new_keys: dict[Path, PrivateKey] = {}
         self._outcomes: dict[Path, Outcome] = {}
+        self._settings: dict[Path, str] = {}
 
     def add_member(self, name: str, hosts: set[str]) -> None:
         """Creates what a member lacks, and the CAs if this is the first member."""
@@ -80,6 +85,16 @@ class CertificateFolder:
             if is_unused and not self._ca_path(kind.ca).exists():
                 self._key_for(self._ca_path(kind.ca), may_create=True)
             self._add(kind, name, hosts)
+
+    def cluster_token(self) -> str:
+        """Returns a text that differs for each pair of CAs. Call `add_member` first."""
+        return self._authority(_PEER.ca).id
+
+    def add_settings(self, name: str, text: str) -> None:
+        """Creates a founder's settings. A later member gets none, since it must found nothing."""
+        path = self._path / "settings" / f"{name}.env"
+        if not self._files(_SERVER) and not os.path.lexists(path):
+            self._settings[path] = text
 
     def add_user(self, name: str) -> None:
         """Creates what a user lacks. It creates no CA, because no member would trust that."""
@@ -95,20 +110,25 @@ class CertificateFolder:
         for path, kind in found.items():
             if names and path.parent.name not in names:
                 continue
-            authority = self._authority(kind.ca, renew=not names)
+            if not names:
+                self._renew_ca(kind.ca)
             old = self._read_own(path, kind.ca)
             name = common_name(names_of(old))
             if name != path.parent.name or _uses_of(old) != kind.uses:
                 raise ConfigError(f"{path} was made for another name or purpose: remove it")
-            new = authority.sign(name, old.public_key(), hosts_of(old), kind.uses, self._end)
+            new = self._sign(kind, name, old.public_key(), hosts_of(old), old)
             self._outcomes[path] = Outcome("renewed", path, new)
 
     def write(self) -> Iterator[Outcome]:
-        """Writes the changes, and yields each certificate once it is durable."""
+        """Writes the changes, and yields each outcome once it is durable."""
         for path, key in self._new_keys.items():
             _write_key(path, key)
+        for path, text in self._settings.items():
+            with locate(path, follow_last=False, make_folders=True):
+                _write_public(path, text.encode())
+            yield Outcome("created", path, None)
         for outcome in self._outcomes.values():
-            if outcome.action != "kept":
+            if outcome.certificate and outcome.action != "kept":
                 _write_public(outcome.path, outcome.certificate.public_bytes(Encoding.PEM))
             yield outcome
         for kind in _KINDS:
@@ -124,30 +144,42 @@ class CertificateFolder:
         return self._path / f"{ca}.crt"
 
     def _add(self, kind: _Kind, name: str, hosts: set[str]) -> None:
-        authority = self._authority(kind.ca)
         path = self._path / kind.pattern.replace("*", name)
         key = self._key_for(path, may_create=True).public_key()
-        new = authority.sign(name, key, hosts, kind.uses, self._end)
-        outcome = Outcome("created", path, new)
-        if path.exists():
-            old = self._read_own(path, kind.ca)
-            # The extensions have the hosts, and the ID of the key.
-            is_same = (old.subject, *old.extensions) == (new.subject, *new.extensions)
-            if is_same and old.not_valid_after_utc > self._now:
-                outcome = Outcome("kept", path, old)
-            else:
-                outcome = Outcome("replaced", path, new)
-        self._outcomes[path] = outcome
+        old = self._read_own(path, kind.ca) if path.exists() else None
+        new = self._sign(kind, name, key, hosts, old)
+        if old is None:
+            self._outcomes[path] = Outcome("created", path, new)
+        elif lost := ", ".join(sorted(hosts_of(old) - hosts)):
+            raise ConfigError(
+                f"{path} would no longer be valid for {lost}: list all hosts of {name}. To drop "
+                "one, first remove its server.crt and peer.crt, and check its settings"
+            )
+        elif _contents(old) == _contents(new) and old.not_valid_after_utc > self._now:
+            self._outcomes[path] = Outcome("kept", path, old)
+        else:
+            self._outcomes[path] = Outcome("replaced", path, new)
 
-    def _authority(self, ca: str, renew: bool = False) -> Authority:
-        """Loads a CA once. Even without `renew`, it is renewed if it would expire too early."""
+    def _sign(
+        self, kind: _Kind, name: str, key: PublicKey, hosts: set[str], old: x509.Certificate | None
+    ) -> x509.Certificate:
+        """It also renews the CA, if that would expire before the new certificate."""
+        default = lifetime_of(old) if old else timedelta(days=CERTIFICATE_VALID_DAYS)
+        end = self._now + (self._valid_for or default)
+        ca_path = self._ca_path(kind.ca)
+        if not ca_path.exists() or self._read_own(ca_path, kind.ca).not_valid_after_utc < end:
+            self._renew_ca(kind.ca)
+        return self._authority(kind.ca).sign(name, key, hosts, kind.uses, end)
+
+    def _renew_ca(self, ca: str) -> None:
+        path = self._ca_path(ca)
+        new = self._authority(ca).sign_itself(self._now + timedelta(days=CA_VALID_DAYS))
+        self._outcomes[path] = Outcome("renewed" if path.exists() else "created", path, new)
+
+    def _authority(self, ca: str) -> Authority:
         if ca not in self._authorities:
-            path = self._ca_path(ca)
-            self._authorities[ca] = Authority(ca, self._key_for(path, may_create=False))
-            old = self._read_own(path, ca) if path.exists() else None
-            if old is None or renew or old.not_valid_after_utc < self._end:
-                new = self._authorities[ca].sign_itself(self._now + timedelta(days=CA_VALID_DAYS))
-                self._outcomes[path] = Outcome("renewed" if old else "created", path, new)
+            key = self._key_for(self._ca_path(ca), may_create=False)
+            self._authorities[ca] = Authority(ca, key, self._now)
         return self._authorities[ca]
 
     def _key_for(self, certificate_path: Path, may_create: bool) -> PrivateKey:
@@ -165,7 +197,7 @@ class CertificateFolder:
 
     def _read_own(self, path: Path, ca: str) -> x509.Certificate:
         certificate, *others = certificates_in(str(path))
-        if others or not self._authorities[ca].has_signed(certificate):
+        if others or not self._authority(ca).has_signed(certificate):
             raise ConfigError(
                 f"{path} was not made by `kvnode cert` with {self._path / ca}.key: "
                 "put the right files back, or name a new folder with --certs-dir"
@@ -176,6 +208,11 @@ class CertificateFolder:
 def hosts_of(certificate: x509.Certificate) -> set[str]:
     """Returns the host names and IP addresses in a certificate. Errors: ValueError."""
     return {host for _, host in names_of(certificate)["subjectAltName"]}
+
+
+def _contents(certificate: x509.Certificate) -> tuple[object, ...]:
+    """The extensions have the hosts, and the ID of the key."""
+    return certificate.subject, lifetime_of(certificate), *certificate.extensions
 
 
 def _uses_of(certificate: x509.Certificate) -> tuple[x509.ObjectIdentifier, ...]:

@@ -9,7 +9,7 @@ the old CA accepts the new ones, and no two CAs have the same name.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from ipaddress import ip_address
 
 from cryptography import x509
@@ -44,13 +44,19 @@ def alternative_names(hosts: Iterable[str]) -> x509.SubjectAlternativeName:
     return x509.SubjectAlternativeName(map(name_of, sorted(hosts)))
 
 
-class Authority:
-    """A certificate authority (CA). `label` becomes a part of its name."""
+def lifetime_of(certificate: x509.Certificate) -> timedelta:
+    """Returns the time for which an `Authority` has signed a certificate."""
+    return certificate.not_valid_after_utc - certificate.not_valid_before_utc - _BACKDATING
 
-    def __init__(self, label: str, key: PrivateKey) -> None:
+
+class Authority:
+    """A certificate authority (CA) that signs at the time `now`. `label` is a part of its name."""
+
+    def __init__(self, label: str, key: PrivateKey, now: datetime) -> None:
         self._key = key
-        key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-        self.name = _subject(f"kvnode {label} {key_id.digest[:8].hex()}")
+        self._now = now
+        self.id = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest[:8].hex()
+        self.name = _subject(f"kvnode {label} {self.id}")
 
     def sign_itself(self, end: datetime) -> x509.Certificate:
         """Returns the CA's own certificate. It can sign revocation lists, but no further CAs."""
@@ -102,7 +108,7 @@ class Authority:
             .issuer_name(self.name)
             .public_key(key)
             .serial_number(x509.random_serial_number())
-            .not_valid_before(datetime.now(UTC) - _BACKDATING)
+            .not_valid_before(self._now - _BACKDATING)
             .not_valid_after(end)
             .add_extension(x509.BasicConstraints(is_ca, 0 if is_ca else None), critical=True)
             .add_extension(usage, critical=True)

@@ -24,7 +24,7 @@ from tests.support.waiting import wait_until
 
 PAGE = (ROOT / "docs/guides/start-a-secure-cluster.md").read_text().replace("10.0.0.", "10.99.0.")
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGE.replace("\\\n", ""), re.M | re.S)
-CREATE, SETTINGS, COPY, START, USERS, PUT, RENEW = BLOCKS
+CREATE, COPY, START, USERS, PUT, RENEW, ADD_MEMBER = BLOCKS
 PROGRAMS = {
     "kvnode": f'exec "{sys.executable}" -m kvnode "$@"',
     "ssh": """
@@ -50,16 +50,12 @@ def prepare() -> None:
         Path("bin", name).write_text(f"#!/bin/sh -e\n{script}\n")
         Path("bin", name).chmod(0o755)
     Path("bin/etcdctl").symlink_to(find("etcdctl") or "kvnode")
-    own, shared = SETTINGS.split("\n\n", 1)
-    for member in range(3):
+    for member in range(4):
         etc = Path(f"m{member}/etc")
         (etc / "default").mkdir(parents=True)
         (etc / "passwd").write_text("root:x:0:0::/:\nkvnode:x:999:999::/:\n")
         (etc / "group").write_text("root:x:0:\nkvnode:x:999:\n")
         shutil.copy("/etc/ld.so.cache", etc)
-        name = f"n{member + 1}"
-        changed = own.replace("n1", name).replace(Net.address(0), Net.address(member))
-        Path(f"{name}.env").write_text(f"{changed}\n{shared}")
 
 
 def shell(script: str, fails: bool = False) -> str:
@@ -103,7 +99,7 @@ def test_the_guide(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(commands) <= 12
 
     monkeypatch.chdir(tmp_path)
-    Net(3)
+    Net(4)
     prepare()
     shell(CREATE + COPY + START)
     wait_until(lambda: all(map(is_ready, range(3))))
@@ -132,3 +128,8 @@ def test_the_guide(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wait_until(lambda: all(map(has_reloaded, range(3))))
     for variables in as_shop, as_shop.replace("certs/", "old/"):
         assert shell(variables + "etcdctl get /shop/greeting") == "/shop/greeting\nhello\n"
+
+    start_fourth = START.splitlines()[0].replace(Net.address(0), Net.address(3))
+    shell(as_root + ADD_MEMBER + COPY.replace("1 2 3", "4") + start_fourth)
+    joined = f"started, n4, https://{Net.address(3)}:2380, https://{Net.address(3)}:2379, false"
+    wait_until(lambda: is_ready(3) and joined in shell(as_root + "etcdctl member list"))

@@ -5,12 +5,13 @@ from __future__ import annotations
 import shutil
 import ssl
 from contextlib import suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import product
 from pathlib import Path
 
 import pytest
 
+from kvnode.config.loader import load_config
 from kvnode.net.tls.certificate_folder import CertificateFolder
 from kvnode.net.tls.certificates import certificates_in
 from tests.support.clients.commands import Run, ok
@@ -88,9 +89,48 @@ def test_an_expired_certificate_is_renewed_with_only_the_key_of_its_ca(bare: Run
     assert not serves() and b"client.crt: ann; EXPIRED" in ok(bare("cert", "list"))
     Path("certs/peer-ca.key").unlink()
     key = Path(f"certs/{CLIENT}.key").rename("away")
-    assert ok(bare("cert", "renew", "ann")).count(b"renewed") == 1
+    assert ok(bare("cert", "renew", "ann", "--valid-for=1d")).count(b"renewed") == 1
     key.rename(f"certs/{CLIENT}.key")
     assert serves()
+
+
+def test_a_lifetime_changes_only_on_request(bare: Run) -> None:
+    def days_after(line: str) -> list[int]:
+        ok(bare("cert", *line.split()))
+        found = (certificates_in(f"certs/{name}.crt")[0] for name in (CLIENT, PEER))
+        now = datetime.now(UTC)
+        return [round((one.not_valid_after_utc - now) / timedelta(days=1)) for one in found]
+
+    assert days_after("create --users=ann --valid-for=1d") == [1, 365]
+    assert days_after("renew n1 --valid-for=3650d") == [1, 3650]
+    assert days_after("renew") == [1, 3650]
+    Path(f"certs/{CLIENT}.key").unlink()
+    assert days_after("create --users=ann") == [1, 3650]
+
+
+def settings(path: str) -> dict[str, str]:
+    return dict(line.split("=", 1) for line in Path(path).read_text().splitlines() if "=" in line)
+
+
+def test_the_settings_found_one_cluster_with_a_token_of_its_own(bare: Run) -> None:
+    ok(bare("cert", "create", "--certs-dir=new", "--members=a=fd00::1,b=z.example,b=10.0.0.2"))
+    a, b = (load_config([], settings(f"new/settings/{name}.env")).config for name in "ab")
+    cluster = "a=https://[fd00::1]:2380,b=https://z.example:2380"
+    assert a.initial_cluster == b.initial_cluster == cluster
+    assert a.listen_peer_urls == ("https://[::]:2380",)
+    other_token = settings("certs/settings/n1.env")["ETCD_INITIAL_CLUSTER_TOKEN"]
+    assert a.initial_cluster_token == b.initial_cluster_token != other_token
+
+
+def test_only_founders_with_hosts_of_their_own_get_settings(bare: Run) -> None:
+    Path("certs/settings/n1.env").write_text("edited")
+    before = files("*.env")
+    ok(bare("cert", "create", "--members=n2=b"))
+    ok(bare("cert", "create", "--members=a=x,b=x", "--certs-dir=shared"))
+    ok(bare("cert", "create", "--members=a=*.x", "--certs-dir=wildcard"))
+    shutil.rmtree("certs/members")
+    ok(bare(*CREATE))
+    assert files("*.env") == before
 
 
 def test_the_longest_name_and_time(bare: Run) -> None:
@@ -100,8 +140,8 @@ def test_the_longest_name_and_time(bare: Run) -> None:
     assert own.not_valid_after_utc <= ca.not_valid_after_utc
 
 
-def test_any_missing_file_but_the_key_of_a_ca_is_created_again(bare: Run) -> None:
-    for path in sorted(files().keys() - set(Path("certs").glob("*.key"))):
+def test_any_missing_certificate_or_key_but_the_key_of_a_ca_is_created_again(bare: Run) -> None:
+    for path in [*files("*.crt"), *Path("certs").glob("*/*/*.key")]:
         path.unlink()
         keys = files("*.key")
         ok(bare(*CREATE))
@@ -142,7 +182,7 @@ def test_planted_files_are_neither_signed_nor_overwritten(bare: Run) -> None:
         both.write(Path(f"certs/{SERVER}.key").read_text())
     assert "holds a key" in refusal(bare, "renew", "n1")
     Path(f"certs/{PEER}.key").write_text("")
-    assert "never overwritten" in refusal(bare, "create", "--members=n1=a")
+    assert "never overwritten" in refusal(bare, *CREATE[1:])
     shutil.copy("other/ca.key", "certs")
     assert "was not made by" in refusal(bare, "create", "--users=bob")
 
@@ -157,6 +197,7 @@ def test_wrong_arguments_write_nothing(bare: Run) -> None:
         "create --members=n2=a,b": "not NAME=HOST",
         "create --users=bob --certs-dir=typo": "check --certs-dir",
         "create --members=n2=a --certs-dir=": "is empty",
+        "create --members=n1=n1.example": "no longer be valid for 10.0.0.1, ::1",
         "renew --valid-for=3650d1s": "at most 3650d",
         "renew ann bob": "no member or user bob",
         "renew --certs-dir=typo": "no member or user",
