@@ -21,6 +21,7 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.store_txn import TREE_LEASES, ReadTxn
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError, reason_of
+from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import RangeResult, StatusResult
@@ -33,7 +34,10 @@ from kvnode.live_move.source import checked_status, live_members
 from kvnode.net.members import Member
 from kvnode.proto import auth_pb2 as authpb
 
-READ_SECONDS = 600.0  # etcd reads its whole database for a hash
+HASHED_BYTES_MAX = 32 * MIB
+"""etcd applies no write while it computes a hash. With 1.4 GB on a busy machine, that took over
+30 s. So a larger database is compared by its keys, whose reads hold up nobody."""
+READ_SECONDS = 600.0
 RETRY_SECONDS = 10.0
 ROUNDS = 8
 _SLICE_WORK = 100_000  # 10 ms
@@ -98,8 +102,10 @@ class Comparer:
         revision = status.header.revision
         if self._replica.machine.revision < revision:
             difference = self._key_difference() or f"only etcd has reached revision {revision}"
+        elif status.db_size_in_use <= HASHED_BYTES_MAX and self._has_equal_hash():
+            difference = ""
         else:
-            difference = "" if self._has_equal_hash() else self._key_difference()
+            difference = self._key_difference()
         difference = difference or self._fact_difference()
         return Outcome(self._since, revision, status.db_size_quota, difference)
 

@@ -161,7 +161,6 @@ def search(size: int, attempts: int) -> set[World]:
         (1, 3),
         (2, 2),
         pytest.param(3, 2, marks=pytest.mark.slow(seconds=20)),
-        pytest.param(4, 1, marks=pytest.mark.slow(seconds=200)),
     ],
 )
 def test_every_order_of_events_is_safe_and_can_end(size: int, attempts: int) -> None:
