@@ -104,7 +104,8 @@ class Flag(NamedTuple):
     parse: Callable[[str], Any] = str
     """Converts the value, or raises ValueError."""
     repeats: bool = False
-    """Whether it is a list, whose repeated values are joined with commas."""
+    """Whether it is a list, whose repeated values are joined with `separator`."""
+    separator: str = ","
 
     @property
     def name(self) -> str:
@@ -278,7 +279,7 @@ class Command(NamedTuple):
                 given.add(flag.name)
                 before = getattr(args, flag.name)
                 is_added = flag.repeats and before != flag.default
-                setattr(args, flag.name, f"{before},{value}" if is_added else value)
+                setattr(args, flag.name, f"{before}{flag.separator}{value}" if is_added else value)
         args.has_extra = bool(args.positional) and not self.usage
         if args.has_extra and is_own(name) and not args.help:
             from kvnode.cli.flag_suggestions import flags_for_argument

@@ -1,4 +1,4 @@
-"""The filters that convert a value in a template. Callers: template, truth_checks.
+"""The filters that convert a value in a template. Callers: template, type_checks.
 
 Jinja2's own `int` and `float` turn bad input into 0. These raise ValueError, unless the template
 gives a default. No message shows the value, which may be secret.
@@ -64,7 +64,7 @@ def _filter(convert: Callable[..., object], expected: str) -> Callable[..., obje
     def apply(value: object, default: object = REQUIRED, *args: Any, **more: Any) -> object:
         try:
             return convert(value, *args, **more)
-        except (ValueError, TypeError, OverflowError) as error:
+        except (ValueError, TypeError, OverflowError, RecursionError) as error:
             if default is not REQUIRED:
                 return default
             where = f": {error}" if isinstance(error, json.JSONDecodeError) else ""

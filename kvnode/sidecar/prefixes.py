@@ -48,7 +48,8 @@ def require_keys(prefixes: Iterable[bytes], contents: Contents) -> None:
     """Raises CallerError if one of the prefixes has no key."""
     for prefix in prefixes:
         if not any(kv.key.startswith(prefix) for kv in contents.kvs):
+            remark = " (a comma does not separate two)" if b"," in prefix else ""
             raise CallerError(
                 f"there are no keys under {prefix.decode(errors='replace')!r}; check the "
-                "prefix, or pass --allow-empty"
+                f"prefix{remark}, or pass --allow-empty"
             )

@@ -27,7 +27,7 @@ from jinja2 import StrictUndefined, TemplateNotFound, TemplateSyntaxError
 from jinja2.sandbox import SandboxedEnvironment
 
 from kvnode.sidecar.template_files import TemplateFiles
-from kvnode.sidecar.truth_checks import CHECKS, guard_builtins
+from kvnode.sidecar.type_checks import CHECKS, guard_builtins
 
 _CAUSES: dict[type, str] = {
     TemplateNotFound: "template not found: ",
@@ -60,6 +60,8 @@ class _MissingError(Exception):
 
 class _TrackingEnvironment(SandboxedEnvironment):
     """Follows values through filters and lookups, so that an error can name their key."""
+
+    intercepted_binops = frozenset("+")
 
     def __init__(self, files: TemplateFiles) -> None:
         super().__init__(loader=files, undefined=StrictUndefined, keep_trailing_newline=True)

@@ -14,7 +14,7 @@ from typing import Any
 from jinja2 import BaseLoader, Environment, Template, TemplateNotFound, meta, nodes
 
 from kvnode.base.limits import TEMPLATE_FOLDER_BYTES_MAX, TEMPLATE_FOLDER_ENTRIES_MAX
-from kvnode.sidecar.truth_checks import add_checks
+from kvnode.sidecar.type_checks import add_checks
 
 
 class TemplateFiles(BaseLoader):
@@ -43,6 +43,7 @@ class TemplateFiles(BaseLoader):
     ) -> Template:
         parsed = self._parse(environment, name)
         add_checks(parsed)
+        parsed.set_environment(environment)  # for the new nodes
         code = environment.compile(parsed, name, str(self._path(name)))
         return Template.from_code(environment, code, globals or {})
 

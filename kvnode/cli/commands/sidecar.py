@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import math
 import os
 import re
 import signal
@@ -19,6 +20,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
 from kvnode.cli.global_flags import (
     client_command,
+    command_timeout,
     connect,
     connect_with,
     login,
@@ -43,6 +45,7 @@ T = TypeVar("T")
 EXIT_CANNOT_RUN = 126
 EXIT_NOT_FOUND = 127
 STDOUT = "-"
+_PREFIX_SEPARATOR = "\0"  # a prefix can contain a comma, but no argument can contain this
 
 _ALLOW_EMPTY = switch("allow-empty", "Accept a prefix without keys, and an empty result")
 
@@ -200,10 +203,11 @@ async def _outlast_outage(attempt: Callable[[], Awaitable[T]]) -> T:
     "-- COMMAND...",
     Flag(
         "prefix",
-        "The folders of keys to read; a later one wins",
+        "A folder of keys to read; if repeated, a later one wins",
         default=None,
         metavar="PREFIX",
         repeats=True,
+        separator=_PREFIX_SEPARATOR,
     ),
     _ALLOW_EMPTY,
     Flag(
@@ -235,13 +239,13 @@ def exec_command(args: Args) -> None:
     """
     if not args.positional:
         raise Fault("exec takes the command to run, after --", EXIT_ARGS)
-    prefixes = [as_folder(text) for text in _prefix_flag(args).split(b",")]
+    prefixes = [as_folder(text) for text in _prefix_flag(args).split(_PREFIX_SEPARATOR.encode())]
     if len(prefixes) > 1 and not all(prefixes):
         raise Fault("one of the prefixes is empty", EXIT_ARGS, "is a variable of the shell unset?")
     cache = _maybe_cache(args, prefixes)
     with _printing_the_log():
         try:
-            with connect(args) as client:
+            with connect(args, only=_discovered_urls(args)) as client:
                 contents = read_prefixes(client, prefixes)
         except UnavailableError as outage:
             if cache is None:
@@ -252,6 +256,20 @@ def exec_command(args: Args) -> None:
             if cache:  # only usable keys are saved, so a bad one can't stop a start in an outage
                 cache.save(contents)
     _become(args.positional, variables)
+
+
+def _discovered_urls(args: Args) -> str:
+    """Returns what --discovery-srv finds, or "" without that flag. Errors: UnavailableError.
+
+    The default timeout does not apply, or a slow name server would make every start a stale one.
+    """
+    if not setting(args, "discovery_srv"):
+        return ""
+    timeout = command_timeout(args, default=math.inf)
+    try:
+        return ",".join(asyncio.run(asyncio.wait_for(in_thread(lambda: urls(args)), timeout)))
+    except TimeoutError:
+        raise UnavailableError(f"--discovery-srv got no answer within {timeout:g} s") from None
 
 
 def _maybe_cache(args: Args, prefixes: list[bytes]) -> MirrorCache | None:

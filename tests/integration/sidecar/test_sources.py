@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from threading import Event
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -22,12 +23,15 @@ def test_several_prefixes_and_their_cache(store: StoreUnderTest, become: Mock) -
 
     store.put({"/shared/a": "1", "/shared/b": "1", "/own/b": "2"})
     down = "--cache c --endpoints 127.0.0.1:1 --command-timeout 20ms"
-    assert started("--prefix /own,/shared") == [b"1", b"1"]
+    assert started("--prefix /own --prefix /shared") == [b"1", b"1"]
     assert started("--prefix /shared --prefix /own --cache c") == [b"1", b"2"]
     assert started(f"--prefix /shared --prefix /own {down}") == [b"1", b"2"]
     assert "it holds the prefix" in store.run(f"exec --prefix /shared {down} -- true", 1)
-    assert "no keys under '/typo/'" in store.run("exec --prefix /shared,/typo -- true", 1)
-    assert started("--prefix /shared,/typo --allow-empty") == [b"1", b"1"]
+    assert "no keys under '/typo/'" in store.run("exec --prefix /shared --prefix /typo -- true", 1)
+    assert started("--prefix /shared --prefix /typo --allow-empty") == [b"1", b"1"]
+    store.put({"/shared,own/a": "3", "/shared,own/b": "4"})
+    assert started("--prefix /shared,own") == [b"3", b"4"]
+    assert "a comma does not" in store.run("exec --prefix /shared,/own -- true", 1)
     for flags in "--prefix '' --prefix /own", "--prefix /own --prefix ''":
         assert "is empty" in store.run(f"exec {flags} -- true", 128)
 
@@ -67,6 +71,17 @@ def test_an_outage_of_dns(store: StoreUnderTest, records: Mock, become: Mock, ou
     for other in "-d b.example", "-d a.example --discovery-srv-name blue":
         assert "another cluster" in store.run(f"{commands[0]} {other} --command-timeout 20ms", 1)
     assert become.call_count == 2 and become.call_args.args[1][b"A"] == b"1"
+
+
+def test_a_silent_name_server(store: StoreUnderTest, records: Mock, become: Mock) -> None:
+    store.put({"/app/a": "1"})
+    command = "exec true --cache c --prefix /app -d a.example"
+    store.run(command)
+    over = Event()
+    records.side_effect = lambda: over.wait(30) and []
+    assert "no answer within" in store.run(f"{command} --command-timeout 20ms")
+    over.set()
+    assert become.call_count == 2
 
 
 def test_following_waits_for_dns(

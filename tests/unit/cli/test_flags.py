@@ -149,7 +149,7 @@ def test_only_a_list_may_be_given_twice(name: str) -> None:
     for flag in *command.flags, *command.shared:
         twice = [with_a_value(flag)] * 2
         if flag.repeats:
-            assert getattr(command.parse(name, twice), flag.name) == "1,1"
+            assert getattr(command.parse(name, twice), flag.name) == f"1{flag.separator}1"
         else:
             with pytest.raises(Fault, match=f"{flag.spellings[-1]} is given twice"):
                 command.parse(name, twice)

@@ -49,6 +49,8 @@ def render(template: Template, value: str) -> str:
         "{{ v == false }}",
         "{{ true != v }}",
         "{{ v is false }}",
+        "{{ v in [false] }}",
+        "{% set off = false %}{{ v == off }}",
         "{% include 'part' %}",
     ],
 )
@@ -76,6 +78,13 @@ def test_false_text_is_never_true(text: str) -> None:
         ("v | int", " -010\n", "-10"),
         ("v | int(base=16)", "0xff", "255"),
         ("v | float | int", "1.5", "1"),
+        ("v == 0", "auto", "False"),
+        ("v not in [0, '0']", "1", "True"),
+        ("v in [1] | map('string')", "1", "True"),
+        ("v >= '09' and v <= '10' and 1 < v | int < 11", "10", "True"),
+        ("'0' * v | int + '.' + v", "2", "00.2"),
+        ("':' in v and v[0] ~ v | length", "[::1]", "[5"),
+        ("v | list | join('-')", "ab", "a-b"),
     ],
 )
 def test_good_input(expression: str, value: str, result: str) -> None:
@@ -117,6 +126,37 @@ def test_an_edit_has_no_effect(text: str) -> None:
     write_files(".", {"in.j2": "half", "inner": "half", "late": "half"})
     Path("sub/part").unlink()
     assert render(made, "part") == "old"
+
+
+@pytest.mark.parametrize(
+    ("conversion", "value", "expressions"),
+    [
+        ("int", "4", ["v == 4", "4.0 != v", "v in [4]", "4 not in [v]", "v is eq 4"]),
+        ("int", "4\n", ["v * 2", "2 * v", "v + v"]),
+        ("fromjson", '["secret"]', ["v | join", "v | length", "v[0]", "'s' in v", "v == []"]),
+        ("fromjson", "[]", ["not v"]),
+    ],
+)
+def test_text_is_no_number_and_no_list(conversion: str, value: str, expressions: list[str]) -> None:
+    for expression in expressions:
+        text = "{{ " + expression + " }}"
+        with pytest.raises(CallerError, match=rf":1: .*`\| {conversion}`.*'/p/a'") as caught:
+            render(template(text), value)
+        assert "secret" not in str(caught.value)
+        render(template(text.replace("v", f"(v | {conversion})")), value)
+
+
+def test_numbers_are_not_compared_as_text() -> None:
+    with pytest.raises(CallerError, match="not a number"):
+        render(template("{{ v > '10' }}"), "9")
+
+
+def test_a_loop_yields_no_characters() -> None:
+    loop = template("{% for one in v %}x{% endfor %}")
+    assert render(loop, "") == ""
+    for value in '["a"]', "a,b":
+        with pytest.raises(CallerError, match="not a list"):
+            render(loop, value)
 
 
 def test_templates_are_replaced_together(caplog: pytest.LogCaptureFixture) -> None:
