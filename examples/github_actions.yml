@@ -52,7 +52,8 @@ env:
 
 jobs:
   plan:
-    if: github.event_name == 'pull_request'
+    # An edit of the description after the merge must not replace the reviewed plan.
+    if: github.event_name == 'pull_request' && github.event.pull_request.state == 'open'
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     concurrency:      # the last comment must belong to the last plan
@@ -91,6 +92,11 @@ jobs:
             echo 'To pass --max-deletes N, put the line "Max-Deletes: N" into the description.'
             exit 1
           }
+          if [ -n "$limit" ]; then      # the description can hide that line in an HTML comment
+            printf '\n**The description allows %s deletions.**\n' "$limit" >> "$RUNNER_TEMP/comment.md"
+          fi
+          # The comment has limited room, so this log gets the whole plan.
+          kvnode import --plan "$RUNNER_TEMP/shop.plan" --dry-run --show-values-of "$SHOWN"
       # The name ties the plan to these files. A merge with other files finds no plan.
       - name: Name the plan
         run: echo "PLAN=plan-$(git rev-parse HEAD:config)" >> "$GITHUB_ENV"

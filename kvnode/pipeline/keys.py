@@ -8,6 +8,17 @@ from collections.abc import Iterable, Sequence
 from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import OptionError, one_line
 
+_DECEPTIVE = re.compile(
+    r"""
+    [\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0]    # blank, although Python prints them
+    | [\u180b-\u180f\ufe00-\ufe0f\U000e0100-\U000e01ef]   # variation selectors
+    | (?<=[A-Za-z])[\u0300-\u052f]   # a separate accent, or Greek or Cyrillic in a Latin word
+    | [\u0370-\u052f](?=[A-Za-z])
+    """,
+    re.VERBOSE,
+)
+"""Characters with which two different texts look the same in a review."""
+
 
 def key_below(prefix: bytes, name: bytes) -> bytes:
     """Returns the key for a name in a source. `prefix` is empty or ends with a slash.
@@ -21,7 +32,10 @@ def key_below(prefix: bytes, name: bytes) -> bytes:
 
 def printable(data: bytes) -> str:
     """Returns bytes as one line of text. It escapes whatever a terminal would hide or obey."""
-    return one_line(data.replace(b"\\", b"\\\\").decode(errors="backslashreplace"))
+    text = data.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
+    if not text.isascii():
+        text = _DECEPTIVE.sub(lambda found: ascii(found[0])[1:-1], text)
+    return one_line(text)
 
 
 class KeyPatterns:
@@ -50,10 +64,7 @@ class KeyPatterns:
                     f'cannot match "{printable(pattern)}": write a name below '
                     "the prefix, without ./ or ! before it or spaces around it"
                 )
-            names = self._spellings(key_below(prefix, pattern).removeprefix(prefix))
-            if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
-                names += self._spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
-            for name in names:
+            for name in self._names(prefix, pattern):
                 first, *rest = re.split(rb"\*+", name)
                 self.patterns.append([prefix + first, *rest])
         choices = (b".*".join(map(re.escape, parts)) for parts in self.patterns)
@@ -61,6 +72,9 @@ class KeyPatterns:
 
     def __contains__(self, key: bytes) -> bool:
         return self._match(key) is not None
+
+    def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:
+        return self._spellings(key_below(prefix, pattern).removeprefix(prefix))
 
     def _spellings(self, pattern: bytes) -> list[bytes]:
         """Expands the folder rules of a pattern into patterns with plain wildcards."""
@@ -77,6 +91,12 @@ class Exclusions(KeyPatterns):
     """The keys of --exclude. Here it is safer to match more, so a name also stands for a folder."""
 
     _NAME_ENDINGS = (b"", b"/*")
+
+    def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:
+        names = super()._names(prefix, pattern)
+        if pattern.startswith(prefix) and key_below(prefix, pattern) != pattern:
+            names += self._spellings(pattern.removeprefix(prefix))  # below a/, a/b may mean b
+        return names
 
 
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:

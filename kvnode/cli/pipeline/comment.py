@@ -9,6 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from itertools import groupby
 
@@ -34,6 +35,7 @@ _LONG_VALUE_LINES = 40
 # Beyond these two, its differences are left out as well.
 _LINE_CHARACTERS_MAX = 2_000
 _VALUE_BYTES_MAX = 5_000  # for the old value, and again for the new one
+_CUT = re.compile("(characters|more lines) not shown")
 
 
 def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
@@ -53,8 +55,11 @@ def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
         unlisted -= 1
     if lines:
         yield from ("", "```diff", *lines, "```")
+    advice = "Without `-w markdown`, `kvnode diff` lists all."
     if unlisted:
-        yield f"\n**{unlisted:,} more not shown.** Without `-w markdown`, `kvnode diff` lists all."
+        yield f"\n**{unlisted:,} more not shown.** {advice}"
+    elif any(_CUT.search(line) for line in lines):  # a note in a long line is easy to miss
+        yield f"\n**Parts of these changes are not shown.** {advice}"
 
 
 def _entries(plan: Plan, shown: ShownKeys) -> Iterator[str]:
@@ -73,20 +78,31 @@ def _short_name(text: str) -> str:
 def _condensed(lines: list[Line]) -> Iterator[Line]:
     """Leaves out the unchanged text of a long value."""
     has_many_lines = len(lines) > _LONG_VALUE_LINES
+    context_bytes = sum(
+        len(_as_text(sign, _short_context(text)).encode()) for sign, text in lines if sign == " "
+    )
     for is_unchanged, group in groupby(lines, lambda line: line[0] == " "):
         block = list(group)
         has_long_line = any(len(text) > _LONG_LINE_CHARACTERS for _, text in block)
-        if not has_many_lines and not has_long_line:
-            yield from block
-        elif not is_unchanged:
+        if is_unchanged and context_bytes > _VALUE_BYTES_MAX:
+            yield GAP
+        elif is_unchanged:  # these lines tell in which section of a file a change is
+            yield from ((sign, _short_context(text)) for sign, text in block)
+        elif has_many_lines or has_long_line:
             old = "\n".join(text for sign, text in block if sign == "-")
             new = "\n".join(text for sign, text in block if sign == "+")
             for sign, part in zip("-+", differing_parts(old, new), strict=True):
                 yield from ((sign, text) for text in part.splitlines())
-        elif has_many_lines:
-            yield GAP
         else:
-            yield from ((sign, shorten_unchanged(text)) for sign, text in block)
+            yield from block
+
+
+def _short_context(text: str) -> str:
+    return shorten_unchanged(text) if len(text) > _LONG_LINE_CHARACTERS else text
+
+
+def _as_text(sign: str, text: str) -> str:
+    return f"    {sign} {without_middle(text, _LINE_CHARACTERS_MAX // 2)}"
 
 
 def _fitted(lines: Iterator[Line]) -> Iterator[str]:
@@ -95,7 +111,7 @@ def _fitted(lines: Iterator[Line]) -> Iterator[str]:
     is_cut = False
     for sign, text in lines:
         if room[sign] > 0:
-            line = f"    {sign} {without_middle(text, _LINE_CHARACTERS_MAX // 2)}"
+            line = _as_text(sign, text)
             room[sign] -= len(line.encode())
             yield line
         else:

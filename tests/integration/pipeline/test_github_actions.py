@@ -140,7 +140,7 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert "/shop/web/port: created at revision 2 by root" in run("push", "Publish")
         assert "(last changed by root" in run("schedule", "Compare")
 
-        run("pull_request")
+        assert '+ "8080"' in run("pull_request")
         assert "~ /shop/web/port  (last changed by root" in comment.read_text()
         assert '- "hotfix"\n    + "8080"' in comment.read_text()
         assert "2 added, 1 changed" in run("push")
@@ -164,4 +164,5 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         for count, fails_at in (1, "Plan"), (2, ""):
             context["github.event.pull_request.body"] = f"Why.\r\nMax-Deletes: {count}\r\n$(false)"
             run("pull_request", fails_at)
+        assert "allows 2 deletions" in comment.read_text()
         assert "0 added, 0 changed, 2 deleted" in run("push")

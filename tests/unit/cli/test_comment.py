@@ -10,6 +10,7 @@ import pytest
 
 from kvnode.cli.pipeline.comment import comment_lines
 from kvnode.pipeline import Change, Summary
+from kvnode.pipeline.keys import Exclusions, KeyPatterns
 
 
 def comment(old: str, new: str, key: bytes = b"k") -> str:
@@ -47,3 +48,29 @@ def test_what_does_not_fit_is_admitted() -> None:
     assert "(102 characters not shown)" in comment("a", "b" * 2100)
     text = comment("old\n" * 20_000, "new\n" * 20_000)
     assert "new" in side(text, "+") and "more lines not shown" in text and len(text) < 12_000
+
+
+def test_padding_is_admitted_outside_the_code_block() -> None:
+    for padding in " " * 1500, "\n" * 1500:
+        assert "not shown.**" in comment("a", f"{padding}evil{padding}").splitlines()[-1]
+
+
+def test_each_of_many_changes_keeps_its_section() -> None:
+    old = "".join(f"[user{number}]\nadmin=no\n" for number in range(100))
+    text = comment(old, old.replace("5]\nadmin=no", "5]\nadmin=yes"))
+    assert all(f"[user{number}]" in text for number in range(5, 100, 10))
+
+
+@pytest.mark.parametrize("twin", ["pay\ufe0f", "pay\u3164", "p\u0430y", "\u0440ay", "pa\u0301y"])
+def test_text_that_only_looks_the_same_is_escaped(twin: str) -> None:
+    assert comment("pay", twin, key=twin.encode()).count(ascii(twin)[1:-1]) == 2
+
+
+def test_other_languages_stay_readable() -> None:
+    assert "café, жизнь, 東京" in comment("", "café, жизнь, 東京")
+
+
+def test_a_folder_that_is_named_like_the_prefix_reveals_no_other() -> None:
+    shown = KeyPatterns(b"shop/", "shop/*")
+    assert b"shop/shop/port" in shown and b"shop/db/password" not in shown
+    assert b"shop/db/password" in Exclusions(b"shop/", "shop/*")
