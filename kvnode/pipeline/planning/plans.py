@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from kvnode.base.errors import reason_of
-from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.base.errors import RequestError, reason_of
+from kvnode.base.limits import PAGE_KEYS_MAX, REQUEST_BYTES_DEFAULT
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_folder
+from kvnode.client.messages import Data, as_folder, prefix_range
 from kvnode.client.results import Stamp
 from kvnode.pipeline.changes import (
     Action,
@@ -42,6 +42,7 @@ from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
+from kvnode.pipeline.source.collisions import stored_collision_warnings
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store
 from kvnode.pipeline.source.schema import Schema
@@ -105,7 +106,22 @@ def plan(
         schema=schema,
     )
     _warn_of_doubled_prefix(contents, prefix)
-    return Plan(client, contents, target, revision, progress)
+    made = Plan(client, contents, target, revision, progress)
+    if contents.settings_files and made.summary.added and isinstance(client, Client):
+        made.warnings.extend(
+            stored_collision_warnings(contents, prefix, _kept_keys(client, target, made.revision))
+        )
+    return made
+
+
+def _kept_keys(client: Client, target: Target, revision: int) -> Iterator[bytes]:
+    """Yields those of the prefix's first keys that stay, even if the source lacks them."""
+    with suppress(RequestError):  # an import needs no permission for the whole prefix
+        for stored in client.range(
+            *prefix_range(target.prefix), limit=PAGE_KEYS_MAX, revision=revision, keys_only=True
+        ).kvs:
+            if not target.prune or stored.lease or stored.key in target.exclusions:
+                yield stored.key
 
 
 def _warn_of_doubled_prefix(contents: SourceContents, prefix: bytes) -> None:

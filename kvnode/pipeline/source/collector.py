@@ -56,6 +56,8 @@ class SourceContents:
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
     empty_files: dict[str, bytes] = field(default_factory=dict)
     """The path of each empty file, and the key that its name stands for, or b"" for none."""
+    settings_files: set[int] = field(default_factory=set)
+    """The numbers of the files in YAML, JSON, TOML, env or properties."""
 
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""
@@ -89,7 +91,6 @@ class Collector:
         self.file = -1  # the number of the file that records and problems belong to
         self.layers = Layers()  # all documents, if they are to be merged or checked
         self.layered_files: set[int] = set()  # the numbers of the files in `layers`
-        self.settings_files: set[int] = set()  # those in YAML, JSON, TOML, env or properties
         self._files_with_slashes: set[int] = set()
         self._progress = progress
         self._skip_invalid = skip_invalid
@@ -187,7 +188,7 @@ class Collector:
 
     def mark_settings(self) -> None:
         """Notes that the current file has the names of settings, and not whole keys."""
-        self.settings_files.add(self.file)
+        self.contents.settings_files.add(self.file)
 
     def mark_revision(self, revision: int) -> None:
         """Notes the revision at which a store was read."""

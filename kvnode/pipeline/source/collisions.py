@@ -1,4 +1,4 @@
-"""Warns of two keys that a program takes for one setting. Caller: kinds.
+"""Warns of two keys that a program takes for one setting. Callers: kinds, plans.
 
 `server.port: 1` and `server: {port: 2}` are two keys, so neither overrides the other. Only the
 files of settings are checked. JSONL and dumps hold any data, and in any amount.
@@ -7,38 +7,73 @@ files of settings are checked. JSONL and dumps hold any data, and in any amount.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
-from itertools import chain, islice
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 
 from kvnode.pipeline.errors import Problem, place
 from kvnode.pipeline.keys import printable
-from kvnode.pipeline.source.collector import Collector, Record
+from kvnode.pipeline.source.collector import Collector, Record, SourceContents
 from kvnode.sidecar.variables import variable_name
 
 _WARNINGS_MAX = 20
 _TO_DOTS = bytes.maketrans(b"/[", b"..")
 
+_Pair = tuple[Record, Record]
+_Records = Callable[[], Iterator[Record]]
+
 
 def collision_warnings(out: Collector) -> list[str]:
     """Returns the warnings for what a collector has finished."""
-    if not out.settings_files:
+    if not out.contents.settings_files:
         return []
-    found = chain(_same_variables(out), _same_properties(out))
+
+    def warning(pair: _Pair, effect: str) -> str:
+        earlier, later = sorted(pair, key=lambda record: (record.file, record.line))
+        where = f"from {place(out.file_names[earlier.file], earlier.line)}"
+        text = _text(later, earlier, where, effect)
+        return str(Problem(out.file_names[later.file], later.line, text))
+
+    found = _collisions(lambda: _settings(out.contents), out.prefix)
+    return _first(warning(pair, effect) for pair, effect in found)
+
+
+def stored_collision_warnings(
+    contents: SourceContents, prefix: bytes, stored_keys: Iterable[bytes]
+) -> list[str]:
+    """Returns the warnings for the source's keys that collide with other keys of the store."""
+    others = set(stored_keys).difference(record.key for record in contents.records)
+    if not others:
+        return []
+
+    def records() -> Iterator[Record]:
+        yield from _settings(contents)
+        yield from (Record(key, b"", file=-1, line=0, column=0) for key in sorted(others))
+
+    return _first(
+        _text(one, other, "in the store", effect)
+        for (one, other), effect in _collisions(records, prefix)
+        if one.key not in others and other.key in others
+    )
+
+
+def _settings(contents: SourceContents) -> Iterator[Record]:
+    return (record for record in contents.records if record.file in contents.settings_files)
+
+
+def _first(found: Iterator[str]) -> list[str]:
     warnings = list(islice(found, _WARNINGS_MAX))
     if more := sum(1 for _ in found):
         warnings.append(f"{more:,} more names collide")
     return warnings
 
 
-def _same_variables(out: Collector) -> Iterator[str]:
-    for one, other in _pairs(out, variable_name):
-        yield _warning(out, one, other, "`kvnode exec` refuses two keys for one variable")
-
-
-def _same_properties(out: Collector) -> Iterator[str]:
-    for one, other in _pairs(out, _spring_name):
+def _collisions(records: _Records, prefix: bytes) -> Iterator[tuple[_Pair, str]]:
+    """Yields each pair in the order of `records`, and its effect."""
+    for pair in _pairs(records, prefix, variable_name):
+        yield pair, "`kvnode exec` refuses two keys for one variable"
+    for one, other in _pairs(records, prefix, _spring_name):
         if variable_name(one.key) != variable_name(other.key):
-            yield _warning(out, one, other, "a program such as Spring reads only one of them")
+            yield (one, other), "a program such as Spring reads only one of them"
 
 
 def _spring_name(name: bytes) -> bytes:
@@ -46,13 +81,11 @@ def _spring_name(name: bytes) -> bytes:
     return name.translate(_TO_DOTS, b"-_]").lower()
 
 
-def _pairs(out: Collector, name_of: Callable[[bytes], bytes]) -> Iterator[tuple[Record, Record]]:
+def _pairs(records: _Records, prefix: bytes, name_of: Callable[[bytes], bytes]) -> Iterator[_Pair]:
     """Yields the records that get the same name. Of all others, only a hash is kept in memory."""
 
     def named() -> Iterator[tuple[bytes, Record]]:
-        for record in out.contents.records:
-            if record.file in out.settings_files:
-                yield name_of(record.key.removeprefix(out.prefix)), record
+        return ((name_of(record.key.removeprefix(prefix)), record) for record in records())
 
     counts = Counter(hash(name) for name, _ in named())
     if len(counts) == counts.total():
@@ -65,11 +98,8 @@ def _pairs(out: Collector, name_of: Callable[[bytes], bytes]) -> Iterator[tuple[
             first[name] = record
 
 
-def _warning(out: Collector, one: Record, other: Record, effect: str) -> str:
-    earlier, later = sorted((one, other), key=lambda record: (record.file, record.line))
-    text = (
-        f"{printable(later.key)} collides with {printable(earlier.key)} from "
-        f"{place(out.file_names[earlier.file], earlier.line)}: neither overrides the other, and "
-        f"{effect}; if they are one setting, write both in the same way"
+def _text(one: Record, other: Record, where: str, effect: str) -> str:
+    return (
+        f"{printable(one.key)} collides with {printable(other.key)} {where}: neither overrides "
+        f"the other, and {effect}; if they are one setting, write both in the same way"
     )
-    return str(Problem(out.file_names[later.file], later.line, text))

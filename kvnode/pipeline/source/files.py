@@ -33,6 +33,7 @@ _EMPTY = re.compile(rb"(?:\s|#[^\r\n]*|---|null)*+")
 """What a program without any data writes, perhaps below a comment."""
 _TEMPLATE = re.compile(rb"\{\{[^{}]++\}\}|\{%[^{}%]++%\}")
 """An action of a Go template, as Traefik and Helm run them, or of Jinja."""
+_INTENDED = "# kvnode: keep templates"
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
 FORMATS = ("jsonl", *_TREES, "env", "properties", "files", *_DUMPS)
@@ -220,8 +221,9 @@ class _FileReader:
         if remark := _template_remark(data):
             if len(out.contents.problems) > problems_before:
                 out.add_hint(remark)
-            else:
-                out.warn(0, remark)
+            elif _INTENDED.encode() not in data:
+                way_out = f". The comment `{_INTENDED}` ends this warning"
+                out.warn(0, remark if format == "json" else remark + way_out)
 
     def _parse(self, data: bytes, format: str, name: str) -> None:
         out = self._out

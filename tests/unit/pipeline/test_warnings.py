@@ -62,6 +62,8 @@ def test_a_template_that_parses(name: str, text: str) -> None:
     [warning] = validate(name).warnings
     assert "line 2 looks like a Go" in warning and "secret" not in warning
     assert not validate(Files(name, format="files")).warnings
+    Path(name).write_text(f"{warning.split('`')[1]}\n{text}")
+    assert not validate(name).warnings
 
 
 @pytest.mark.parametrize("format", [None, "files"])
