@@ -11,6 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol
 
+from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode.base.codes import Code
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
@@ -185,6 +187,9 @@ class NodeInterface(Protocol):
 
     def header(self) -> rpcpb.ResponseHeader:
         """Return a response header for the current state."""
+
+    def snapshot(self) -> RangeReader | Code:
+        """Return the newest state, which is valid in this turn, or the reason why there is none."""
 
     def history_start(self) -> tuple[int, int]:
         """Return the oldest revision and the oldest Unix time in ms that can be read, or zeros."""

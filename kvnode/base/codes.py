@@ -127,6 +127,10 @@ class Kind(IntEnum):
     AUTOMATIC_ALARM = 22, KindInfo(operation="Alarm", needs_login=True)
     TOKENS = 23, KindInfo(needs_login=True)
     END_SESSIONS = 24, KindInfo("/kvnodepb.Sessions/End", Need.ROOT, needs_login=True)
+    LEASE_PURGE = 25, KindInfo(
+        "/kvnodepb.LeaseOwners/Purge", Need.ROOT, "LeaseRevoke",
+        writes=True, frees_space=True, needs_login=True,
+    )
     STATUS = 32, KindInfo(_ETCD + "Maintenance/Status", Need.USER, repeats=True)
     DEFRAG = 33, KindInfo(_ETCD + "Maintenance/Defragment", Need.ROOT)
     LEASE_KEEP_ALIVE = 34, KindInfo(_ETCD + "Lease/LeaseKeepAlive", Need.KEYS, repeats=True)
@@ -194,6 +198,7 @@ class Kind(IntEnum):
     UPGRADE_FINISH = 69, KindInfo("/kvnodepb.Upgrade/Finish", Need.ROOT)
     LOAD_REPORT = 70, KindInfo("/kvnodepb.Load/Report", Need.ROOT, repeats=True)
     LOAD_LIMIT = 71, KindInfo("/kvnodepb.Load/Limit", Need.ROOT, repeats=True)
+    OWNED_LEASES = 72, KindInfo("/kvnodepb.LeaseOwners/Owned", Need.ROOT, repeats=True)
     # fmt: on
 
 
@@ -408,6 +413,11 @@ class Code(IntEnum):
         72,
         Grpc.UNAVAILABLE,
         "kvnode: an operator has limited this client's rate, nothing was executed: try again",
+    )
+    NEEDS_UPGRADE = (
+        73,
+        Grpc.FAILED_PRECONDITION,
+        "kvnode: this request needs a newer data format: finish the cluster's upgrade first",
     )
 
 

@@ -39,6 +39,9 @@ FORMAT_STORE_ID = 3
 FORMAT_GRANT_REPLACES = 3
 """From this format on, a grant replaces every permission with its range (_core/auth/users)."""
 
+FORMAT_LEASE_OWNERS = 3
+"""From this format on, a lease remembers who granted it (_core/lease/owners)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

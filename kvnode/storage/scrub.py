@@ -82,6 +82,7 @@ class ScanTotals:
     history: int = 0
     leases: int = 0
     attached: int = 0
+    owners: int = 0
     stamps: int = 0
     leased_keys: int = 0
 
@@ -132,7 +133,7 @@ def scan(
         yield _findings(part), part.records * COUNTED_BYTES
     for part in _slices(store, checker.changes, b"", SLICE_RANGE_BYTES):
         yield _findings(part), part.size
-    for name in ("history", "leases", "attached", "stamps"):
+    for name in ("history", "leases", "attached", "owners", "stamps"):
         for part in _slices(store, getattr(checker, name), b"", SLICE_KEYS):
             setattr(totals, name, getattr(totals, name) + part.records)
             yield _findings(part), part.records * ENTRY_BYTES

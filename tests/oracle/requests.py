@@ -281,6 +281,19 @@ class LeaseRevoke:
 
 
 @dataclass(frozen=True)
+class LeasePurge:
+    lease: int
+    user: bytes = b""
+    address: bytes = b""
+    with_keys: bool = False
+    kind = Kind.LEASE_PURGE
+
+    def encode(self) -> bytes:
+        owner = sub(2, self.user) + sub(3, self.address)
+        return num(1, self.lease) + owner + num(4, self.with_keys)
+
+
+@dataclass(frozen=True)
 class LeaseCheckpoint:
     points: tuple[tuple[int, int], ...]  # lease, remaining seconds
     kind = Kind.LEASE_CHECKPOINT
@@ -326,6 +339,7 @@ Request = (
     | Poison
     | LeaseGrant
     | LeaseRevoke
+    | LeasePurge
     | LeaseCheckpoint
     | UserChange
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple, cast
 
 from kvnode.base import limits
@@ -18,6 +18,7 @@ from tests.oracle.mvcc import (
     EVENT_AUTH,
     EVENT_CLOSE,
     EVENT_EVICT,
+    EVENT_LEASE_OWNER,
     EVENT_MALFORMED,
     EVENT_OPEN,
     EVENT_OUTCOME,
@@ -35,6 +36,7 @@ from tests.oracle.requests import (
     GroupResult,
     LeaseCheckpoint,
     LeaseGrant,
+    LeasePurge,
     LeaseRevoke,
     Poison,
     Publish,
@@ -244,7 +246,9 @@ class StateMachine:
         if isinstance(request, Alarm):
             return mvcc.alarm(request.action, request.member, request.alarm, request.kind)
         if isinstance(request, LeaseGrant):
-            return mvcc.lease_grant(request.lease, request.ttl)
+            return self.lease_grant(group, request)
+        if isinstance(request, LeasePurge):
+            return self.lease_purge(request)
         if isinstance(request, LeaseRevoke):
             return mvcc.lease_revoke(request.lease)
         if isinstance(request, LeaseCheckpoint):
@@ -269,6 +273,35 @@ class StateMachine:
             if self.users.enabled and user.number == group.user:
                 return Stamp(group.time_ms, name.encode(), USER)
         return Stamp(group.time_ms, group.author[1:], sum(group.author[:1]))
+
+    def lease_grant(self, group: Group, request: LeaseGrant) -> tuple[bytes, bytes]:
+        result = self.mvcc.lease_grant(request.lease, request.ttl)
+        kind, name = group.author[:1], group.author[1:]
+        address, _, user = name.partition(b"\0") if kind in (b"\3", b"\5") else (b"", b"", b"")
+        login = self.stamp_of(replace(group, author=b"")).author
+        user = login or (name if kind == b"\2" else user)
+        if self.mvcc.format >= 3 and 0 < len(address + user) < 576:
+            self.mvcc.leases[request.lease].user = user
+            self.mvcc.leases[request.lease].address = address
+            self.mvcc.fold_event(EVENT_LEASE_OWNER, request.lease, 0, 0, address + b"\0" + user)
+        return result
+
+    def lease_purge(self, request: LeasePurge) -> tuple[bytes, bytes]:
+        if self.mvcc.format < 3:
+            raise Refused(Code.UNKNOWN_KIND)
+        if not request.user and not request.address:
+            raise Refused(Code.MALFORMED)
+        self.mvcc.check_alarms(writes=False)
+        lease = self.mvcc.leases.get(request.lease)
+        if (
+            lease is None
+            or request.user not in (b"", lease.user)
+            or request.address not in (b"", lease.address)
+            or (self.mvcc.attached(request.lease) and not request.with_keys)
+        ):
+            raise Refused(Code.LEASE_NOT_FOUND)
+        body, _ = self.mvcc.lease_revoke(request.lease)
+        return body, self.mvcc.outcome(request.kind, False)
 
     def change_users(self, request: UserChange) -> None:
         code = self.users.change(request.kind, request.body)

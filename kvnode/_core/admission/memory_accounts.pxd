@@ -64,6 +64,7 @@ cdef cppclass Account:
     bint starved  # one of its streams was limited because of its other streams
     linked_list[WaitingRequest] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
+    vector[uint8_t] grantor  # the author of its lease grants
     vector[uint8_t] address  # of its connection, for the log
     Client client  # under which its load is counted
 

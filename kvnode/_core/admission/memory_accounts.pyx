@@ -35,7 +35,7 @@ from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
-from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of, grantor_of
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
 from kvnode.base.system.open_files import has_room_for_client
 from kvnode.base.connections.source_address import address_of
@@ -425,11 +425,14 @@ cdef class AccountHolder:
             self.account.author.assign(p, p + len(author))
 
     def set_peer(self, peer) -> None:
-        """Records the client's address, for the log."""
+        """Records the client's address, for the log and its leases. Set the author first."""
+        cdef bytes grantor = grantor_of(self.author, peer)
         cdef bytes address = address_of(peer).encode()
         cdef const uint8_t *p = address
         if self.account != NULL:
             self.account.address.assign(p, p + len(address))
+            p = grantor
+            self.account.grantor.assign(p, p + len(grantor))
 
     def count_as_client(self, peer, *, bint is_connection) -> None:
         """Counts its load under this address, and under the certificate of its author."""

@@ -13,6 +13,12 @@ cdef struct LeaseReq:
     int64_t ttl
     bint keys
 
+cdef struct LeasePurge:
+    int64_t id
+    kv_slice user
+    kv_slice address
+    bint with_keys
+
 cdef struct LeaseCheckpoint:
     int64_t id
     int64_t remaining
@@ -20,6 +26,8 @@ cdef struct LeaseCheckpoint:
 cdef int decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
 # LeaseRevokeRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest
 cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
+# A LeasePurgeRequest that names neither a user nor an address is malformed.
+cdef int decode_lease_purge(const uint8_t *p, size_t n, LeasePurge *out) noexcept nogil
 # Reads a LeaseCheckpointRequest. Returns 1 and sets *out, 0 at the end, or -1 if malformed.
 cdef int next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil
 # Checks that a lease request of the log decodes. Other kinds yield CODE_UNKNOWN_KIND.

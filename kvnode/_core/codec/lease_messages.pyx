@@ -24,6 +24,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     put_int_pair,
     put_message_field,
     read_bool,
+    read_bytes,
     read_int,
 )
 from kvnode._core.codec.field_numbers cimport (
@@ -32,6 +33,10 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_LEASE_CHECKPOINT_REMAINING_TTL,
     FIELD_LEASE_GRANT_ID,
     FIELD_LEASE_GRANT_TTL,
+    FIELD_LEASE_PURGE_ADDRESS,
+    FIELD_LEASE_PURGE_ID,
+    FIELD_LEASE_PURGE_USER,
+    FIELD_LEASE_PURGE_WITH_KEYS,
     FIELD_LEASE_TIME_TO_LIVE_ID,
     FIELD_LEASE_TIME_TO_LIVE_KEYS,
     TAG_LEASE_GRANT_ID,
@@ -48,6 +53,7 @@ from kvnode._core.shared.codes cimport (
     CODE_UNKNOWN_KIND,
     KIND_LEASE_CHECKPOINT,
     KIND_LEASE_GRANT,
+    KIND_LEASE_PURGE,
     KIND_LEASE_REVOKE,
 )
 
@@ -79,6 +85,17 @@ cdef int decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
     return decode_status(&fields)
 
 
+cdef int decode_lease_purge(const uint8_t *p, size_t n, LeasePurge *out) noexcept nogil:
+    cdef Fields fields = fields_of(p, n)
+    out[0] = LeasePurge(id=0, user=kv_slice(NULL, 0), address=kv_slice(NULL, 0), with_keys=False)
+    while next_field(&fields):
+        read_int(&fields, FIELD_LEASE_PURGE_ID, &out.id)
+        read_bytes(&fields, FIELD_LEASE_PURGE_USER, &out.user)
+        read_bytes(&fields, FIELD_LEASE_PURGE_ADDRESS, &out.address)
+        read_bool(&fields, FIELD_LEASE_PURGE_WITH_KEYS, &out.with_keys)
+    return decode_status(&fields) if out.user.n or out.address.n else CODE_MALFORMED
+
+
 cdef int next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil:
     cdef Fields fields = fields_of(reader.p, kv_rd_left(reader))
     if not next_repeated(&fields, FIELD_LEASE_CHECKPOINT_CHECKPOINTS):
@@ -89,6 +106,7 @@ cdef int next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil:
 
 cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil:
     cdef LeaseCheckpoint point
+    cdef LeasePurge purge
     cdef LeaseReq req
     cdef kv_rd reader = kv_rd(p, p + n, 0)
     cdef int rc = 1
@@ -96,6 +114,8 @@ cdef int check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogi
         return decode_lease_grant(p, n, &req)
     if kind == KIND_LEASE_REVOKE:
         return decode_lease(p, n, &req)
+    if kind == KIND_LEASE_PURGE:
+        return decode_lease_purge(p, n, &purge)
     if kind != KIND_LEASE_CHECKPOINT:
         return CODE_UNKNOWN_KIND
     while rc == 1:

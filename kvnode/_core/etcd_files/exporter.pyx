@@ -7,7 +7,8 @@ Four buckets come from the store's trees:
 
     key      u64 BE main, '_', u64 BE sub, 't' if it is a tombstone -> the KeyValue message, which
              for a tombstone only has the key
-    lease    u64 BE lease -> leasepb.Lease: id, granted seconds, remaining seconds
+    lease    u64 BE lease -> leasepb.Lease: id, granted seconds, remaining seconds. A further field
+             has the owner. etcd ignores it, and deletes it with its lease
     kvnode   "s", u64 BE session -> the stored session. etcd ignores this bucket
     kvnode_stamps   u64 BE revision -> the mvccpb.Stamp of all records from there to the next
              entry. The last entry is empty, so revisions that etcd adds get no stamp. etcd ignores
@@ -34,17 +35,19 @@ from kvnode._core.bytes.buf cimport (
     kv_store_be64,
     kv_varint_size,
 )
-from kvnode._core.bytes.protobuf_fields cimport write_int_field
+from kvnode._core.bytes.protobuf_fields cimport write_bytes_field, write_int_field
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
 from kvnode._core.etcd_files.lease_fields cimport (
     TAG_LEASE_ID,
+    TAG_LEASE_OWNER,
     TAG_LEASE_REMAINING_TTL,
     TAG_LEASE_TTL,
 )
 from kvnode._core.lease.leases cimport Lease, decode_lease_record
+from kvnode._core.lease.owners cimport OWNER_BYTES_MAX, owner_get
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,
@@ -257,13 +260,18 @@ cdef class Exporter:
         self.pages.add(kv_slice(&name[0], 8), kv_slice(self.scratch.p, self.scratch.n))
 
     cdef int add_lease(self, kv_slice key, kv_slice value) except -1 nogil:
-        cdef uint8_t message[3 * 11]  # three tags and varints
+        cdef uint8_t message[4 * 11 + OWNER_BYTES_MAX]  # with four tags and varints
+        cdef kv_slice owner
         cdef int64_t id
         cdef Lease lease
         self.raise_if_failed(decode_lease_record(key, value, &id, &lease))
         cdef uint8_t *end = write_int_field(message, TAG_LEASE_ID, id)
         end = write_int_field(end, TAG_LEASE_TTL, lease.ttl)
         end = write_int_field(end, TAG_LEASE_REMAINING_TTL, lease.remaining)
+        cdef int rc = owner_get(self.txn.ops, self.txn.txn, id, &owner)
+        if rc != REC_NONE:
+            self.raise_if_failed(rc)
+            end = write_bytes_field(end, TAG_LEASE_OWNER, owner)
         self.pages.add(key, kv_slice(&message[0], end - message))
 
     cdef int add_session(self, kv_slice key, kv_slice value) except -1 nogil:

@@ -29,7 +29,7 @@ from kvnode._core.bytes.buf cimport (
     kv_slice,
     kv_slice_cmp,
 )
-from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_int
+from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
@@ -37,8 +37,13 @@ from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name, fnv1a
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
-from kvnode._core.etcd_files.lease_fields cimport FIELD_LEASE_REMAINING_TTL, FIELD_LEASE_TTL
-from kvnode._core.lease.leases cimport Lease, lease_put, lease_ttl_max
+from kvnode._core.etcd_files.lease_fields cimport (
+    FIELD_LEASE_OWNER,
+    FIELD_LEASE_REMAINING_TTL,
+    FIELD_LEASE_TTL,
+)
+from kvnode._core.lease.leases cimport Lease, lease_get, lease_put, lease_ttl_max
+from kvnode._core.lease.owners cimport owner_delete, owner_put
 from kvnode._core.mvcc.counts cimport counter_build
 from kvnode._core.mvcc.key_index cimport (
     HIST_STRIDE,
@@ -74,7 +79,7 @@ from kvnode._core.storage.store cimport (
 )
 from kvnode._core.storage.store_txn cimport WriteTxn
 from kvnode._core.txn.state_hash cimport fold_crc
-from kvnode._core.txn.writer cimport KeyWriter, find_lease, writer_free, writer_init
+from kvnode._core.txn.writer cimport KeyWriter, writer_free, writer_init
 
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import ENDED_LEASE_SECONDS
@@ -486,11 +491,14 @@ cdef class Importer:
     cdef int ensure_lease(self, int64_t id) except -2:
         """Stores the lease if it is missing, or if the changes have granted its ID again."""
         cdef Lease lease = Lease(ttl=lease_ttl_max(), remaining=0)
-        cdef int rc = find_lease(self.writer.ops, self.writer.txn, id)
+        cdef Lease stored
+        cdef int rc = lease_get(self.writer.ops, self.writer.txn, id, &stored)
         ttl = self.changes.leases.get(id)
         granted_again = rc == REC_OK and ttl is not None and ttl > 0
         if rc != REC_NONE and not granted_again:
             return rc
+        if granted_again and ttl != stored.ttl:  # it is certainly another lease
+            self.raise_if_failed(owner_delete(self.writer.ops, self.writer.txn, id))
         if ttl is not None and 0 <= ttl < lease.ttl:
             lease.ttl = ttl or ENDED_LEASE_SECONDS
         return lease_put(&self.writer, id, &lease)
@@ -498,16 +506,20 @@ cdef class Importer:
     cdef int add_lease(self, kv_slice name, kv_slice value) except -2 nogil:
         cdef Fields fields = fields_of(value.p, value.n)
         cdef Lease lease
+        cdef kv_slice owner = kv_slice(NULL, 0)
         lease.ttl = lease.remaining = 0
         while next_field(&fields):
             read_int(&fields, FIELD_LEASE_TTL, &lease.ttl)
             read_int(&fields, FIELD_LEASE_REMAINING_TTL, &lease.remaining)
+            read_bytes(&fields, FIELD_LEASE_OWNER, &owner)
         if name.n != 8 or fields.reader.bad or not kv_load_be64(name.p):
             return REC_CORRUPT
         if not 0 < lease.ttl <= lease_ttl_max() or lease.remaining < 0:
             return REC_CORRUPT
         lease.remaining = min(lease.remaining, lease.ttl)  # etcd extends leases at an election
-        return lease_put(&self.writer, <int64_t>kv_load_be64(name.p), &lease)
+        cdef int64_t id = <int64_t>kv_load_be64(name.p)
+        cdef int rc = owner_put(self.writer.ops, self.writer.txn, id, owner) if owner.n else REC_OK
+        return rc or lease_put(&self.writer, id, &lease)
 
     cdef int add_session(self, kv_slice name, kv_slice value) except -2 nogil:
         if name.n != 9 or name.p[0] != c"s":

@@ -57,6 +57,7 @@ from kvnode._core.shared.codes cimport (
     CODE_DELETE_TOO_LARGE,
     CODE_OK,
     CODE_UNAVAILABLE,
+    KIND_LEASE_PURGE,
     KIND_LEASE_REVOKE,
     KIND_TXN,
     KIND_TXN_BATCH,
@@ -311,7 +312,7 @@ cdef int estimate_step(
         return add_encoded_txn(&estimator, body, &estimate.bytes)
     if kind == KIND_TXN_BATCH:
         return add_batch(&estimator, body, &estimate.bytes)
-    if kind == KIND_LEASE_REVOKE:
+    if kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE):
         decode_lease(body.p, body.n, &lease)
         estimate.bytes = bytes_for_lease(&estimator, lease.id)
         return CODE_OK  # a revoke is never too large, because its lease would expire anyway

@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""etcd's KV service, LeaseGrant and LeaseRevoke, and kvnode's Publish, over gRPC.
+"""etcd's KV service, LeaseGrant and LeaseRevoke, and kvnode's Publish and Purge, over gRPC.
 
 Each message becomes a request to the proposer or the read queue, and its response is written
 directly into the stream. No Python object is created per request.
@@ -42,6 +42,7 @@ METHODS = (
     (b"/etcdserverpb.KV/Compact", KIND_COMPACT, False),
     (b"/etcdserverpb.Lease/LeaseGrant", KIND_LEASE_GRANT, False),
     (b"/etcdserverpb.Lease/LeaseRevoke", KIND_LEASE_REVOKE, False),
+    (b"/kvnodepb.LeaseOwners/Purge", KIND_LEASE_PURGE, False),
     (b"/kvnodepb.Publisher/Publish", KIND_PUBLISH, False),
 )
 """(path, KIND_*, whether the server streams)."""

@@ -122,6 +122,7 @@ from kvnode.base.limits import (
     PUBLISH_MESSAGE_BYTES_MAX,
     RESPONSE_BYTES_MAX,
 )
+from kvnode.base.versions import FORMAT_LEASE_OWNERS
 
 
 cdef enum:
@@ -134,6 +135,7 @@ cdef enum:
     SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
+cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 
 
 cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
@@ -302,6 +304,8 @@ cdef class Proposer:
             code = CODE_REQUEST_TOO_LARGE
         if code or self.closed_code:
             return code or self.closed_code
+        if kind == KIND_LEASE_PURGE and self.format < format_lease_owners:
+            return CODE_NEEDS_UPGRADE
         if read_only:
             stale = shape.serializable != 0 and shape.linearizable == 0
             self.queue.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
@@ -312,7 +316,9 @@ cdef class Proposer:
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if may_only_read(kind) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
-        cdef bint may_be_large = kind == KIND_LEASE_REVOKE or shape.large_ops != 0
+        cdef bint may_be_large = (
+            kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
+        )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
         cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
         if may_start and self.add_write(ref[0], kind, place, p, n, scans):
@@ -374,6 +380,8 @@ cdef class Proposer:
             if compact.physical:
                 self.compactions.wrap(&ref, compact.revision)
         cdef kv_slice author = kv_slice(client.author.data(), client.author.size())
+        if kind == KIND_LEASE_GRANT and self.format >= format_lease_owners:
+            author = kv_slice(client.grantor.data(), client.grantor.size())
         cdef EnvelopeRequest request = EnvelopeRequest(
             kind=kind, flags=0, author=author, body=kv_slice(p, n)
         )

@@ -16,6 +16,7 @@ Invariants:
 2. A revoke deletes its keys in byte order, in one revision. Without keys it uses no revision.
 3. The state hash covers grants, revokes and checkpoints. Attachments follow from the records.
 
+owners.pyx stores who granted a lease.
 state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
 """
 
@@ -39,6 +40,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
+from kvnode._core.lease.owners cimport owner_delete
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -225,6 +227,7 @@ cdef int lease_revoke(
     must(lease_keys(writer.ops, writer.txn, id, &writer.keys, &writer.value, &count))
     delete_keys(writer)
     must(writer.ops.delete(writer.txn, TREE_LEASES, id_key(space, id)))
+    must(owner_delete(writer.ops, writer.txn, id))
     fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count)
     cdef LeaseEvent *event = add_event(events, LEASE_REVOKED, index, id, &lease)
     event.detail.deleted_keys = count

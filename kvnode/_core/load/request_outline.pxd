@@ -59,6 +59,8 @@ cdef inline bint is_exempt(int kind, kv_slice request) noexcept nogil:
     return kind == PROBE or kind in (
         KIND_LEASE_KEEP_ALIVE,
         KIND_LEASE_REVOKE,
+        KIND_LEASE_PURGE,
+        KIND_OWNED_LEASES,
         KIND_SESSION_CLOSE,
         KIND_AUTHENTICATE,  # server/gateway/auth/authenticator delays those that fail
         KIND_LOAD_REPORT,

@@ -22,6 +22,7 @@ cdef enum:
     KIND_AUTOMATIC_ALARM = 22  # etcdserverpb.AlarmRequest
     KIND_TOKENS = 23  # kvnodepb.TokenChanges
     KIND_END_SESSIONS = 24  # kvnodepb.EndSessionsRequest
+    KIND_LEASE_PURGE = 25  # kvnodepb.LeasePurgeRequest
     KIND_STATUS = 32  # etcdserverpb.StatusRequest
     KIND_DEFRAG = 33  # etcdserverpb.DefragmentRequest
     KIND_LEASE_KEEP_ALIVE = 34  # etcdserverpb.LeaseKeepAliveRequest
@@ -62,6 +63,7 @@ cdef enum:
     KIND_UPGRADE_FINISH = 69  # kvnodepb.UpgradeFinishRequest
     KIND_LOAD_REPORT = 70  # kvnodepb.LoadRequest
     KIND_LOAD_LIMIT = 71  # kvnodepb.LimitRequest
+    KIND_OWNED_LEASES = 72  # kvnodepb.OwnedLeasesRequest
 
 cdef enum:
     CODE_OK = 0
@@ -137,7 +139,8 @@ cdef enum:
     CODE_TIME_NOT_ALLOWED = 70
     CODE_MESSAGE_TOO_LONG = 71
     CODE_RATE_LIMITED = 72
-    CODE_COUNT = 73
+    CODE_NEEDS_UPGRADE = 73
+    CODE_COUNT = 74
 # constants: end
 
 cdef enum:

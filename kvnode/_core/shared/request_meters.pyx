@@ -10,6 +10,7 @@ from libc.time cimport time
 from kvnode._core.shared.codes cimport (
     CODE_OK,
     KIND_LEASE_GRANT,
+    KIND_LEASE_PURGE,
     KIND_LEASE_REVOKE,
     KIND_RANGE,
     KIND_TXN,
@@ -93,7 +94,7 @@ cdef void meter_applied(uint64_t ns) noexcept nogil:
             break
     TXNS.add(applied[KIND_TXN][SUCCEEDED] + applied[KIND_TXN_BATCH][SUCCEEDED])
     LEASES_GRANTED.add(applied[KIND_LEASE_GRANT][SUCCEEDED])
-    LEASES_REVOKED.add(applied[KIND_LEASE_REVOKE][SUCCEEDED])
+    LEASES_REVOKED.add(applied[KIND_LEASE_REVOKE][SUCCEEDED] + applied[KIND_LEASE_PURGE][SUCCEEDED])
     if ns > SLOW_APPLY_NS:
         SLOW_APPLIES.add(applied_count)
     meter_forget()

@@ -13,7 +13,8 @@ The checks:
  5. Every entry in TREE_KEYS and TREE_TAILS points to a matching record of its key. A live key
     with a lease is listed in TREE_LEASE_KEYS.
  6. Every lease has a correct CRC. Every entry in TREE_LEASE_KEYS belongs to an existing lease, and
-    points to the latest record of a live key with that lease.
+    points to the latest record of a live key with that lease. Every owner belongs to an existing
+    lease, and has a count.
  7. The blocks in TREE_BLOCKS cover all keys, and their counts agree with TREE_KEYS. Every change
     above the compact revision matches its record.
  8. Every record's author and message are in TREE_STAMPS. Every entry there has a correct CRC, and
@@ -46,6 +47,7 @@ from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage
 from kvnode._core.lease.leases cimport Lease, decode_lease_record, lease_get
+from kvnode._core.lease.owners cimport check_owner_entry
 from kvnode._core.mvcc.counts cimport (
     Block,
     ChangeIter,
@@ -94,6 +96,7 @@ from kvnode._core.storage.store cimport (
     TREE_KEYS,
     TREE_LEASES,
     TREE_LEASE_KEYS,
+    TREE_LEASE_OWNERS,
     TREE_META,
     TREE_REVS,
     TREE_STAMPS,
@@ -477,6 +480,9 @@ cdef bint scan_entries(CheckedSlice slice, kv_slice start, uint64_t count_max) e
             check_hist(slice, scan.key)
         elif slice.tree == TREE_LEASES:
             check_lease(slice, scan.key, scan.value)
+        elif slice.tree == TREE_LEASE_OWNERS:
+            if check_owner_entry(slice.ops, slice.txn, scan.key, scan.value) != REC_OK:
+                report(slice, scan.key, b"entry is malformed, or its lease or count is missing")
         elif slice.tree == TREE_STAMPS:
             if check_stamp_entry(slice.ops, slice.txn, scan.key, scan.value) != REC_OK:
                 report(slice, scan.key, b"entry is damaged (CRC), or is a message without a record")
@@ -592,6 +598,9 @@ cdef class StoreChecker:
 
     def leases(self, bytes start not None, uint64_t count_max):
         return self.run(scan_entries, TREE_LEASES, slice_of(start), count_max)
+
+    def owners(self, bytes start not None, uint64_t count_max):
+        return self.run(scan_entries, TREE_LEASE_OWNERS, slice_of(start), count_max)
 
     def stamps(self, bytes start not None, uint64_t count_max):
         return self.run(scan_entries, TREE_STAMPS, slice_of(start), count_max)

@@ -96,10 +96,12 @@ from kvnode._core.codec.kv_messages cimport (
     put_header,
 )
 from kvnode._core.codec.lease_messages cimport (
+    LeasePurge,
     LeaseReq,
     check_lease_request,
     decode_lease,
     decode_lease_grant,
+    decode_lease_purge,
 )
 from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport (
@@ -112,6 +114,7 @@ from kvnode._core.codec.request_checks cimport (
     inspect_request,
 )
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
+from kvnode._core.lease.owners cimport Owner, has_keys, is_owned_by, record_grantor
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.shared.codes cimport *
@@ -151,6 +154,8 @@ from kvnode._core.txn.writer cimport (
     writer_set_compacted,
 )
 
+from kvnode.base.versions import FORMAT_LEASE_OWNERS
+
 cdef enum:
     # AlarmRequest.action
     ACTION_GET = 0
@@ -163,6 +168,7 @@ cdef enum:
 
 # Each gateway enforces its own --max-txn-ops. In the log, only the budget limits a transaction.
 cdef int64_t TXN_OPS_UNBOUNDED = <int64_t>1 << 40
+cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 
 
 cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil:
@@ -516,13 +522,32 @@ cdef int do_lease_grant(RequestExecutor *executor, kv_slice body) except -1 nogi
     request.ttl = max(request.ttl, 1)
     kv_put_varint(&executor.tail, request.id)
     kv_put_varint(&executor.tail, request.ttl)
-    return lease_grant(&executor.writer, executor.index, request.id, request.ttl, &executor.leases)
+    cdef KeyWriter *writer = &executor.writer
+    code = lease_grant(writer, executor.index, request.id, request.ttl, &executor.leases)
+    if code == CODE_OK and executor.format >= format_lease_owners:
+        record_grantor(writer, request.id, writer.stamp_source.user, writer.stamp_source.author)
+    return code
 
 
 cdef int do_lease_revoke(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef LeaseReq request
     cdef int code = decode_lease(body.p, body.n, &request) or alarm_code(executor, writes=False)
     return code or lease_revoke(&executor.writer, executor.index, request.id, &executor.leases)
+
+
+cdef int do_lease_purge(RequestExecutor *executor, kv_slice body) except -1 nogil:
+    """Since the lease was listed, it may have got a key, or its ID may have got another owner."""
+    cdef KeyWriter *writer = &executor.writer
+    cdef LeasePurge request
+    cdef int code = decode_lease_purge(body.p, body.n, &request)
+    code = code or alarm_code(executor, writes=False)
+    if code != CODE_OK:
+        return code
+    if not is_owned_by(writer.ops, writer.txn, request.id, Owner(request.user, request.address)):
+        return CODE_LEASE_NOT_FOUND
+    if not request.with_keys and has_keys(writer.ops, writer.txn, request.id):
+        return CODE_LEASE_NOT_FOUND
+    return lease_revoke(writer, executor.index, request.id, &executor.leases)
 
 
 cdef int do_lease_checkpoint(RequestExecutor *executor, kv_slice body) except -1 nogil:
@@ -629,6 +654,8 @@ cdef int dispatch_other(
         code = do_lease_grant(executor, body)
     elif kind == KIND_LEASE_REVOKE:
         code = do_lease_revoke(executor, body)
+    elif kind == KIND_LEASE_PURGE and executor.format >= format_lease_owners:
+        code = do_lease_purge(executor, body)
     elif kind == KIND_LEASE_CHECKPOINT:
         code = do_lease_checkpoint(executor, body)
     elif kind == KIND_DOWNGRADE:

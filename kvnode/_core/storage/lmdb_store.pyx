@@ -81,6 +81,7 @@ TREE_NAMES = (
     b"blocks",
     b"tails",
     b"stamps",
+    b"lease_owners",
 )
 assert len(TREE_NAMES) == TREE_COUNT
 

@@ -36,7 +36,8 @@ cdef enum:
     TREE_BLOCKS = 8  # the number of keys in each block of TREE_KEYS, and its changes
     TREE_TAILS = 9  # continues TREE_KEYS for long keys that start alike
     TREE_STAMPS = 10  # the names of authors, and messages
-    TREE_COUNT = 11
+    TREE_LEASE_OWNERS = 11  # who granted each lease; from format 3 on
+    TREE_COUNT = 12
 
 ctypedef struct kv_store:
     void *env

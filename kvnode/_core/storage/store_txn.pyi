@@ -15,6 +15,7 @@ TREE_AUTH: int
 TREE_BLOCKS: int
 TREE_TAILS: int
 TREE_STAMPS: int
+TREE_LEASE_OWNERS: int
 TREE_COUNT: int
 
 class StoreError(DiskError): ...

@@ -24,6 +24,7 @@ cdef enum:
     EVENT_STAMP = 14
     EVENT_DOWNGRADE = 15
     EVENT_BACKUP = 16
+    EVENT_LEASE_OWNER = 17
 
 # An event has up to three numbers. Those that are left out count as 0.
 cdef void fold_event(

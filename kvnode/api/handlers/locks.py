@@ -167,7 +167,12 @@ class Contender:
         rpc = RPCS[f"/etcdserverpb.{method}"]
         request = rpc.request(**fields).SerializeToString()
         response = await invoke(
-            self.services, rpc.path, request, user=self.reply.user, author=self.reply.author
+            self.services,
+            rpc.path,
+            request,
+            user=self.reply.user,
+            peer=self.reply.peer(),
+            author=self.reply.author,
         )
         return rpc.response.FromString(response)
 

@@ -14,6 +14,8 @@ USER = b"\1"
 CERTIFICATE = b"\2"
 ADDRESS = b"\3"
 EXPIRY = b"\4"
+GRANTOR = b"\5"
+"""Only for lease grants, which make no stamp: an address, a zero byte, and a certificate's name."""
 
 
 def author_of(peer: SocketAddress, common_name: str = "") -> bytes:
@@ -25,3 +27,10 @@ def author_of(peer: SocketAddress, common_name: str = "") -> bytes:
         name = common_name.encode(errors="replace")[:NAME_BYTES_MAX]
         return CERTIFICATE + name.decode(errors="ignore").encode()  # ends with a whole letter
     return b"" if peer is None else ADDRESS + (host_of(peer) or "unix socket").encode()
+
+
+def grantor_of(author: bytes, peer: SocketAddress) -> bytes:
+    """Returns the author for a connection's lease grants. It always has the address."""
+    if not author.startswith(CERTIFICATE):
+        return author
+    return GRANTOR + author_of(peer)[1:] + b"\0" + author[1:]

@@ -190,6 +190,8 @@ BODIES: dict[Kind, BodyTypes] = {
     Kind.AUTOMATIC_ALARM: BodyTypes("etcdserverpb.AlarmRequest"),
     Kind.TOKENS: BodyTypes("kvnodepb.TokenChanges"),
     Kind.LEASE_GRANT: BodyTypes(text="ID 0: the node chooses an ID"),
+    Kind.LEASE_PURGE: BodyTypes(text="revokes a lease if it has this owner, and no keys"),
+    Kind.OWNED_LEASES: BodyTypes(text="one page of the leases of a user or an address"),
     Kind.LEASE_KEEP_ALIVE: BodyTypes(text="TTL 0: the lease is gone"),
     Kind.MEMBER_LIST: BodyTypes(
         response="kvnodepb.MemberListResponse", text="etcd's message, and each member's native URLs"

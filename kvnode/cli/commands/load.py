@@ -12,12 +12,12 @@ from dataclasses import asdict, replace
 from math import ceil
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.text.log_text import log_text
 from kvnode.base.wire import protos
+from kvnode.cli.client_argument import CLIENT_USAGE, named_client
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
-from kvnode.cli.flags import Args, choice, number, positional, seconds
+from kvnode.cli.flags import Args, choice, number, seconds
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.load_table import client_lines, key_lines, limit_line, problem_lines
 from kvnode.cli.output.stdio import report, write_line
@@ -29,7 +29,6 @@ ROWS_DEFAULT = 20
 _KEY_VIEWS = ("prefix", "key")
 _KEY_COLUMNS = ("load", "reads", "writes", "bytes")
 _COLUMNS = (*_KEY_COLUMNS, "errors", "work", "connections", "watches", "lag", "leases")
-_TARGET = "{user NAME | address IP}"
 _CLEAR_SCREEN = "\x1b[H\x1b[J"
 
 
@@ -118,7 +117,7 @@ def _screenful(lines: list[str]) -> Iterator[str]:
 
 
 @client_command(
-    _TARGET,
+    CLIENT_USAGE,
     number("rate", "requests per second, on each gateway (required)", None, least=1, most=10**9),
     seconds("for", "how long the limit lasts", 3600.0),
 )
@@ -135,7 +134,7 @@ def set_limit(args: Args) -> None:
     open watches go on. But a lock that is renewed by writes, as in Kubernetes, can be lost.
     A member forgets its limits when it restarts. `kvnode top` shows where they are in force.
     """
-    user, address = _target(args)
+    user, address = named_client(args)
     if args.rate is None:
         raise Fault("--rate is required", EXIT_ARGS, "for example, --rate 10")
     duration_ms = ceil(1000 * getattr(args, "for"))
@@ -148,7 +147,7 @@ def set_limit(args: Args) -> None:
                 report("Warning: no recent client matches this limit", "`kvnode top` lists them")
 
 
-@client_command(_TARGET)
+@client_command(CLIENT_USAGE)
 def lift(args: Args) -> None:
     """Ends the limit of a user or an address, on all members.
 
@@ -157,7 +156,7 @@ def lift(args: Args) -> None:
 
     The requests that are waiting start at once. It prints the limits that remain.
     """
-    user, address = _target(args)
+    user, address = named_client(args)
     load = _change_limit(args, user=user, address=address)
     if not _wants_json(args):
         answered = ", ".join(member.name for member in load.members if not member.problem)
@@ -167,21 +166,6 @@ def lift(args: Args) -> None:
 
 
 limit = {"set": set_limit, "lift": lift}
-
-
-def _target(args: Args) -> tuple[str, str]:
-    """Returns the user and the address, of which one is empty. Errors: Fault."""
-    error = "name the client with `user NAME` or `address IP`"
-    hint = "the flag --user is for your own login"
-    word, value = positional(args, 2, error, hint)
-    if word == "user" and value and value.isprintable():
-        return value, ""
-    if word != "address":
-        raise Fault(error, EXIT_ARGS)
-    if (address := maybe_host(value)) is None:
-        hint = "give it as `kvnode top` shows it, without a port"
-        raise Fault(f"{value!r} is not an IP address", EXIT_ARGS, hint)
-    return "", address
 
 
 def _change_limit(args: Args, **fields: str | int) -> ClusterLoad:

@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import os
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import asdict
 from typing import Any
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.cli.client_argument import CLIENT_USAGE, named_client
 from kvnode.cli.etcdctl.kv import lease_id
-from kvnode.cli.fault import EXIT_ARGS, EXIT_CONNECTION, EXIT_ERROR, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, Fault
 from kvnode.cli.flags import Args, parse_int64, positional, switch
-from kvnode.cli.global_flags import client_command, connect, output, request
+from kvnode.cli.global_flags import client_command, connect, connect_with, output, request
 from kvnode.cli.output.responses import SimpleOutput
 from kvnode.cli.output.stdio import write_line
+from kvnode.client.async_client import AsyncClient
 from kvnode.client.client import Client
+from kvnode.client.recipes.lease_purge import LeasePurge
 
 _RENEWALS_PER_TTL = 3
+_WITHOUT_OWNERS = Code.UNKNOWN_KIND, Code.NEEDS_UPGRADE
 
 
 @client_command("TTL")
@@ -120,6 +127,54 @@ def keep_alive(args: Args) -> None:
         write_line(f"lease {number:016x} expired or revoked.")
 
 
+@client_command(
+    CLIENT_USAGE,
+    switch("dry-run", "Count the leases, and revoke none"),
+    switch("with-keys", "Also revoke leases that have keys, which deletes those keys"),
+)
+def purge(args: Args) -> None:
+    """Revokes the leases without keys that a user or an address has granted.
+
+    # See how many leases would go
+    kvnode lease purge user billing --dry-run
+
+    # Revoke those that one machine has leaked
+    kvnode lease purge address 10.0.0.7
+
+    A lease that gets a key before its revoke is applied stays. But a healthy program's idle lease
+    has no keys either, so prefer the address if a user is shared. Leases from etcd or from
+    kvnode 0.1 have no owner. With authentication, only root may do this.
+    """
+    user, address = named_client(args)
+    out = output(args, unsupported=["table", "fields", "protobuf"])
+    job = LeasePurge(user, address, with_keys=args.with_keys, dry_run=args.dry_run)
+    asyncio.run(_run_purge(args, job))
+    if out.name == "json":
+        write_line(json.dumps(asdict(job)))
+        return
+    verb = "Leases that would be revoked" if job.dry_run else "Leases revoked"
+    write_line(f"{verb}: {job.revoked:,}")
+    if job.had_keys:
+        label = "Of those, with keys" if job.with_keys else "Kept, because they have keys"
+        write_line(f"{label}: {job.had_keys:,}")
+    if job.changed:
+        write_line(f"Skipped, because they ended or got a key meanwhile: {job.changed:,}")
+
+
+async def _run_purge(args: Args, job: LeasePurge) -> None:
+    try:
+        async with connect_with(AsyncClient, args) as client:
+            await job.run(client)
+    except KvnodeError as error:
+        if job.has_written:
+            hint = f"at least {job.revoked:,} leases were revoked: run the command again"
+            raise Fault(f"the purge stopped partway ({error})", EXIT_ERROR, hint) from None
+        if isinstance(error, RequestError) and error.code in _WITHOUT_OWNERS:
+            hint = "etcd stores none, and a cluster from 0.1 needs `kvnode upgrade finish` first"
+            raise Fault("this cluster's leases have no owners", EXIT_FEATURE, hint) from None
+        raise
+
+
 def _request(
     args: Args, call: Callable[[Client], Any], simple: SimpleOutput, failure: str = ""
 ) -> None:
@@ -135,6 +190,7 @@ def _request(
 lease = {
     "grant": grant,
     "revoke": revoke,
+    "purge": purge,
     "timetolive": timetolive,
     "list": list_command,
     "keep-alive": keep_alive,

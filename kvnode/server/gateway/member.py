@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from kvnode._core.lease.owners import lease_counts
+from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.mvcc.revision_times import oldest_time_ms
 from kvnode._core.shared.counters import (
     APPLIED,
@@ -31,7 +33,7 @@ from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.load.rate_limits import Label, RateLimits, queue_bytes_max
 from kvnode.server.gateway.load.surveys import Surveys
-from kvnode.server.gateway.load.tables import LoadTables
+from kvnode.server.gateway.load.tables import OTHERS, LoadTables
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
 from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.requests.watch_service import WatchService
@@ -41,6 +43,8 @@ from kvnode.state.members import MemberTable
 from kvnode.state.quota import ALARM_CORRUPT, Alarm, decode_alarms
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, QUORUM_FULL_TEXT, DiskSpace
 from kvnode.storage.quarantine import read_quarantine
+
+LEASE_OWNERS_MAX = 2000  # in a report of the load
 
 
 class _DatabaseFacts(NamedTuple):
@@ -120,6 +124,9 @@ class LocalMember:
             raft_term=self.counters.get(TERM),
         )
 
+    def snapshot(self) -> RangeReader | Code:
+        return self.users.newest()
+
     def history_start(self) -> tuple[int, int]:
         if self.view.reader is None or self.counters.get(QUARANTINE):
             return 0, 0
@@ -128,7 +135,13 @@ class LocalMember:
         return max(reader.compact_revision, 1), oldest_time_ms(reader)
 
     def _count_leases(self) -> dict[Label, int]:
-        return {}
+        reader = self.snapshot()
+        if isinstance(reader, Code):
+            return {}
+        return {
+            (user, address, b"") if user or address else (OTHERS, OTHERS, OTHERS): count
+            for (user, address), count in lease_counts(reader, LEASE_OWNERS_MAX).items()
+        }
 
     def _database_facts(self) -> _DatabaseFacts:
         view = self.view

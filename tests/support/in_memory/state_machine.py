@@ -18,6 +18,7 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import (
     TREE_LEASE_KEYS,
+    TREE_LEASE_OWNERS,
     TREE_LEASES,
     TREE_META,
     TREE_REVS,
@@ -188,6 +189,7 @@ def contents(store: Store) -> dict[str, object]:
             "messages": {key: value for key, value in texts.items() if key[:1] in b"mr"},
             "sessions": dict(txn.items(TREE_SESSIONS)),
             "leases": dict(txn.items(TREE_LEASES)),
+            "owners": dict(txn.items(TREE_LEASE_OWNERS)),
             "attached": dict(txn.items(TREE_LEASE_KEYS)),
         }
 

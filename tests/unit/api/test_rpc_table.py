@@ -32,6 +32,7 @@ def test_every_method_of_every_service_is_listed_once():
         "kvnodepb.History": 1,
         "kvnodepb.Sessions": 1,
         "kvnodepb.Upgrade": 2,
+        "kvnodepb.LeaseOwners": 2,
         "kvnodepb.Load": 2,
         "grpc.health.v1.Health": 3,
         "grpc.reflection.v1.ServerReflection": 1,

@@ -51,7 +51,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
     for name in "ab":
         (tmp_path / name).mkdir()
         stores.append(LmdbStore(tmp_path / name, 1 << 28))
-    pair, maker = Pair(stores[0]), LogMaker(seed)
+    pair, maker = Pair(stores[0], format=2 + seed % 2), LogMaker(seed)
     pair.apply([maker.opening()])
     for _ in range(60):
         pair.apply([maker.entry() for _ in range(4)])

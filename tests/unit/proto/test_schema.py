@@ -33,6 +33,7 @@ SERVICES = {
     "kvnodepb.History": "RevisionAt",
     "kvnodepb.Sessions": "End",
     "kvnodepb.Upgrade": "Status Finish",
+    "kvnodepb.LeaseOwners": "Owned Purge",
     "kvnodepb.Load": "Report Limit",
     "kvnodepb.Publisher": "Publish",
     "grpc.health.v1.Health": "Check List Watch",

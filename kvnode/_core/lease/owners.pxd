@@ -1,0 +1,36 @@
+"""Declarations of owners.pyx. Functions return REC_* (records.pxd) unless they raise."""
+
+from libc.stdint cimport int64_t, uint32_t
+
+from kvnode._core.bytes.buf cimport kv_slice
+from kvnode._core.storage.store cimport kv_store
+from kvnode._core.txn.writer cimport KeyWriter
+
+cdef enum:
+    OWNER_BYTES_MAX = 576  # an address, a zero byte, and the longest name
+
+# Either may be empty. In a search, an empty one matches all.
+ctypedef struct Owner:
+    kv_slice user
+    kv_slice address
+
+# Stores who has granted a new lease, and adds that to the state hash. `user` is a number
+# (auth/records) or 0, and `author` is the request's (base/connections/authors).
+cdef int record_grantor(
+    KeyWriter *writer, int64_t lease, uint32_t user, kv_slice author
+) except -1 nogil
+
+# These take or give an encoded owner. REC_NONE: the lease has none.
+cdef int owner_get(const kv_store *ops, void *txn, int64_t lease, kv_slice *owner) noexcept nogil
+# `owner` must not point into the store. REC_CORRUPT: it is malformed.
+cdef int owner_put(const kv_store *ops, void *txn, int64_t lease, kv_slice owner) noexcept nogil
+# Does nothing if the lease has no owner.
+cdef int owner_delete(const kv_store *ops, void *txn, int64_t lease) noexcept nogil
+
+cdef bint is_owned_by(const kv_store *ops, void *txn, int64_t lease, Owner wanted) except -1 nogil
+cdef bint has_keys(const kv_store *ops, void *txn, int64_t lease) except -1 nogil
+
+# Checks one entry of TREE_LEASE_OWNERS.
+cdef int check_owner_entry(
+    const kv_store *ops, void *txn, kv_slice key, kv_slice value
+) noexcept nogil

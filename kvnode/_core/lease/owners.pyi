@@ -1,0 +1,6 @@
+from kvnode._core.mvcc.range_reader import RangeReader
+
+def owned_leases(
+    reader: RangeReader, user: bytes, address: bytes, start: int
+) -> tuple[list[tuple[int, bool]], int]: ...
+def lease_counts(reader: RangeReader, limit: int) -> dict[tuple[bytes, bytes], int]: ...

@@ -1,0 +1,281 @@
+"""Who granted each lease, and how many leases each of these owners has.
+
+The state machine and the importer write owners. A gateway reads them for `kvnode top` and for
+`kvnode lease purge`. An owner gives no rights: permissions depend only on a lease's keys.
+
+An owner is encoded as its address, a zero byte, and its user. The user is the name of the login, or
+else the one in the certificate. Names are stored as text, so they outlast a deleted user.
+
+TREE_LEASE_OWNERS, whose checksums are the store's:
+
+    "c" owner           u64 the number of its leases. The key is cut at ST_KEY_MAX bytes
+    "l" u64 lease BE    owner
+
+Example: `6c 0000000000000007` -> `3a 3a 31 00 61 6c` is lease 7, granted by al from ::1.
+
+Invariants:
+1. Only existing leases have an owner. Those from etcd and from format 2 have none.
+2. A count is never 0, so nothing is left of an owner without leases.
+"""
+
+from heapq import heappush, heapreplace
+
+from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t
+from libc.string cimport memchr, memcpy
+
+from kvnode._core.bytes.buf cimport (
+    kv_load_be64,
+    kv_load_u64,
+    kv_slice_cmp,
+    kv_store_be32,
+    kv_store_be64,
+)
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.codec.stamp_messages cimport AUTHOR_ADDRESS, AUTHOR_CERTIFICATE
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.range_reader cimport RangeReader
+from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, exists, must, required
+from kvnode._core.storage.store cimport (
+    ST_KEY_MAX,
+    TREE_AUTH,
+    TREE_LEASES,
+    TREE_LEASE_KEYS,
+    TREE_LEASE_OWNERS,
+    TreeScan,
+    scan_close,
+    scan_next,
+    scan_open,
+    scan_range,
+)
+from kvnode._core.txn.state_hash cimport EVENT_LEASE_OWNER, fold_event_with_data
+from kvnode._core.txn.writer cimport find_lease
+
+from kvnode.base import limits
+
+cdef enum:
+    AUTHOR_GRANTOR = 5  # GRANTOR of base/connections/authors
+    OWNER_KEY_BYTES = 9
+    USER_KEY_BYTES = 5
+    USER_NAME_AT = 4  # in the record of a user's number
+
+# The first byte of a key.
+cdef uint8_t COUNT_OF_OWNER = c"c"
+cdef uint8_t OWNER_OF_LEASE = c"l"
+
+cdef kv_slice EMPTY = kv_slice(<const uint8_t *>b"", 0)
+
+
+# --- entries --------------------------------------------------------------------------------------
+
+cdef kv_slice owner_key(uint8_t *space, int64_t lease) noexcept nogil:
+    space[0] = OWNER_OF_LEASE
+    kv_store_be64(space + 1, lease)
+    return kv_slice(space, OWNER_KEY_BYTES)
+
+
+cdef kv_slice count_key(uint8_t *space, kv_slice owner) noexcept nogil:
+    cdef size_t n = min(owner.n, <size_t>ST_KEY_MAX - 1)
+    space[0] = COUNT_OF_OWNER
+    memcpy(space + 1, owner.p, n)
+    return kv_slice(space, 1 + n)
+
+
+cdef Owner decode_owner(kv_slice encoded) noexcept nogil:
+    cdef const uint8_t *zero = <const uint8_t *>memchr(encoded.p, 0, encoded.n)
+    if zero == NULL:
+        return Owner(user=EMPTY, address=encoded)
+    cdef size_t at = zero - encoded.p
+    return Owner(user=kv_slice(zero + 1, encoded.n - at - 1), address=kv_slice(encoded.p, at))
+
+
+cdef bint is_valid(kv_slice owner) noexcept nogil:
+    return 1 < owner.n <= OWNER_BYTES_MAX and memchr(owner.p, 0, owner.n) != NULL
+
+
+cdef int decode_count(kv_slice value, int64_t *count) noexcept nogil:
+    count[0] = kv_load_u64(value.p) if value.n == sizeof(int64_t) else 0
+    return REC_OK if count[0] > 0 else REC_CORRUPT
+
+
+cdef int add_to_count(const kv_store *ops, void *txn, kv_slice owner, int more) noexcept nogil:
+    cdef uint8_t space[ST_KEY_MAX]
+    cdef kv_slice value
+    cdef kv_slice key = count_key(space, owner)
+    cdef int64_t count = 0
+    cdef int rc = ops.get(txn, TREE_LEASE_OWNERS, key, &value) or decode_count(value, &count)
+    if rc != REC_OK and rc != REC_NONE:
+        return rc
+    count += more
+    if count <= 0:
+        return required(ops.delete(txn, TREE_LEASE_OWNERS, key))
+    return ops.put(txn, TREE_LEASE_OWNERS, key, kv_slice(<const uint8_t *>&count, sizeof(count)))
+
+
+cdef int owner_get(const kv_store *ops, void *txn, int64_t lease, kv_slice *owner) noexcept nogil:
+    cdef uint8_t space[OWNER_KEY_BYTES]
+    cdef int rc = ops.get(txn, TREE_LEASE_OWNERS, owner_key(space, lease), owner)
+    return rc or (REC_OK if is_valid(owner[0]) else REC_CORRUPT)
+
+
+cdef int owner_put(const kv_store *ops, void *txn, int64_t lease, kv_slice owner) noexcept nogil:
+    cdef uint8_t space[OWNER_KEY_BYTES]
+    if not is_valid(owner):
+        return REC_CORRUPT
+    cdef int rc = add_to_count(ops, txn, owner, 1)
+    return rc or ops.put(txn, TREE_LEASE_OWNERS, owner_key(space, lease), owner)
+
+
+cdef int owner_delete(const kv_store *ops, void *txn, int64_t lease) noexcept nogil:
+    cdef uint8_t space[OWNER_KEY_BYTES]
+    cdef kv_slice owner
+    cdef int rc = owner_get(ops, txn, lease, &owner)
+    if rc == REC_NONE:
+        return REC_OK
+    rc = rc or add_to_count(ops, txn, owner, -1)
+    return rc or ops.delete(txn, TREE_LEASE_OWNERS, owner_key(space, lease))
+
+
+cdef int check_owner_entry(
+    const kv_store *ops, void *txn, kv_slice key, kv_slice value
+) noexcept nogil:
+    cdef uint8_t space[ST_KEY_MAX]
+    cdef int64_t count
+    if key.n and key.p[0] == COUNT_OF_OWNER:
+        return decode_count(value, &count)
+    if key.n != OWNER_KEY_BYTES or key.p[0] != OWNER_OF_LEASE or not is_valid(value):
+        return REC_CORRUPT
+    cdef int rc = find_lease(ops, txn, kv_load_be64(key.p + 1))
+    return required(rc or ops.get(txn, TREE_LEASE_OWNERS, count_key(space, value), &value))
+
+
+# --- grants ---------------------------------------------------------------------------------------
+
+cdef Owner owner_of_author(kv_slice author) noexcept nogil:
+    if author.n == 0:
+        return Owner(user=EMPTY, address=EMPTY)
+    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
+    if author.p[0] in (AUTHOR_ADDRESS, AUTHOR_GRANTOR):
+        return decode_owner(name)
+    # A gateway sends a plain certificate until it has learned that format 3 is in force.
+    return Owner(user=name if author.p[0] == AUTHOR_CERTIFICATE else EMPTY, address=EMPTY)
+
+
+cdef int find_user_name(const KeyWriter *writer, uint32_t user, kv_slice *name) except -1 nogil:
+    """Sets *name if a user has this number."""
+    cdef uint8_t key[USER_KEY_BYTES]
+    cdef kv_slice record
+    key[0] = c"n"  # NUMBER of auth/records
+    kv_store_be32(&key[1], user)
+    if exists(writer.ops.get(writer.txn, TREE_AUTH, kv_slice(&key[0], USER_KEY_BYTES), &record)):
+        must(REC_OK if record.n >= USER_NAME_AT else REC_CORRUPT)
+        name[0] = kv_slice(record.p + <size_t>USER_NAME_AT, record.n - USER_NAME_AT)
+
+
+cdef int record_grantor(
+    KeyWriter *writer, int64_t lease, uint32_t user, kv_slice author
+) except -1 nogil:
+    cdef uint8_t space[OWNER_BYTES_MAX]
+    cdef Owner owner = owner_of_author(author)
+    if user:
+        find_user_name(writer, user, &owner.user)
+    cdef kv_slice encoded = kv_slice(&space[0], owner.address.n + 1 + owner.user.n)
+    if not 1 < encoded.n <= OWNER_BYTES_MAX:
+        return 0  # nobody is known, or no gateway has written this author
+    memcpy(space, owner.address.p, owner.address.n)
+    space[owner.address.n] = 0
+    memcpy(space + owner.address.n + 1, owner.user.p, owner.user.n)
+    must(owner_put(writer.ops, writer.txn, lease, encoded))
+    fold_event_with_data(&writer.hash, EVENT_LEASE_OWNER, encoded, lease)
+
+
+# --- searches -------------------------------------------------------------------------------------
+
+cdef bint matches(kv_slice encoded, Owner wanted) noexcept nogil:
+    cdef Owner owner = decode_owner(encoded)
+    if wanted.user.n and kv_slice_cmp(owner.user, wanted.user) != 0:
+        return False
+    return wanted.address.n == 0 or kv_slice_cmp(owner.address, wanted.address) == 0
+
+
+cdef bint is_owned_by(const kv_store *ops, void *txn, int64_t lease, Owner wanted) except -1 nogil:
+    cdef kv_slice owner
+    return exists(owner_get(ops, txn, lease, &owner)) and matches(owner, wanted)
+
+
+cdef bint has_keys(const kv_store *ops, void *txn, int64_t lease) except -1 nogil:
+    cdef uint8_t start[LEASE_KEY_BYTES]
+    cdef uint8_t end[LEASE_KEY_BYTES]
+    cdef TreeScan scan = scan_range(
+        ops,
+        txn,
+        TREE_LEASE_KEYS,
+        lease_entry(start, lease, main=0, sub=0),
+        lease_entry(end, lease, UINT64_MAX, UINT32_MAX),
+    )
+    cdef bint found = scan_next(&scan)
+    must(scan_close(&scan))
+    return found
+
+
+def owned_leases(RangeReader reader not None, bytes user, bytes address, int64_t start):
+    """Returns a page of [(lease, whether it has keys)], and the `start` of the next page or 0.
+
+    The reader must have a snapshot. Errors: DiskError, CorruptionError.
+    """
+    cdef uint8_t space[OWNER_KEY_BYTES]
+    cdef const kv_store *ops = &reader.store.ops
+    cdef Owner wanted = Owner(user=slice_of(user), address=slice_of(address))
+    cdef size_t visits_left = limits.OWNED_LEASES_VISITS_MAX
+    cdef Py_ssize_t page_max = limits.OWNED_LEASES_PAGE_MAX
+    cdef int64_t lease
+    cdef list page = []
+    cdef TreeScan scan = scan_open(ops, reader.txn, TREE_LEASE_OWNERS, owner_key(space, start))
+    try:
+        while scan_next(&scan):
+            must(REC_OK if scan.key.n == OWNER_KEY_BYTES else REC_CORRUPT)
+            lease = kv_load_be64(scan.key.p + 1)
+            if visits_left == 0 or len(page) == page_max:
+                return page, lease
+            visits_left -= 1
+            if matches(scan.value, wanted):
+                page.append((lease, has_keys(ops, reader.txn, lease)))
+        return page, 0
+    finally:
+        must(scan_close(&scan))
+
+
+cdef list largest_counts(RangeReader reader, Py_ssize_t limit):
+    """Returns (count, key) for the `limit` largest counts, in no order."""
+    cdef size_t visits_left = limits.LEASE_OWNERS_COUNTED_MAX
+    cdef int64_t count
+    cdef list heap = []
+    cdef TreeScan scan = scan_range(
+        &reader.store.ops, reader.txn, TREE_LEASE_OWNERS, EMPTY, kv_slice(&OWNER_OF_LEASE, 1)
+    )
+    try:
+        while visits_left and scan_next(&scan):
+            visits_left -= 1
+            must(decode_count(scan.value, &count))
+            if len(heap) < limit:
+                heappush(heap, (count, bytes_of(scan.key)))
+            elif heap and count > heap[0][0]:
+                heapreplace(heap, (count, bytes_of(scan.key)))
+        return heap
+    finally:
+        must(scan_close(&scan))
+
+
+def lease_counts(RangeReader reader not None, Py_ssize_t limit):
+    """Returns {(user, address): leases} for the `limit` owners with the most leases.
+
+    (b"", b"") has all other leases, if there are any. The reader must have a snapshot.
+    Errors: DiskError, CorruptionError.
+    """
+    counts = {}
+    for count, key in largest_counts(reader, limit):
+        address, _, user = key[1:].partition(b"\0")
+        counts[user, address] = count
+    rest = reader.store.ops.entries(reader.txn, TREE_LEASES) - sum(counts.values())
+    if rest > 0:
+        counts[b"", b""] = rest
+    return counts

@@ -1,0 +1,30 @@
+"""The handler of kvnodepb.LeaseOwners/Owned. A Purge takes the path of a LeaseRevoke."""
+
+from __future__ import annotations
+
+from google.protobuf.message import Message
+
+from kvnode._core.lease.owners import owned_leases
+from kvnode.api.calls import Reply, linearizable
+from kvnode.api.errors import refusal
+from kvnode.api.node import NodeInterface
+from kvnode.base.codes import Code
+from kvnode.base.versions import FORMAT_LEASE_OWNERS
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
+
+
+@linearizable
+def list_page(node: NodeInterface, request: kvnodepb.OwnedLeasesRequest, reply: Reply) -> Message:
+    """List some of the leases of a user or an address."""
+    if not request.user and not request.address:
+        raise refusal(Code.MALFORMED, "it names neither a user nor an address")
+    if node.facts().format < FORMAT_LEASE_OWNERS:
+        raise refusal(Code.NEEDS_UPGRADE)
+    reader = node.snapshot()
+    if isinstance(reader, Code):
+        raise refusal(reader)
+    page, following = owned_leases(
+        reader, request.user.encode(), request.address.encode(), request.start
+    )
+    leases = [kvnodepb.OwnedLease(ID=lease, has_keys=has_keys) for lease, has_keys in page]
+    return kvnodepb.OwnedLeasesResponse(header=node.header(), leases=leases, next=following)
