@@ -159,13 +159,17 @@ groups:
             {{ $labels.instance }} saw {{ $value | printf "%.0f" }} leaders in 15 minutes.
           runbook_url: docs/guides/operations.md#it-is-slow
 
+      # Only gRPC has the label grpc_type, so each port is judged by itself.
       - alert: KvnodeRequestsFail
         expr: |-
           sum without (grpc_code, grpc_method, grpc_service) (
             rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary",
+              grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])
+            or rate(kvnode_native_handled_total{
               grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
           / sum without (grpc_code, grpc_method, grpc_service) (
-            rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary"}[5m])) > 0.05
+            rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary"}[5m])
+            or rate(kvnode_native_handled_total[5m])) > 0.05
         for: 5m
         labels: {severity: critical}
         annotations:

@@ -305,6 +305,20 @@ class LeasesResult(Response):
     leases: list[LeaseStatus]
 
 
+class OwnedLease(Result):
+    """A lease, as it was when it was listed."""
+
+    id: int
+    has_keys: bool
+
+
+class OwnedLeasesResult(Response):
+    """One page of an owner's leases. `next` is 0 on the last."""
+
+    leases: list[OwnedLease]
+    next: int
+
+
 # --- members --------------------------------------------------------------------------------------
 
 

@@ -211,6 +211,23 @@ def test_when_an_alert_fires(
     )
 
 
+@pytest.mark.parametrize("failures, alerts", [(4, 0), (6, 1)])
+def test_native_errors_count_beside_a_busy_grpc_port(
+    tmp_path: Path, failures: int, alerts: int
+) -> None:
+    series = {
+        'grpc_server_handled_total{grpc_type="unary", grpc_code="OK"}': "0+9000x30",
+        'kvnode_native_handled_total{grpc_code="OK"}': "0+95x30",
+        'kvnode_native_handled_total{grpc_code="Unavailable"}': f"0+{failures}x30",
+    }
+    check_firing(tmp_path, "KvnodeRequestsFail", series, {"20m": alerts})
+
+
+def of_member(series: str) -> str:
+    name, _, labels = series.removesuffix("}").partition("{")
+    return f'{name}{{job="{JOB}", instance="a", {labels}}}'
+
+
 def test_the_archiver_does_not_count_as_a_member(tmp_path: Path) -> None:
     """Its job is often named after the chart's Service, and so contains "kvnode"."""
     series = {"up": "1x1700 0x100", "kvnode_archive_lag_seconds": "2x1700"}
@@ -228,7 +245,7 @@ def check_firing(folder: Path, alert: str, series: dict[str, str], counts: dict[
                     {
                         "interval": "1m",
                         "input_series": [
-                            {"series": f'{name}{{job="{JOB}", instance="a"}}', "values": values}
+                            {"series": of_member(name), "values": values}
                             for name, values in series.items()
                         ],
                         "promql_expr_test": [

@@ -164,6 +164,14 @@ cdef dict lease_view(int kind, parsed):
     return {"TTL": ttl, "ID": id} if kind == KIND_LEASE_GRANT else {"ID": id, "keys": keys}
 
 
+cdef tuple decode_purge(bytes body):
+    cdef lease_messages.LeasePurge purge
+    if code := lease_messages.decode_lease_purge(body, len(body), &purge):
+        return code, None
+    owner = {"user": bytes_of(purge.user), "address": bytes_of(purge.address)}
+    return code, {"ID": purge.id, "with_keys": bool(purge.with_keys), **owner}
+
+
 cdef tuple decode_batch(int item_kind, bytes body):
     cdef BatchIter it
     cdef kv_slice item
@@ -220,6 +228,8 @@ def decode(int kind, bytes body not None):
         }
     if kind in (KIND_PUT_BATCH, KIND_PUBLISH, KIND_TXN_BATCH):
         return decode_batch(KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT, body)
+    if kind == KIND_LEASE_PURGE:
+        return decode_purge(body)
     code = lease_messages.check_lease_request(kind, s.p, s.n)
     return code, None if code else lease_view(kind, parse_lease(kind, body))
 

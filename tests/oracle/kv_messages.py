@@ -101,6 +101,12 @@ SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
     },
     "LeaseGrant": {1: ("TTL", "int", False), 2: ("ID", "int", False)},
     "Lease": {1: ("ID", "int", False), 2: ("keys", "bool", False)},
+    "LeasePurge": {
+        1: ("ID", "int", False),
+        2: ("user", "bytes", False),
+        3: ("address", "bytes", False),
+        4: ("with_keys", "bool", False),
+    },
     "LeasePoint": {1: ("ID", "int", False), 2: ("remaining_TTL", "int", False)},
     "LeaseCheckpoint": {1: ("checkpoints", ["LeasePoint"], False)},
 }
@@ -118,6 +124,7 @@ MESSAGE_OF_KIND = {
     Kind.ALARM: "Alarm",
     Kind.LEASE_GRANT: "LeaseGrant",
     Kind.LEASE_REVOKE: "Lease",
+    Kind.LEASE_PURGE: "LeasePurge",
     Kind.LEASE_CHECKPOINT: "LeaseCheckpoint",
 }
 DEFAULTS = {"bytes": b"", "int": 0, "uint": 0, "enum": 0, "bool": False}
@@ -230,6 +237,8 @@ def decode(kind: int, data: bytes) -> tuple[Code, Any]:
         return Code.MALFORMED, None
     except TooDeep:
         return Code.NESTED_TOO_DEEP, None
+    if kind == Kind.LEASE_PURGE and not (fields["user"] or fields["address"]):
+        return Code.MALFORMED, None
     return Code.OK, fields.get("items", fields)
 
 

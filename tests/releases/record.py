@@ -176,6 +176,8 @@ def administer(node: Node, round: str) -> None:
         root.do(Kind.ROLE_DELETE, role="deleted")
         root.do(Kind.END_SESSIONS, user="deleted")
         root.do(Kind.USER_DELETE, name="deleted")
+        root.do(Kind.LEASE_GRANT, ID=300, TTL=1_000_000)
+        root.do(Kind.LEASE_PURGE, ID=300, address="127.0.0.1")
         root.do(Kind.RECORD_BACKUP, age_seconds=60)
         root.do(Kind.DOWNGRADE, action="CANCEL")
         root.do(Kind.DOWNGRADE, action="ENABLE", version=DOWNGRADE)
@@ -266,6 +268,8 @@ def upgrade() -> Iterator[Step]:
     yield hello("root")
     yield ask(Kind.UPGRADE_STATUS, linearizable=True)
     yield any_body(ask(Kind.UPGRADE_FINISH))
+    yield ask(Kind.OWNED_LEASES, user="flushed")
+    yield ask(Kind.LEASE_PURGE, ID=LEASES["flushed"], user="flushed")
 
 
 def protocol(session: int) -> Iterator[Step]:

@@ -15,6 +15,10 @@ import pytest
 import yaml
 
 from kvnode import __version__, connect, pipeline
+from kvnode.base.codes import Kind
+from kvnode.base.errors import RequestError
+from kvnode.base.wire import protos
+from kvnode.cli.fault import EXIT_FEATURE
 from kvnode.cli.main import run
 from kvnode.storage import layout, quarantine
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, decode_tail
@@ -127,6 +131,24 @@ def test_the_upgrade_brings_a_store_id(release: Release) -> None:
             assert pipeline.plan_revert(client, done.revisions, digest=done.digest).apply().total
     assert not before.store_id and not before.from_upgrade
     assert after.store_id and after.from_upgrade and after.cluster_id == before.cluster_id
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("release", ["0.1"], indirect=True)
+def test_the_upgrade_brings_lease_owners(release: Release) -> None:
+    with node_on(release.files / "data") as node:
+        login = f"--endpoints=http://{node.address}", f"--user=root:{PASSWORD}"
+        purge = ["lease", "purge", "user", "root", *login]
+        with connect(node.endpoint, user="root", password=PASSWORD) as client:
+            old = client.grant(600).id
+            assert run(purge) == EXIT_FEATURE
+            with pytest.raises(RequestError, match="newer data format"):
+                client.call(Kind.LEASE_PURGE, protos.LeasePurgeRequest.encode(ID=old, user="root"))
+            assert run(["upgrade", "finish", *login]) == 0
+            new = client.grant(600).id
+            assert run(purge) == 0
+            assert {old, new} & {lease.id for lease in client.leases().leases} == {old}
+    node.fsck()
 
 
 def test_the_saved_plan_is_published(release: Release) -> None:

@@ -1943,6 +1943,250 @@ func (x *LimitInForce) GetRefused() uint64 {
 	return 0
 }
 
+type OwnedLeasesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0, or `next` of the previous page.
+	Start         int64  `protobuf:"varint,1,opt,name=start,proto3" json:"start,omitempty"`
+	User          string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	Address       string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OwnedLeasesRequest) Reset() {
+	*x = OwnedLeasesRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OwnedLeasesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OwnedLeasesRequest) ProtoMessage() {}
+
+func (x *OwnedLeasesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OwnedLeasesRequest.ProtoReflect.Descriptor instead.
+func (*OwnedLeasesRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *OwnedLeasesRequest) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *OwnedLeasesRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *OwnedLeasesRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+type OwnedLeasesResponse struct {
+	state  protoimpl.MessageState       `protogen:"open.v1"`
+	Header *etcdserverpb.ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Leases []*OwnedLease                `protobuf:"bytes,2,rep,name=leases,proto3" json:"leases,omitempty"`
+	// 0 on the last page. Earlier pages may be empty.
+	Next          int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OwnedLeasesResponse) Reset() {
+	*x = OwnedLeasesResponse{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OwnedLeasesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OwnedLeasesResponse) ProtoMessage() {}
+
+func (x *OwnedLeasesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OwnedLeasesResponse.ProtoReflect.Descriptor instead.
+func (*OwnedLeasesResponse) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *OwnedLeasesResponse) GetHeader() *etcdserverpb.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *OwnedLeasesResponse) GetLeases() []*OwnedLease {
+	if x != nil {
+		return x.Leases
+	}
+	return nil
+}
+
+func (x *OwnedLeasesResponse) GetNext() int64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+type OwnedLease struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ID            int64                  `protobuf:"varint,1,opt,name=ID,proto3" json:"ID,omitempty"`
+	HasKeys       bool                   `protobuf:"varint,2,opt,name=has_keys,json=hasKeys,proto3" json:"has_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OwnedLease) Reset() {
+	*x = OwnedLease{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OwnedLease) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OwnedLease) ProtoMessage() {}
+
+func (x *OwnedLease) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OwnedLease.ProtoReflect.Descriptor instead.
+func (*OwnedLease) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *OwnedLease) GetID() int64 {
+	if x != nil {
+		return x.ID
+	}
+	return 0
+}
+
+func (x *OwnedLease) GetHasKeys() bool {
+	if x != nil {
+		return x.HasKeys
+	}
+	return false
+}
+
+// It can be read as a LeaseRevokeRequest.
+type LeasePurgeRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	ID      int64                  `protobuf:"varint,1,opt,name=ID,proto3" json:"ID,omitempty"`
+	User    string                 `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	Address string                 `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
+	// Without this, a lease that has keys stays.
+	WithKeys      bool `protobuf:"varint,4,opt,name=with_keys,json=withKeys,proto3" json:"with_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeasePurgeRequest) Reset() {
+	*x = LeasePurgeRequest{}
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeasePurgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeasePurgeRequest) ProtoMessage() {}
+
+func (x *LeasePurgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeasePurgeRequest.ProtoReflect.Descriptor instead.
+func (*LeasePurgeRequest) Descriptor() ([]byte, []int) {
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *LeasePurgeRequest) GetID() int64 {
+	if x != nil {
+		return x.ID
+	}
+	return 0
+}
+
+func (x *LeasePurgeRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *LeasePurgeRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *LeasePurgeRequest) GetWithKeys() bool {
+	if x != nil {
+		return x.WithKeys
+	}
+	return false
+}
+
 // Exactly one field must be set.
 type EndSessionsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1954,7 +2198,7 @@ type EndSessionsRequest struct {
 
 func (x *EndSessionsRequest) Reset() {
 	*x = EndSessionsRequest{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[28]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1966,7 +2210,7 @@ func (x *EndSessionsRequest) String() string {
 func (*EndSessionsRequest) ProtoMessage() {}
 
 func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[28]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1979,7 +2223,7 @@ func (x *EndSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsRequest.ProtoReflect.Descriptor instead.
 func (*EndSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{28}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *EndSessionsRequest) GetUser() string {
@@ -2006,7 +2250,7 @@ type EndSessionsResponse struct {
 
 func (x *EndSessionsResponse) Reset() {
 	*x = EndSessionsResponse{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[29]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2262,7 @@ func (x *EndSessionsResponse) String() string {
 func (*EndSessionsResponse) ProtoMessage() {}
 
 func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[29]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2275,7 @@ func (x *EndSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionsResponse.ProtoReflect.Descriptor instead.
 func (*EndSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{29}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *EndSessionsResponse) GetHeader() *etcdserverpb.ResponseHeader {
@@ -2061,7 +2305,7 @@ type SessionOpen struct {
 
 func (x *SessionOpen) Reset() {
 	*x = SessionOpen{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[30]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2317,7 @@ func (x *SessionOpen) String() string {
 func (*SessionOpen) ProtoMessage() {}
 
 func (x *SessionOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[30]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2330,7 @@ func (x *SessionOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionOpen.ProtoReflect.Descriptor instead.
 func (*SessionOpen) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{30}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SessionOpen) GetSession() uint64 {
@@ -2119,7 +2363,7 @@ type SessionClose struct {
 
 func (x *SessionClose) Reset() {
 	*x = SessionClose{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[31]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2131,7 +2375,7 @@ func (x *SessionClose) String() string {
 func (*SessionClose) ProtoMessage() {}
 
 func (x *SessionClose) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[31]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2144,7 +2388,7 @@ func (x *SessionClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionClose.ProtoReflect.Descriptor instead.
 func (*SessionClose) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{31}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SessionClose) GetSession() uint64 {
@@ -2168,7 +2412,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[32]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2424,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[32]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2437,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{32}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Token) GetSha256() []byte {
@@ -2236,7 +2480,7 @@ type TokenChanges struct {
 
 func (x *TokenChanges) Reset() {
 	*x = TokenChanges{}
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[33]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2248,7 +2492,7 @@ func (x *TokenChanges) String() string {
 func (*TokenChanges) ProtoMessage() {}
 
 func (x *TokenChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[33]
+	mi := &file_kvnode_proto_kvnodepb_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2261,7 +2505,7 @@ func (x *TokenChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokenChanges.ProtoReflect.Descriptor instead.
 func (*TokenChanges) Descriptor() ([]byte, []int) {
-	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{33}
+	return file_kvnode_proto_kvnodepb_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TokenChanges) GetGiven() []*Token {
@@ -2438,7 +2682,24 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\x04rate\x18\x03 \x01(\rR\x04rate\x12\x17\n" +
 	"\aleft_ms\x18\x04 \x01(\x04R\x06leftMs\x12\x18\n" +
 	"\awaiting\x18\x05 \x01(\x04R\awaiting\x12\x18\n" +
-	"\arefused\x18\x06 \x01(\x04R\arefused\":\n" +
+	"\arefused\x18\x06 \x01(\x04R\arefused\"X\n" +
+	"\x12OwnedLeasesRequest\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\x03R\x05start\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\"\x8d\x01\n" +
+	"\x13OwnedLeasesResponse\x124\n" +
+	"\x06header\x18\x01 \x01(\v2\x1c.etcdserverpb.ResponseHeaderR\x06header\x12,\n" +
+	"\x06leases\x18\x02 \x03(\v2\x14.kvnodepb.OwnedLeaseR\x06leases\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\x03R\x04next\"7\n" +
+	"\n" +
+	"OwnedLease\x12\x0e\n" +
+	"\x02ID\x18\x01 \x01(\x03R\x02ID\x12\x19\n" +
+	"\bhas_keys\x18\x02 \x01(\bR\ahasKeys\"n\n" +
+	"\x11LeasePurgeRequest\x12\x0e\n" +
+	"\x02ID\x18\x01 \x01(\x03R\x02ID\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x18\n" +
+	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x1b\n" +
+	"\twith_keys\x18\x04 \x01(\bR\bwithKeys\":\n" +
 	"\x12EndSessionsRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\"a\n" +
@@ -2473,7 +2734,10 @@ const file_kvnode_proto_kvnodepb_proto_rawDesc = "" +
 	"\x06Finish\x12\x1e.kvnodepb.UpgradeFinishRequest\x1a\x1f.kvnodepb.UpgradeFinishResponse2x\n" +
 	"\x04Load\x127\n" +
 	"\x06Report\x12\x15.kvnodepb.LoadRequest\x1a\x16.kvnodepb.LoadResponse\x127\n" +
-	"\x05Limit\x12\x16.kvnodepb.LimitRequest\x1a\x16.kvnodepb.LoadResponse2N\n" +
+	"\x05Limit\x12\x16.kvnodepb.LimitRequest\x1a\x16.kvnodepb.LoadResponse2\x9c\x01\n" +
+	"\vLeaseOwners\x12D\n" +
+	"\x05Owned\x12\x1c.kvnodepb.OwnedLeasesRequest\x1a\x1d.kvnodepb.OwnedLeasesResponse\x12G\n" +
+	"\x05Purge\x12\x1b.kvnodepb.LeasePurgeRequest\x1a!.etcdserverpb.LeaseRevokeResponse2N\n" +
 	"\bSessions\x12B\n" +
 	"\x03End\x12\x1c.kvnodepb.EndSessionsRequest\x1a\x1d.kvnodepb.EndSessionsResponseb\x06proto3"
 
@@ -2489,62 +2753,67 @@ func file_kvnode_proto_kvnodepb_proto_rawDescGZIP() []byte {
 	return file_kvnode_proto_kvnodepb_proto_rawDescData
 }
 
-var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_kvnode_proto_kvnodepb_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_kvnode_proto_kvnodepb_proto_goTypes = []any{
-	(*Hello)(nil),                       // 0: kvnodepb.Hello
-	(*HelloOk)(nil),                     // 1: kvnodepb.HelloOk
-	(*PutBatch)(nil),                    // 2: kvnodepb.PutBatch
-	(*TxnBatch)(nil),                    // 3: kvnodepb.TxnBatch
-	(*Refusal)(nil),                     // 4: kvnodepb.Refusal
-	(*BatchResponse)(nil),               // 5: kvnodepb.BatchResponse
-	(*PublishRequest)(nil),              // 6: kvnodepb.PublishRequest
-	(*Guard)(nil),                       // 7: kvnodepb.Guard
-	(*KeyPattern)(nil),                  // 8: kvnodepb.KeyPattern
-	(*RevisionAtRequest)(nil),           // 9: kvnodepb.RevisionAtRequest
-	(*RevisionAtResponse)(nil),          // 10: kvnodepb.RevisionAtResponse
-	(*Member)(nil),                      // 11: kvnodepb.Member
-	(*MemberListResponse)(nil),          // 12: kvnodepb.MemberListResponse
-	(*RecordBackupRequest)(nil),         // 13: kvnodepb.RecordBackupRequest
-	(*RecordBackupResponse)(nil),        // 14: kvnodepb.RecordBackupResponse
-	(*UpgradeStatusRequest)(nil),        // 15: kvnodepb.UpgradeStatusRequest
-	(*MemberVersion)(nil),               // 16: kvnodepb.MemberVersion
-	(*UpgradeStatusResponse)(nil),       // 17: kvnodepb.UpgradeStatusResponse
-	(*UpgradeFinishRequest)(nil),        // 18: kvnodepb.UpgradeFinishRequest
-	(*UpgradeFinishResponse)(nil),       // 19: kvnodepb.UpgradeFinishResponse
-	(*LoadRequest)(nil),                 // 20: kvnodepb.LoadRequest
-	(*LimitRequest)(nil),                // 21: kvnodepb.LimitRequest
-	(*LoadResponse)(nil),                // 22: kvnodepb.LoadResponse
-	(*MemberLoad)(nil),                  // 23: kvnodepb.MemberLoad
-	(*GatewayLoad)(nil),                 // 24: kvnodepb.GatewayLoad
-	(*ClientLoad)(nil),                  // 25: kvnodepb.ClientLoad
-	(*KeyLoad)(nil),                     // 26: kvnodepb.KeyLoad
-	(*LimitInForce)(nil),                // 27: kvnodepb.LimitInForce
-	(*EndSessionsRequest)(nil),          // 28: kvnodepb.EndSessionsRequest
-	(*EndSessionsResponse)(nil),         // 29: kvnodepb.EndSessionsResponse
-	(*SessionOpen)(nil),                 // 30: kvnodepb.SessionOpen
-	(*SessionClose)(nil),                // 31: kvnodepb.SessionClose
-	(*Token)(nil),                       // 32: kvnodepb.Token
-	(*TokenChanges)(nil),                // 33: kvnodepb.TokenChanges
-	(*etcdserverpb.PutRequest)(nil),     // 34: etcdserverpb.PutRequest
-	(*etcdserverpb.TxnRequest)(nil),     // 35: etcdserverpb.TxnRequest
-	(*etcdserverpb.ResponseHeader)(nil), // 36: etcdserverpb.ResponseHeader
+	(*Hello)(nil),                            // 0: kvnodepb.Hello
+	(*HelloOk)(nil),                          // 1: kvnodepb.HelloOk
+	(*PutBatch)(nil),                         // 2: kvnodepb.PutBatch
+	(*TxnBatch)(nil),                         // 3: kvnodepb.TxnBatch
+	(*Refusal)(nil),                          // 4: kvnodepb.Refusal
+	(*BatchResponse)(nil),                    // 5: kvnodepb.BatchResponse
+	(*PublishRequest)(nil),                   // 6: kvnodepb.PublishRequest
+	(*Guard)(nil),                            // 7: kvnodepb.Guard
+	(*KeyPattern)(nil),                       // 8: kvnodepb.KeyPattern
+	(*RevisionAtRequest)(nil),                // 9: kvnodepb.RevisionAtRequest
+	(*RevisionAtResponse)(nil),               // 10: kvnodepb.RevisionAtResponse
+	(*Member)(nil),                           // 11: kvnodepb.Member
+	(*MemberListResponse)(nil),               // 12: kvnodepb.MemberListResponse
+	(*RecordBackupRequest)(nil),              // 13: kvnodepb.RecordBackupRequest
+	(*RecordBackupResponse)(nil),             // 14: kvnodepb.RecordBackupResponse
+	(*UpgradeStatusRequest)(nil),             // 15: kvnodepb.UpgradeStatusRequest
+	(*MemberVersion)(nil),                    // 16: kvnodepb.MemberVersion
+	(*UpgradeStatusResponse)(nil),            // 17: kvnodepb.UpgradeStatusResponse
+	(*UpgradeFinishRequest)(nil),             // 18: kvnodepb.UpgradeFinishRequest
+	(*UpgradeFinishResponse)(nil),            // 19: kvnodepb.UpgradeFinishResponse
+	(*LoadRequest)(nil),                      // 20: kvnodepb.LoadRequest
+	(*LimitRequest)(nil),                     // 21: kvnodepb.LimitRequest
+	(*LoadResponse)(nil),                     // 22: kvnodepb.LoadResponse
+	(*MemberLoad)(nil),                       // 23: kvnodepb.MemberLoad
+	(*GatewayLoad)(nil),                      // 24: kvnodepb.GatewayLoad
+	(*ClientLoad)(nil),                       // 25: kvnodepb.ClientLoad
+	(*KeyLoad)(nil),                          // 26: kvnodepb.KeyLoad
+	(*LimitInForce)(nil),                     // 27: kvnodepb.LimitInForce
+	(*OwnedLeasesRequest)(nil),               // 28: kvnodepb.OwnedLeasesRequest
+	(*OwnedLeasesResponse)(nil),              // 29: kvnodepb.OwnedLeasesResponse
+	(*OwnedLease)(nil),                       // 30: kvnodepb.OwnedLease
+	(*LeasePurgeRequest)(nil),                // 31: kvnodepb.LeasePurgeRequest
+	(*EndSessionsRequest)(nil),               // 32: kvnodepb.EndSessionsRequest
+	(*EndSessionsResponse)(nil),              // 33: kvnodepb.EndSessionsResponse
+	(*SessionOpen)(nil),                      // 34: kvnodepb.SessionOpen
+	(*SessionClose)(nil),                     // 35: kvnodepb.SessionClose
+	(*Token)(nil),                            // 36: kvnodepb.Token
+	(*TokenChanges)(nil),                     // 37: kvnodepb.TokenChanges
+	(*etcdserverpb.PutRequest)(nil),          // 38: etcdserverpb.PutRequest
+	(*etcdserverpb.TxnRequest)(nil),          // 39: etcdserverpb.TxnRequest
+	(*etcdserverpb.ResponseHeader)(nil),      // 40: etcdserverpb.ResponseHeader
+	(*etcdserverpb.LeaseRevokeResponse)(nil), // 41: etcdserverpb.LeaseRevokeResponse
 }
 var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
-	34, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
-	35, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
-	36, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
+	38, // 0: kvnodepb.PutBatch.puts:type_name -> etcdserverpb.PutRequest
+	39, // 1: kvnodepb.TxnBatch.txns:type_name -> etcdserverpb.TxnRequest
+	40, // 2: kvnodepb.BatchResponse.header:type_name -> etcdserverpb.ResponseHeader
 	4,  // 3: kvnodepb.BatchResponse.refused:type_name -> kvnodepb.Refusal
-	34, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
+	38, // 4: kvnodepb.PublishRequest.puts:type_name -> etcdserverpb.PutRequest
 	7,  // 5: kvnodepb.PublishRequest.guards:type_name -> kvnodepb.Guard
 	8,  // 6: kvnodepb.PublishRequest.excluded:type_name -> kvnodepb.KeyPattern
-	36, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
-	36, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
+	40, // 7: kvnodepb.RevisionAtResponse.header:type_name -> etcdserverpb.ResponseHeader
+	40, // 8: kvnodepb.MemberListResponse.header:type_name -> etcdserverpb.ResponseHeader
 	11, // 9: kvnodepb.MemberListResponse.members:type_name -> kvnodepb.Member
-	36, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
-	36, // 11: kvnodepb.UpgradeStatusResponse.header:type_name -> etcdserverpb.ResponseHeader
+	40, // 10: kvnodepb.RecordBackupResponse.header:type_name -> etcdserverpb.ResponseHeader
+	40, // 11: kvnodepb.UpgradeStatusResponse.header:type_name -> etcdserverpb.ResponseHeader
 	16, // 12: kvnodepb.UpgradeStatusResponse.members:type_name -> kvnodepb.MemberVersion
-	36, // 13: kvnodepb.UpgradeFinishResponse.header:type_name -> etcdserverpb.ResponseHeader
-	36, // 14: kvnodepb.LoadResponse.header:type_name -> etcdserverpb.ResponseHeader
+	40, // 13: kvnodepb.UpgradeFinishResponse.header:type_name -> etcdserverpb.ResponseHeader
+	40, // 14: kvnodepb.LoadResponse.header:type_name -> etcdserverpb.ResponseHeader
 	23, // 15: kvnodepb.LoadResponse.members:type_name -> kvnodepb.MemberLoad
 	25, // 16: kvnodepb.LoadResponse.lease_owners:type_name -> kvnodepb.ClientLoad
 	24, // 17: kvnodepb.MemberLoad.gateways:type_name -> kvnodepb.GatewayLoad
@@ -2552,31 +2821,37 @@ var file_kvnode_proto_kvnodepb_proto_depIdxs = []int32{
 	26, // 19: kvnodepb.GatewayLoad.prefixes:type_name -> kvnodepb.KeyLoad
 	26, // 20: kvnodepb.GatewayLoad.keys:type_name -> kvnodepb.KeyLoad
 	27, // 21: kvnodepb.GatewayLoad.limits:type_name -> kvnodepb.LimitInForce
-	36, // 22: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
-	32, // 23: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
-	32, // 24: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
-	32, // 25: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
-	6,  // 26: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
-	9,  // 27: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
-	13, // 28: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
-	15, // 29: kvnodepb.Upgrade.Status:input_type -> kvnodepb.UpgradeStatusRequest
-	18, // 30: kvnodepb.Upgrade.Finish:input_type -> kvnodepb.UpgradeFinishRequest
-	20, // 31: kvnodepb.Load.Report:input_type -> kvnodepb.LoadRequest
-	21, // 32: kvnodepb.Load.Limit:input_type -> kvnodepb.LimitRequest
-	28, // 33: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
-	5,  // 34: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
-	10, // 35: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
-	14, // 36: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
-	17, // 37: kvnodepb.Upgrade.Status:output_type -> kvnodepb.UpgradeStatusResponse
-	19, // 38: kvnodepb.Upgrade.Finish:output_type -> kvnodepb.UpgradeFinishResponse
-	22, // 39: kvnodepb.Load.Report:output_type -> kvnodepb.LoadResponse
-	22, // 40: kvnodepb.Load.Limit:output_type -> kvnodepb.LoadResponse
-	29, // 41: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
-	34, // [34:42] is the sub-list for method output_type
-	26, // [26:34] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	40, // 22: kvnodepb.OwnedLeasesResponse.header:type_name -> etcdserverpb.ResponseHeader
+	30, // 23: kvnodepb.OwnedLeasesResponse.leases:type_name -> kvnodepb.OwnedLease
+	40, // 24: kvnodepb.EndSessionsResponse.header:type_name -> etcdserverpb.ResponseHeader
+	36, // 25: kvnodepb.TokenChanges.given:type_name -> kvnodepb.Token
+	36, // 26: kvnodepb.TokenChanges.used:type_name -> kvnodepb.Token
+	36, // 27: kvnodepb.TokenChanges.over:type_name -> kvnodepb.Token
+	6,  // 28: kvnodepb.Publisher.Publish:input_type -> kvnodepb.PublishRequest
+	9,  // 29: kvnodepb.History.RevisionAt:input_type -> kvnodepb.RevisionAtRequest
+	13, // 30: kvnodepb.Backups.Record:input_type -> kvnodepb.RecordBackupRequest
+	15, // 31: kvnodepb.Upgrade.Status:input_type -> kvnodepb.UpgradeStatusRequest
+	18, // 32: kvnodepb.Upgrade.Finish:input_type -> kvnodepb.UpgradeFinishRequest
+	20, // 33: kvnodepb.Load.Report:input_type -> kvnodepb.LoadRequest
+	21, // 34: kvnodepb.Load.Limit:input_type -> kvnodepb.LimitRequest
+	28, // 35: kvnodepb.LeaseOwners.Owned:input_type -> kvnodepb.OwnedLeasesRequest
+	31, // 36: kvnodepb.LeaseOwners.Purge:input_type -> kvnodepb.LeasePurgeRequest
+	32, // 37: kvnodepb.Sessions.End:input_type -> kvnodepb.EndSessionsRequest
+	5,  // 38: kvnodepb.Publisher.Publish:output_type -> kvnodepb.BatchResponse
+	10, // 39: kvnodepb.History.RevisionAt:output_type -> kvnodepb.RevisionAtResponse
+	14, // 40: kvnodepb.Backups.Record:output_type -> kvnodepb.RecordBackupResponse
+	17, // 41: kvnodepb.Upgrade.Status:output_type -> kvnodepb.UpgradeStatusResponse
+	19, // 42: kvnodepb.Upgrade.Finish:output_type -> kvnodepb.UpgradeFinishResponse
+	22, // 43: kvnodepb.Load.Report:output_type -> kvnodepb.LoadResponse
+	22, // 44: kvnodepb.Load.Limit:output_type -> kvnodepb.LoadResponse
+	29, // 45: kvnodepb.LeaseOwners.Owned:output_type -> kvnodepb.OwnedLeasesResponse
+	41, // 46: kvnodepb.LeaseOwners.Purge:output_type -> etcdserverpb.LeaseRevokeResponse
+	33, // 47: kvnodepb.Sessions.End:output_type -> kvnodepb.EndSessionsResponse
+	38, // [38:48] is the sub-list for method output_type
+	28, // [28:38] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_kvnode_proto_kvnodepb_proto_init() }
@@ -2590,9 +2865,9 @@ func file_kvnode_proto_kvnodepb_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvnode_proto_kvnodepb_proto_rawDesc), len(file_kvnode_proto_kvnodepb_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   34,
+			NumMessages:   38,
 			NumExtensions: 0,
-			NumServices:   6,
+			NumServices:   7,
 		},
 		GoTypes:           file_kvnode_proto_kvnodepb_proto_goTypes,
 		DependencyIndexes: file_kvnode_proto_kvnodepb_proto_depIdxs,

@@ -1,7 +1,7 @@
 # distutils: language = c++
 """The memory that a gateway holds for each client. See memory_accounts.pyx."""
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libcpp cimport bool as cpp_bool
 from libcpp.list cimport list as linked_list
 from libcpp.vector cimport vector
@@ -14,7 +14,8 @@ cdef enum:
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
-    uint32_t writer  # the number of its ResponseWriter
+    uint16_t writer  # the number of its ResponseWriter
+    uint16_t kind  # of a native request
     uint32_t account
     uint32_t conn  # the writer defines the meaning of conn, generation and id
     uint32_t generation
@@ -22,7 +23,7 @@ cdef struct RequestHandle:
     uint32_t size  # of the request, in bytes
     uint32_t expected  # the estimated size of the response; set by start_write
     uint32_t user  # as recorded in the log; 0 is anonymous
-    uint64_t arrived_us  # monotonic; 0 if it is never logged as slow
+    uint64_t arrived_us  # monotonic; 0 if SlowRequests must ignore it
 
 # A write's place in its client's session. Sequence 0 means that it has no session.
 cdef struct SessionPlace:

@@ -62,7 +62,9 @@ from kvnode._core.shared.codes cimport *
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import CorruptionError, DecodeError
+from kvnode._core.shared.refusals import report_limit
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
+from kvnode.base.text.log_text import log_text
 from kvnode.base.versions import FORMAT_GRANT_REPLACES
 from kvnode.base.wire.protobuf_wire import encode_fields
 
@@ -388,6 +390,7 @@ class AuthChange:
             stamp_and_token, _ = self.tree.scan(OLDEST + big(number), limit=1)[0]
             oldest = stamp_and_token[STAMP_BYTES:]
             self.revoke_token(oldest, self.tree.get(TOKEN + oldest))
+            report_limit("tokens", user=log_text(record[4:]))
         self.count_tokens(number, more=1)
         self.put_token(token, number, idle=0)
 

@@ -20,6 +20,7 @@ from kvnode._core.bytes.buf cimport (
     kv_rd,
     kv_rd_init,
     kv_rd_left,
+    kv_slice,
 )
 from kvnode._core.codec.field_numbers cimport TAG_RESPONSE_HEADER_REVISION
 from kvnode._core.codec.request_checks cimport check_range
@@ -161,7 +162,10 @@ cdef class KvMethods(MethodHandler):
             code = self.proposer.take(&ref, method, NULL, p, n)
         if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.pending_max:
             self.proposer.accounts.set_overloaded(True)  # stop reading now, not after this turn
-        return self.writer.refuse(&ref, code) if code else 0
+        if code:
+            self.proposer.writers.slow.note_refusal(&ref, method, kv_slice(p, n), code)
+            self.writer.refuse(&ref, code)
+        return 0
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
         if self.proposer.queue.longs.reads.size() or self.proposer.accounts.backlogged.size():

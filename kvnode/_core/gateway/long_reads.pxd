@@ -89,10 +89,10 @@ cdef class LongReads:
     cdef bint refuse_large(self, LongRead *read, uint64_t size) except -1
     cdef bint start_message(self, CallTransport calls, LongRead *read) except -1
     cdef int end(self, LongRead *read, int code) except -1
-    cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1
+    cdef int note_end(self, LongRead *read, int code, uint64_t now_ns) except -1
     cdef int drop(self, LongRead *read) except -1
 
 cdef int read_slice(
     RangeReader reader, RangeState *state, kv_buf *out, uint64_t work
 ) noexcept nogil
-cdef int read_code(int rc) noexcept nogil
+cdef int read_code(int rc) except -1

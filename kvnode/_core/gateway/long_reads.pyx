@@ -69,6 +69,7 @@ from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_long_range, meter_response
 from kvnode._core.shared.work cimport SLICE_WORK, count_work, work_done
 
+from kvnode._core.shared.refusals import report_limit
 from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef enum:
@@ -102,11 +103,12 @@ cdef int read_slice(
     )
 
 
-cdef int read_code(int rc) noexcept nogil:
-    """Converts the REC_* of a finished read to a CODE_*."""
+cdef int read_code(int rc) except -1:
+    """Converts the REC_* of a finished read to a CODE_*, and reports one that took too long."""
     if rc == REC_OK:
         return CODE_OK
     if rc == REC_NONE:
+        report_limit("long_read")
         return CODE_COMPACTED
     if rc == REC_NOMEM:
         return CODE_TOO_MANY_REQUESTS
@@ -345,7 +347,7 @@ cdef class LongReads:
             read = self.reads[at]
             writer = self.writers.of(&read.ref)
             if not writer.alive(&read.ref):
-                self.note_slow(read, CODE_CANCELLED, meter_now_ns())
+                self.note_end(read, CODE_CANCELLED, meter_now_ns())
                 self.drop(self.pop(at))
             elif not self.claim_space(writer, read):
                 self.release_sort(read)
@@ -505,7 +507,7 @@ cdef class LongReads:
             )
         else:
             return False
-        self.note_slow(read, CODE_REQUEST_TOO_LARGE, meter_now_ns())
+        self.note_end(read, CODE_REQUEST_TOO_LARGE, meter_now_ns())
         self.drop(read)
         return True
 
@@ -561,7 +563,7 @@ cdef class LongReads:
     cdef int end(self, LongRead *read, int code) except -1:
         cdef ResponseWriter writer = self.writers.of(&read.ref)
         cdef uint64_t now = meter_now_ns()
-        self.note_slow(read, code, now)
+        self.note_end(read, code, now)
         if read.mode != LONG_WHOLE:
             writer.calls.finish_code(call_of(&read.ref), code)
         elif code == CODE_OK:
@@ -574,9 +576,9 @@ cdef class LongReads:
             meter_long_range(code, now - read.started_ns)
         return self.drop(read)
 
-    cdef int note_slow(self, LongRead *read, int code, uint64_t now_ns) except -1:
-        """Reports a read that has ended, if it was slow."""
-        if self.writers.slow.claim_report(&read.ref, now_ns):
+    cdef int note_end(self, LongRead *read, int code, uint64_t now_ns) except -1:
+        """Reports a read that has ended to the logs."""
+        if self.writers.slow.claim_report(&read.ref, code, now_ns):
             self.writers.slow.note(
                 &read.ref,
                 KIND_TXN if read.is_txn else KIND_RANGE,

@@ -5,6 +5,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.unordered_map cimport unordered_map
 from libcpp.vector cimport vector
 
+from kvnode._core.admission.request_reports cimport RequestReports
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.admission.memory_accounts cimport Account, AccountHolder, RequestHandle
 from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket, AcceptedSockets
@@ -72,6 +73,7 @@ cdef class NativeConnections(ResponseWriter):
         uint64_t now_us
         readonly uint64_t sends  # send attempts on the socket
         list events
+        readonly RequestReports reports
         vector[uint64_t] ended  # keys of connections that closed with open streams
         vector[uint64_t] caught_up  # keys of those whose streams are no longer starved
         size_t open_at  # where the open response starts in `out`
@@ -99,4 +101,5 @@ cdef class NativeConnections(ResponseWriter):
     cdef int fail(self, ClientConnection *conn, int code, bytes text) except -1
     cdef int drop_with_error(self, ClientConnection *conn, int code, bytes text) except -1
     cdef void drop(self, ClientConnection *conn) noexcept
+    cdef int disconnect_for(self, ClientConnection *conn, str reason) except -1
     cdef void disconnect(self, ClientConnection *conn) noexcept

@@ -2,11 +2,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode._core.admission.admission import Login
+from kvnode._core.admission.request_reports import RequestReports
 from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.responses import ResponseWriter
 from kvnode.base.connections.source_address import SocketAddress
 
 class NativeConnections(ResponseWriter):
+    reports: Final[RequestReports]
     sends: Final[int]
     def __init__(
         self, functions: Callable[[str], int | None], socket: int, sockets: AcceptedSockets

@@ -33,6 +33,7 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_init,
     kv_buf_trim,
     kv_load_u32,
+    kv_slice,
     kv_store_u32,
 )
 from kvnode._core.codec.envelope cimport STATE_EXECUTED, STATE_REFUSED, STATE_REPEATED
@@ -53,11 +54,12 @@ from kvnode._core.codec.native cimport (
     write_response,
     write_header,
 )
-from kvnode._core.load.request_outline cimport OTHER_READ
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
 from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT, USER_NOBODY
+from kvnode._core.shared.meters cimport Counter
 
-from kvnode._core.shared import metrics
+from kvnode._core.shared import metrics, refusals
+from kvnode.base.codes import STATUS
 from kvnode.base.connections.authors import author_of
 
 cdef extern from *:
@@ -78,6 +80,12 @@ cdef enum:
     FAULTS_MAX = 100  # a client is disconnected after this many errors
     OUT_LIMITS = 4  # one long read may exceed the client's limit by this factor
     IDENT_BYTES = 5  # a zero byte and the routing id
+    KINDS = 256
+    NO_KIND = 0
+
+cdef Counter HANDLED = metrics.NATIVE_HANDLED
+cdef Counter SENT_BYTES = metrics.NATIVE_SENT_BYTES
+cdef size_t[KINDS] first_series = [metrics.native_series(kind) for kind in range(KINDS)]
 
 # Precedes the data of a message that libzmq holds, and says where it is counted.
 cdef struct QueuedMessage:
@@ -87,6 +95,16 @@ cdef struct QueuedMessage:
 
 cdef inline int64_t queued_bytes(ClientConnection *conn) noexcept:
     return kv_count(&conn.queued, 0)
+
+
+cdef int count_handled(uint8_t kind, int code) except -1:
+    cdef size_t status = 0 if code == CODE_OK else STATUS[code][0]
+    HANDLED.add(1, first_series[kind] + status)
+    return 0
+
+
+cdef str remote_of(ClientConnection *conn):
+    return conn.account.address.data()[: conn.account.address.size()].decode()
 
 
 cdef void free_data(void *data, void *hint) noexcept nogil:
@@ -131,6 +149,7 @@ cdef class NativeConnections(ResponseWriter):
         self.holder_of = []
         self.login_of = []
         self.events = []
+        self.reports = RequestReports()
 
     def __dealloc__(self):
         cdef ClientConnection *conn
@@ -233,7 +252,9 @@ cdef class NativeConnections(ResponseWriter):
         return dst + RESPONSE_BYTES
 
     cdef int count_response(self, ClientConnection *conn, int kind, int code, size_t n) except -1:
+        count_handled(kind, code)
         if code != CODE_OK:
+            refusals.report_if_limit(code)
             self.accounts.load.count_error(&conn.account.client, conn.user)
         return self.accounts.load.count_response(&conn.account.client, conn.user, kind, n)
 
@@ -249,14 +270,12 @@ cdef class NativeConnections(ResponseWriter):
         cdef uint8_t *dst = self.add_response(conn, ref.id, code, bits, n)
         if n:
             memcpy(dst, p, n)
-        if ref.account != NODE_ACCOUNT:  # `respond_to_request` counts the others
-            self.count_response(conn, OTHER_READ, code, n)
+        self.count_response(conn, ref.kind, code, n)
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
             if <int64_t> conn.out.n > OUT_LIMITS * self.accounts.one_max:
-                metrics.CLIENTS_ENDED.add()
-                self.disconnect(conn)
+                self.disconnect_for(conn, refusals.NO_MEMORY)
         return 0
 
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept:
@@ -283,9 +302,9 @@ cdef class NativeConnections(ResponseWriter):
             account=NODE_ACCOUNT,
             user=USER_NOBODY,
         )
+        ref.kind = kind
         if self.alive(&ref):
             self.holder_of[number].add(-event_cost(size))
-            self.count_response(self.conns[number], kind, code, len(body))
         self.respond(&ref, code, STATE_REFUSED if code else STATE_EXECUTED, body, len(body))
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
@@ -302,7 +321,7 @@ cdef class NativeConnections(ResponseWriter):
         write_response(
             conn.out.p + self.open_at, ref.id, code, RESPONSE_EXECUTED, conn.out.n - body_at
         )
-        self.count_response(conn, OTHER_READ, code, conn.out.n - body_at)
+        self.count_response(conn, ref.kind, code, conn.out.n - body_at)
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
@@ -371,6 +390,7 @@ cdef class NativeConnections(ResponseWriter):
                 self.drop(conn)
             return False
         memcpy(write_header(<uint8_t *> self.zmq.data(&message), op, count), p, n)
+        SENT_BYTES.add(HEADER_BYTES + n)
         conn.blocked_us = self.now_us
         if not self.send_frame(&message, flags=0):
             self.drop(conn)
@@ -427,6 +447,7 @@ cdef class NativeConnections(ResponseWriter):
             self.zmq.close(&message)
             return is_full
         memcpy(write_header(<uint8_t *> self.zmq.data(&message), op, 0), <char *> body, len(body))
+        SENT_BYTES.add(HEADER_BYTES + len(body))
         return self.send_frame(&message, flags=0)
 
     # --- connections ----------------------------------------------------------------------------
@@ -473,12 +494,15 @@ cdef class NativeConnections(ResponseWriter):
     cdef int fail(self, ClientConnection *conn, int code, bytes text) except -1:
         cdef AcceptedSocket socket = self.socket_of[conn.number]
         self.accounts.load.count_error(&conn.account.client, conn.user)
+        count_handled(NO_KIND, code)
+        self.reports.report(conn.account, conn.user, NO_KIND, kv_slice(NULL, 0), code)
+        remote = remote_of(conn)
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
         if self.drop_with_error(conn, code, text):
             socket.count_fault()
         if socket.faults > FAULTS_MAX and not socket.ended:
-            metrics.CLIENTS_ENDED.add()
+            refusals.report_ended_client("it has ignored too many errors", remote)
             socket.end()
         return 0
 
@@ -505,12 +529,18 @@ cdef class NativeConnections(ResponseWriter):
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests
             self.add_event(("closed", conn.number, conn.generation))
-        holder.close()
         cdef AcceptedSocket socket = self.socket_of[conn.number]
         if queued_bytes(conn) > STREAMS_BYTES and not socket.ended:
             socket.end()  # no account is left to charge for these bytes
             if socket.fd >= 0:
-                metrics.CLIENTS_ENDED.add()
+                refusals.report_ended_client(refusals.NOT_READING, remote_of(conn))
+        holder.close()
+
+    cdef int disconnect_for(self, ClientConnection *conn, str reason) except -1:
+        """Disconnects a client at a limit, and reports that."""
+        refusals.report_ended_client(reason, remote_of(conn))
+        self.disconnect(conn)
+        return 0
 
     cdef void disconnect(self, ClientConnection *conn) noexcept:
         """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
@@ -553,8 +583,7 @@ cdef class NativeConnections(ResponseWriter):
             if self.sockets.emptied and (<AcceptedSocket> self.socket_of[conn.number]).fd < 0:
                 self.drop(conn)
             elif in_use(conn) and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
-                metrics.CLIENTS_ENDED.add()
-                self.disconnect(conn)
+                self.disconnect_for(conn, refusals.NOT_READING)
             elif in_use(conn) and not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
                 if conn.phase == ACCEPTED:

@@ -64,7 +64,7 @@ from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport is_known_kind, is_write, needs_login
-from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.meters cimport Counter, meter_now_ns
 from kvnode._core.shared.work cimport (
     DECODED_PER_WORK,
     QUEUE_WORK,
@@ -75,6 +75,7 @@ from kvnode._core.shared.work cimport (
 )
 
 from kvnode._core.shared import connection_errors, metrics
+from kvnode._core.shared.refusals import NO_MEMORY
 
 cdef enum:
     DRAIN_BYTES = 4194304
@@ -85,6 +86,8 @@ cdef enum:
     SPARED_BYTES = 65536  # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144  # open requests of this size are too costly to resend on a guess
     CHEAP_BYTES = 1024  # a client with less may resend it, whatever the others have open
+
+cdef Counter RECEIVED_BYTES = metrics.NATIVE_RECEIVED_BYTES
 
 
 cdef inline bint is_too_large(int opcode, size_t body_bytes) noexcept:
@@ -278,8 +281,7 @@ cdef class NativeRequests:
             total += size
             conn = connections.conn_of(&ident, &body)
             if conn != NULL and <int64_t> (conn.inflight + conn.long_in.n) + size > pending_max:
-                metrics.CLIENTS_ENDED.add()
-                connections.disconnect(conn)
+                connections.disconnect_for(conn, NO_MEMORY)
             elif conn != NULL:
                 try:
                     self.on_frames(conn, &body, size)
@@ -301,8 +303,7 @@ cdef class NativeRequests:
         if (<AcceptedSocket> connections.socket_of[conn.number]).ended:
             connections.drop(conn)
         elif backlog.holder.size > pending_max:
-            metrics.CLIENTS_ENDED.add()
-            connections.disconnect(conn)
+            connections.disconnect_for(conn, NO_MEMORY)
         else:
             try:
                 self.resume(conn, backlog)
@@ -351,6 +352,7 @@ cdef class NativeRequests:
         cdef AcceptedSocket socket = connections.socket_of[conn.number]
         conn.seen_us = connections.now_us
         socket.on_message(size)
+        RECEIVED_BYTES.add(connections.zmq.size(first))
         if socket.ended:
             connections.drop(conn)
         elif not connections.zmq.more(first):
@@ -526,8 +528,7 @@ cdef class NativeRequests:
         cdef bint uses_half = conn.account.in_bytes > connections.accounts.one_max // 2
         if uses_half and connections.accounts.full(conn.account):
             # Too many of its requests are waiting for it to read responses.
-            metrics.CLIENTS_ENDED.add()
-            connections.disconnect(conn)
+            connections.disconnect_for(conn, NO_MEMORY)
         elif at != n:
             connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")
         return False
@@ -544,6 +545,7 @@ cdef class NativeRequests:
             user=conn.user,
         )
         ref.arrived_us = self.conns.now_us
+        ref.kind = item.kind
         # A stream's messages meet the load meter in http2/streams.
         if is_stream(item.kind) or self.conns.accounts.load.try_start(
             &conn.account.client, conn.user, item.kind, kv_slice(p, item.size)
@@ -566,7 +568,7 @@ cdef class NativeRequests:
             is_wanted=partial(self.is_wanted, held),
             must_fit=False,
         ):
-            return self.conns.refuse(&held.ref, CODE_RATE_LIMITED)
+            return self.refuse(&held.ref, held.body, CODE_RATE_LIMITED)
         conn.held += 1
         self.conns.holder_of[conn.number].add(HELD_BYTES + len(held.body))
         if held.item.kind == KIND_RANGE:
@@ -604,7 +606,7 @@ cdef class NativeRequests:
         # server/gateway/native/admin.py makes stricter checks for administration.
         cdef int code = self.proposer.admission.admit(ref.user, need_on_arrival(item.kind))
         if code:
-            return self.conns.refuse(ref, code)
+            return self.refuse(ref, p, code)
         if place.sequence != 0 and (place.session == 0 or not is_write(item.kind)):
             # The sender expects exactly-once execution, which this request would not get.
             return self.conns.refuse(
@@ -614,20 +616,25 @@ cdef class NativeRequests:
             )
         code = self.proposer.take(ref, item.kind, place, p, item.size)
         if code != CODE_UNKNOWN_KIND:
-            return self.conns.refuse(ref, code) if code else 0
+            return self.refuse(ref, p, code) if code else 0
         if is_stream(item.kind):
             conn.inflight -= ref.size  # streams have their own limits and use no credit
             return self.streams.take(conn, item, p)
         return self.pass_to_python(conn, ref[0], item, p)
 
+    cdef int refuse(self, const RequestHandle *ref, const uint8_t *p, int code) except -1:
+        """Refuses the request whose body is at p, before it has started."""
+        cdef kv_slice body = kv_slice(p, ref.size - ITEM_BYTES)
+        self.proposer.writers.slow.note_refusal(ref, ref.kind, body, code)
+        return self.conns.refuse(ref, code)
+
     cdef int pass_to_python(
         self, ClientConnection *conn, RequestHandle ref, const Item *item, const uint8_t *p
     ) except -1:
         if item.size > self.max_request_bytes:
-            return self.conns.refuse(&ref, CODE_REQUEST_TOO_LARGE)
+            return self.refuse(&ref, p, CODE_REQUEST_TOO_LARGE)
         if self.conns.accounts.over_limit(conn.account):
-            metrics.CLIENTS_ENDED.add()
-            self.conns.disconnect(conn)
+            self.conns.disconnect_for(conn, NO_MEMORY)
             return 0
         self.conns.holder_of[conn.number].add(event_cost(ref.size))
         self.conns.add_event(

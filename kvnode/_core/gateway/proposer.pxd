@@ -123,6 +123,9 @@ cdef class Proposer:
     cdef int answer_group(
         self, GroupSlot *slot, ResultGroup *group, uint64_t last_resent, uint64_t now_ns
     ) except -1
-    cdef int note_slow(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1
+    cdef int maybe_note_end(
+        self, GroupSlot *slot, uint32_t item, int code, size_t size, uint64_t now_ns
+    ) except -1
+    cdef int note_end(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1
     cdef int end_slot(self, GroupSlot *slot) except -1
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1

@@ -419,6 +419,7 @@ cdef class Proposer:
     ) except -1:
         """Starts some of one client's requests. Returns whether another turn is needed."""
         cdef WaitingRequest *waiting
+        cdef kv_slice body
         cdef int _, code
         cdef bint progressed = False
         for _ in range(<int> RELEASE_MAX):
@@ -435,6 +436,8 @@ cdef class Proposer:
                     progressed = True
                     continue
                 if code != CODE_OK:
+                    body = kv_slice(waiting.body.data(), waiting.body.size())
+                    self.writers.slow.note_refusal(&waiting.ref, waiting.kind, body, code)
                     refusals.push_back(Refusal(waiting.ref, code))
             progressed = True
             count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
@@ -760,8 +763,7 @@ cdef class Proposer:
             refusal = CODE_UNAVAILABLE
         res_results(group, &results, &left)
         while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
-            if not slot.counted_as_failed and self.writers.slow.claim_report(&refs[i], now_ns):
-                self.note_slow(slot, i, result.code, result.body.n)
+            self.maybe_note_end(slot, i, result.code, result.body.n, now_ns)
             code = refusal if refused else result.code
             self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
             i += 1
@@ -770,6 +772,7 @@ cdef class Proposer:
         # The remaining requests have no result.
         code = refusal if refused else CODE_UNAVAILABLE
         while i < slot.count:
+            self.maybe_note_end(slot, i, code, size=0, now_ns=now_ns)
             self.settle(&refs[i], code, group.state, NULL, 0)
             i += 1
         return 0
@@ -786,8 +789,16 @@ cdef class Proposer:
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 
-    cdef int note_slow(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1:
-        """Finds a slow write in its proposal, and reports it. Its response has `size` bytes."""
+    cdef int maybe_note_end(
+        self, GroupSlot *slot, uint32_t item, int code, size_t size, uint64_t now_ns
+    ) except -1:
+        cdef const RequestHandle *ref = requests_of(slot) + item
+        if not slot.counted_as_failed and self.writers.slow.claim_report(ref, code, now_ns):
+            self.note_end(slot, item, code, size)
+        return 0
+
+    cdef int note_end(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1:
+        """Finds a write in its proposal, and reports it. Its response has `size` bytes."""
         cdef bytes batch = self.batches.get(slot.proposal, b"")
         cdef kv_rd reader, requests
         cdef uint32_t _, groups, left
@@ -866,8 +877,7 @@ cdef class Proposer:
                     if self.compactions.original_writer(&refs[i]) != <int> writer.number:
                         continue
                 failed = True
-                if not slot.counted_as_failed and self.writers.slow.claim_report(&refs[i], now):
-                    self.note_slow(slot, i, code, size=0)
+                self.maybe_note_end(slot, i, code, size=0, now_ns=now)
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)
                 else:

@@ -58,7 +58,7 @@ cdef class ReadQueue:
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1
     cdef ReadStart start_of(self, ReadItem *item, kv_slice body) noexcept
-    cdef int note_slow(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
+    cdef int note_end(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1
     cdef int refuse_set(self, ReadSet *reads, int code) except -1
     cdef int serve(self, RangeReader reader, ReadSet *reads) except -1
     cdef int serve_range(

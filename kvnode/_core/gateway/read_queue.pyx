@@ -171,13 +171,15 @@ cdef class ReadQueue:
         self.refuse_set(&self.serializable, code)
         self.longs.refuse_all(code)
 
-    cdef int note_slow(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
-        """Reports a read of the current set if it was slow. Its response has `size` bytes."""
-        if not self.writers.slow.claim_report(&item.ref, self.started_ns):
+    cdef int note_end(self, const ReadItem *item, kv_slice body, int code, size_t size) except -1:
+        """Reports a read of the current set to the logs. Its response has `size` bytes."""
+        if not self.writers.slow.may_report(&item.ref, code, self.started_ns):
             return 0
         cdef RequestHandle ref = item.ref
         if not self.writers.of(&ref).alive(&ref):
             ref.account = NODE_ACCOUNT  # its own account may belong to another client by now
+        if not self.writers.slow.claim_room(&ref, code, self.started_ns):
+            return 0
         return self.writers.slow.note(
             &ref,
             KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
@@ -192,7 +194,7 @@ cdef class ReadQueue:
         self.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
         for item in reads.items:
-            self.note_slow(&item, kv_slice(reads.bodies.p + item.at, item.n), code, size=0)
+            self.note_end(&item, kv_slice(reads.bodies.p + item.at, item.n), code, size=0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
             meter_response(
                 KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
@@ -218,7 +220,7 @@ cdef class ReadQueue:
             writer = self.writers.of(&item.ref)
             p = reads.bodies.p + item.at
             if not writer.alive(&item.ref):
-                self.note_slow(&item, kv_slice(p, item.n), CODE_CANCELLED, size=0)
+                self.note_end(&item, kv_slice(p, item.n), CODE_CANCELLED, size=0)
                 continue
             account = self.accounts.of(&item.ref)
             before = work_done()
@@ -250,7 +252,7 @@ cdef class ReadQueue:
         if code == CODE_OK and req.time_ms:
             code = self.resolve_time(reader, &req, &body)
         if code:
-            self.note_slow(item, body, code, size=0)
+            self.note_end(item, body, code, size=0)
             writer.refuse(&item.ref, code)
             meter_range(code)
         elif item.flags & READ_STREAM:
@@ -283,7 +285,7 @@ cdef class ReadQueue:
         cdef int code = self.admission.admit_request(reader, item.ref.user, KIND_TXN, body)
         if code == CODE_OK:
             return self.longs.start_txn(self.start_of(item, body), reader)
-        self.note_slow(item, body, code, size=0)
+        self.note_end(item, body, code, size=0)
         meter_response(KIND_TXN, failed=True, ns=meter_now_ns() - self.queued_ns, times=1)
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
@@ -330,7 +332,7 @@ cdef class ReadQueue:
         if writer.calls is not None and not self.accounts.admit_response(size):
             writer.undo_response(&item.ref)
             return self.restart_as_long(reader, item, body)
-        self.note_slow(item, body, code, size)
+        self.note_end(item, body, code, size)
         if item.ref.account != NODE_ACCOUNT:
             self.accounts.load.keys.offer(KIND_RANGE, body, items=0, size=size)
         writer.close_response(&item.ref, code)

@@ -29,6 +29,7 @@ cdef class ResponseWriter:
     ) noexcept:
         return RequestHandle(
             writer=self.number,
+            kind=0,
             account=account,
             conn=conn,
             generation=generation,

@@ -4,6 +4,7 @@
 from libc.stdint cimport uint64_t
 
 from kvnode._core.admission.memory_accounts cimport MemoryAccounts, RequestHandle
+from kvnode._core.admission.request_reports cimport RequestReports
 from kvnode._core.bytes.buf cimport kv_slice
 
 cdef enum:
@@ -16,15 +17,30 @@ cdef class SlowRequests:
     cdef object report
     cdef public uint64_t room  # how many more are reported
     cdef public uint64_t missed  # those that found no room
+    cdef readonly RequestReports reports
+    cdef bint for_slow_log, for_request_log  # who wants the request that was claimed last
 
-    # Returns whether to call `note` for a request that is answered at `now_ns`. A slow request
-    # that finds no room is counted as missed.
-    cdef inline bint claim_report(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
-        if ref.arrived_us == 0 or now_ns <= ref.arrived_us * 1000 + self.threshold_ns:
+    cdef inline bint is_slow(self, const RequestHandle *ref, uint64_t now_ns) noexcept:
+        return now_ns > ref.arrived_us * 1000 + self.threshold_ns
+
+    # A quick test that doesn't touch the request's account.
+    cdef inline bint may_report(self, const RequestHandle *ref, int code, uint64_t now_ns) noexcept:
+        if ref.arrived_us == 0:
             return False
-        if self.room == 0:
-            self.missed += 1
-        return self.room != 0
+        return self.is_slow(ref, now_ns) or self.reports.may_want(code != 0)
+
+    # Returns whether to call `note` for a request that is answered at `now_ns`. A request that
+    # finds no room is counted as missed.
+    cdef inline bint claim_report(
+        self, const RequestHandle *ref, int code, uint64_t now_ns
+    ) except -1:
+        return self.may_report(ref, code, now_ns) and self.claim_room(ref, code, now_ns)
+
+    cdef bint claim_room(self, const RequestHandle *ref, int code, uint64_t now_ns) except -1
+    # Reports a request that is refused before it is proposed or queued.
+    cdef int note_refusal(
+        self, const RequestHandle *ref, int kind, kv_slice body, int code
+    ) except -1
 
     # It was proposed or queued at `queued_ns`. A read began at `started_ns`.
     # A write passes NO_START.

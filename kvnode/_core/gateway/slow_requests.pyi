@@ -1,10 +1,13 @@
 from collections.abc import Callable
+from typing import Final
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.admission.request_reports import RequestReports
 
 def outline(message: memoryview) -> dict[int, tuple[int, memoryview, memoryview]]: ...
 
 class SlowRequests:
+    reports: Final[RequestReports]
     room: int
     missed: int
     def __init__(self, accounts: MemoryAccounts) -> None: ...

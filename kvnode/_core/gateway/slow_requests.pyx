@@ -1,9 +1,10 @@
 # distutils: language = c++
 """Reports slow reads and writes to server/gateway/requests/slow_log, which logs them.
 
-Callers: `proposer`, `read_queue` and `long_reads`, when they answer a request.
+Callers: `proposer`, `read_queue` and `long_reads`, when they answer a request. The same calls feed
+the request log (`admission.request_reports`).
 
-Invariant: a fast request costs one comparison, with a time that its caller has anyway.
+Invariant: a fast success costs a few comparisons, with a time that its caller has anyway.
 """
 
 from libc.stdint cimport INT64_MAX
@@ -13,6 +14,8 @@ from kvnode._core.admission.memory_accounts cimport Account, client_of
 from kvnode._core.bytes.protobuf_fields cimport Fields, delimited_number, fields_of, next_field
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.shared.meters cimport meter_now_ns
+
+from kvnode.base.codes import Code
 
 cdef enum:
     NUMBERS = 65  # a Compare's range_end has the number 64
@@ -25,6 +28,8 @@ def outline(message):
     `message` is a memoryview, and so are `first` and `last`. It looks at FIELDS_MAX fields.
     """
     cdef const unsigned char[::1] data = message
+    if data.shape[0] == 0:
+        return {}
     cdef const unsigned char *start = &data[0]
     cdef Fields fields = fields_of(start, data.shape[0])
     cdef size_t counts[NUMBERS]
@@ -57,6 +62,7 @@ cdef class SlowRequests:
     def __cinit__(self, MemoryAccounts accounts not None):
         self.accounts = accounts
         self.threshold_ns = INT64_MAX
+        self.reports = RequestReports()
 
     def allow(self, uint64_t count) -> None:
         """Sets how many more requests are reported. At 0, slow requests are only counted."""
@@ -76,6 +82,23 @@ cdef class SlowRequests:
         self.threshold_ns = min(threshold_us, INT64_MAX // 1000) * 1000
         self.report = report
 
+    cdef bint claim_room(self, const RequestHandle *ref, int code, uint64_t now_ns) except -1:
+        self.for_slow_log = self.is_slow(ref, now_ns)
+        if self.for_slow_log and self.room == 0:
+            self.for_slow_log = False
+            self.missed += 1
+        self.for_request_log = self.reports.may_want(failed=code != 0) and self.reports.log.claim(
+            Code(code).name, client_of(self.accounts.of(ref), ref.user)
+        )
+        return self.for_slow_log or self.for_request_log
+
+    cdef int note_refusal(
+        self, const RequestHandle *ref, int kind, kv_slice body, int code
+    ) except -1:
+        if ref.arrived_us == 0:
+            return 0  # it is the node's own, or its stream reports it
+        return self.reports.report(self.accounts.of(ref), ref.user, kind, body, code)
+
     cdef int note(
         self,
         const RequestHandle *ref,
@@ -94,5 +117,11 @@ cdef class SlowRequests:
             ended_us if started_ns == NO_START else started_ns // 1000,
             ended_us,
         )
-        self.report(kind, bytes_of(body), code, response_bytes, client_of(account, ref.user), times)
+        request = bytes_of(body)
+        client = client_of(account, ref.user)
+        if self.for_slow_log:
+            self.report(kind, request, code, response_bytes, client, times)
+        if self.for_request_log:
+            took_us = ended_us - ref.arrived_us
+            self.reports.log.add_request(kind, request, code, client, response_bytes, took_us)
         return 0

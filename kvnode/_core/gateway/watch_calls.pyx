@@ -20,7 +20,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memmove
 from libcpp.list cimport list as linked_list
 
-from kvnode._core.bytes.buf cimport kv_buf_trim, kv_load_u32, kv_put_bytes, kv_put_u32
+from kvnode._core.bytes.buf cimport kv_buf_trim, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.watch_messages cimport (
     WATCH_CANCEL,
@@ -32,7 +32,12 @@ from kvnode._core.codec.watch_messages cimport (
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.mvcc.range_reader cimport RangeReader
-from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
+from kvnode._core.shared.codes cimport (
+    CODE_COMPACTED,
+    CODE_MALFORMED,
+    CODE_OK,
+    CODE_TOO_MANY_REQUESTS,
+)
 from kvnode._core.watch.watch_structs cimport DEAD, PARKED, WatchStream, Watcher
 from kvnode._core.watch.watch_hub cimport WatchHub
 
@@ -235,14 +240,12 @@ cdef class WatchCalls(MethodHandler):
 
     cdef int serve_inbox(self, WatchStream *stream, int budget) except -1:
         """Answers up to `budget` requests while the stream has space. Returns the budget left."""
-        cdef WatchReq request
         cdef uint32_t n
         while stream.inbox_at < stream.inbox.n and budget > 0:
             if self.calls.request_space(stream.call) <= 0:
                 return budget  # on_space marks it ready again
             n = kv_load_u32(stream.inbox.p + stream.inbox_at)
-            decode_watch(stream.inbox.p + stream.inbox_at + LENGTH_BYTES, n, &request)
-            self.respond(stream, &request)
+            self.respond(stream, kv_slice(stream.inbox.p + stream.inbox_at + LENGTH_BYTES, n))
             stream.inbox_at += LENGTH_BYTES + n
             self.calls.charge(stream.call, -<int64_t> (n + LENGTH_BYTES))
             budget -= 1
@@ -253,10 +256,12 @@ cdef class WatchCalls(MethodHandler):
             self.mark_ready(stream)
         return budget
 
-    cdef int respond(self, WatchStream *stream, WatchReq *request) except -1:
+    cdef int respond(self, WatchStream *stream, kv_slice body) except -1:
         cdef WatchHub hub = self.hub
+        cdef WatchReq request
+        decode_watch(body.p, body.n, &request)
         if request.kind == WATCH_CREATE:
-            return self.on_create(stream, request)
+            return self.on_create(stream, &request, body)
         if request.kind == WATCH_CANCEL:
             if hub.cancel(stream, request.watch_id):
                 hub.send_canceled(stream, request.watch_id, reason=b"")
@@ -281,22 +286,27 @@ cdef class WatchCalls(MethodHandler):
                     watcher.interest.end,
                 )
                 if code:
+                    self.calls.report_message(watcher.stream.call, slice_of(b""), code)
                     hub.kill(watcher)
                     hub.send_canceled(watcher.stream, watcher.id, reason_of(code))
         return 0
 
-    cdef int on_create(self, WatchStream *stream, WatchReq *request) except -1:
+    cdef int on_create(self, WatchStream *stream, WatchReq *request, kv_slice body) except -1:
         cdef WatchHub hub = self.hub
         cdef int code
         if request.key.n == 0:
             request.key = slice_of(b"\0")
         if request.start_revision < 0:
+            code = CODE_COMPACTED
             error = b"etcdserver: mvcc: required revision has been compacted"
         else:
             code = self.admission.admit_read(
                 hub.reader, self.calls.user(stream.call), request.key, request.range_end
             )
             error = reason_of(code) if code else hub.create(stream, request)
+        if error is not None and code == CODE_OK:
+            code = CODE_TOO_MANY_REQUESTS if b"too many requests" in error else CODE_MALFORMED
+        self.calls.report_message(stream.call, body, code)
         if error is not None:
             return hub.send_refusal(stream, error)
         if 0 < request.start_revision <= hub.revision:

@@ -2,7 +2,7 @@
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_buf
+from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 
 cdef enum:
     PREFIX_BYTES = 5
@@ -42,8 +42,10 @@ cdef class CallTransport:
     cdef uint32_t account(self, CallHandle call) noexcept
     # The calling user (admission/admission).
     cdef uint32_t user(self, CallHandle call) noexcept
-    # When the call was opened, in monotonic microseconds. The method now reports it if it is slow.
+    # When the call was opened, in monotonic microseconds. The method now reports its end.
     cdef uint64_t take_start(self, CallHandle call) noexcept
+    # Tells the request log how one message of a stream was answered.
+    cdef int report_message(self, CallHandle call, kv_slice body, int code) except -1
     # Charges the client for n bytes that the method holds for this call. A negative n refunds.
     cdef void charge(self, CallHandle call, int64_t n) noexcept
     # Returns the bytes that the stream accepts before it is full. If <= 0, on_space will follow.

@@ -56,6 +56,9 @@ cdef class CallTransport:
     cdef uint64_t take_start(self, CallHandle call) noexcept:
         return 0
 
+    cdef int report_message(self, CallHandle call, kv_slice body, int code) except -1:
+        return 0
+
     cdef void charge(self, CallHandle call, int64_t n) noexcept:
         pass
 

@@ -75,6 +75,7 @@ from kvnode._core.shared.work cimport (
 )
 
 from kvnode._core.shared import connection_errors, refusals
+from kvnode.base.connections.source_address import address_of
 from kvnode.base.limits import CONNECTION_BYTES, TLS_CONNECTION_BYTES
 
 cdef extern from *:
@@ -759,7 +760,9 @@ cdef class Connection:
             if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
                 count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
             if self.flood_guard.count_useless_frame() and not self.closing:
-                refusals.report_ended_client("it sent too many frames that carry no request")
+                refusals.report_ended_client(
+                    "it sent too many frames that carry no request", address_of(self.peer)
+                )
                 self.disconnect(b"too many frames that carry no request")
         elif kind == NGHTTP2_PING and not frame.hd.flags & NGHTTP2_FLAG_ACK:
             if self.flood_guard.count_ping(self.http2.now(), has_calls=self.streams != NULL):
@@ -819,7 +822,7 @@ cdef class Connection:
             return False
         cdef bint is_not_reading = self.write_paused or self.http2.accounts.full(self.account)
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
-            refusals.report_ended_client(refusals.NO_MEMORY)
+            refusals.report_ended_client(refusals.NO_MEMORY, address_of(self.peer))
             self.disconnect(b"too many unread responses")
         self.http2.refuse_for_memory(stream)
         return True

@@ -5,6 +5,7 @@ from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libcpp.deque cimport deque
 from libcpp.vector cimport vector
 
+from kvnode._core.admission.request_reports cimport RequestReports
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
@@ -40,6 +41,7 @@ cdef class Streams(CallTransport):
     cdef dict held  # a deque of messages by stream number; None: half-close
     cdef uint64_t fixed_us
     cdef kv_buf discarded  # receives the messages of streams that are gone
+    cdef readonly RequestReports reports
     cdef uint64_t slow_us
     cdef list slow_calls
     cdef uint64_t slow_count
@@ -91,5 +93,5 @@ cdef class Streams(CallTransport):
     cdef int refuse_for_memory(self, Stream *stream) except -1
     cdef int refuse_unknown(self, Stream *stream, bytes path) except -1
     cdef int end_call(self, Stream *stream, int status, bytes text) except -1
-    cdef int count_end(self, Stream *stream, int status) except -1
+    cdef int count_end(self, Stream *stream, int status, bytes text) except -1
     cdef int expire(self, uint64_t now_us) except -1

@@ -3,10 +3,12 @@ from typing import Final
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
+from kvnode._core.admission.request_reports import RequestReports
 from kvnode._core.http2.calls import CallTransport, MethodHandler
 
 class Streams(CallTransport):
     accounts: Final[MemoryAccounts]
+    reports: Final[RequestReports]
     admission: Final[Admission]
     max_message_bytes: Final[int]
     has_leader: Final[bool]

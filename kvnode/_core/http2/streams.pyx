@@ -64,7 +64,7 @@ from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUES
 
 from kvnode._core.load.load_meter import kind_of_rpc
 from kvnode._core.shared import metrics
-from kvnode._core.shared.refusals import report_refused_call
+from kvnode._core.shared.refusals import report_limit, report_refused_call
 from kvnode.base.codes import NEEDS, Need
 
 cdef enum:
@@ -166,6 +166,7 @@ cdef class Streams(CallTransport):
         self.parked = {}
         self.held = {}
         self.slow_calls = []
+        self.reports = RequestReports()
 
     def __dealloc__(self):
         cdef Stream *stream
@@ -435,6 +436,7 @@ cdef class Streams(CallTransport):
         cdef uint64_t bytes_max = max(self.max_message_bytes, stream.route.large_bytes)
         if size - PREFIX_BYTES <= bytes_max:
             return True
+        report_limit("request_size")
         self.refuse(
             stream,
             GRPC_RESOURCE_EXHAUSTED,
@@ -516,6 +518,7 @@ cdef class Streams(CallTransport):
                 b"grpc: failed to decompress the received message: %s" % str(error).encode(),
             )
         if <uint64_t> len(message) > self.max_message_bytes:
+            report_limit("request_size")
             return self.refuse(
                 stream,
                 GRPC_RESOURCE_EXHAUSTED,
@@ -685,6 +688,12 @@ cdef class Streams(CallTransport):
             return 0
         stream.timed_by_method = True
         return stream.started_us
+
+    cdef int report_message(self, CallHandle call, kv_slice body, int code) except -1:
+        cdef Stream *stream = self.find(call)
+        if stream == NULL:
+            return 0
+        return self.reports.report(stream.account, stream.user, stream.route.kind, body, code)
 
     cdef void charge(self, CallHandle call, int64_t n) noexcept:
         cdef Stream *stream = self.find(call)
@@ -856,7 +865,7 @@ cdef class Streams(CallTransport):
         if stream.opened:
             if stream.route.ends_soon:  # other calls normally end in this way
                 self.accounts.load.count_error(&stream.account.client, stream.user)
-            self.count_end(stream, GRPC_CANCELLED)
+            self.count_end(stream, GRPC_CANCELLED, b"")
             (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
 
@@ -905,7 +914,7 @@ cdef class Streams(CallTransport):
                 kv_put_u8(&stream.text, digits[c >> 4])
                 kv_put_u8(&stream.text, digits[c & 15])
         if stream.opened:
-            self.count_end(stream, status)
+            self.count_end(stream, status, text)
         kv_buf_trim(&stream.metadata, KEEP_BYTES)
         if not stream.delivering:
             self.drop_input(stream)
@@ -920,7 +929,7 @@ cdef class Streams(CallTransport):
                 self.refuse(self.streams[i], GRPC_DEADLINE_EXCEEDED, b"context deadline exceeded")
         return 0
 
-    cdef int count_end(self, Stream *stream, int status) except -1:
+    cdef int count_end(self, Stream *stream, int status, bytes text) except -1:
         cdef Route *route = stream.route
         cdef uint64_t us = self.now() - stream.started_us
         # A method can't report when, or from where, a client has given up.
@@ -934,6 +943,9 @@ cdef class Streams(CallTransport):
             self.slow_count += 1
         if not 0 <= status < GRPC_CODES:
             status = GRPC_UNKNOWN
+        if not reported and not route.raw:
+            path = <str> route.path
+            self.reports.report_call(stream.account, stream.user, path, status, text, us)
         RPCS_HANDLED.add(1, route.series * GRPC_CODES + status)
         RPC_TIME.observe(us, 1, route.series)
         return 0

@@ -30,7 +30,7 @@ them.
 
 from kvnode._core.shared.meters import TABLE as TABLE
 from kvnode._core.shared.meters import Counter, Gauge, Histogram, Metric
-from kvnode.base.codes import NEEDS, STATUS, Code
+from kvnode.base.codes import NEEDS, REQUESTS, STATUS, Code, KindInfo
 
 OPERATIONS = (
     "Put",
@@ -409,6 +409,11 @@ ACCEPTS_DELAYED = Counter(
 CALLS_REFUSED = Counter(
     "kvnode_calls_refused_total", "Calls refused at a limit that etcd lacks. The log names it."
 )
+LIMITS_REACHED = Counter(
+    "kvnode_limits_reached_total",
+    "Times that a limit caused one of etcd's own errors. The log names the remedy.",
+    labels=[{"limit": name} for name in ("request_size", "members", "long_read", "tokens")],
+)
 HTTP_REQUESTS = Counter("kvnode_http_requests_total", "HTTP requests other than gRPC calls.")
 CLIENTS_ENDED = Counter(
     "kvnode_clients_ended_total",
@@ -451,3 +456,35 @@ GRPC_RECEIVED_BYTES = Counter(
     "etcd_network_client_grpc_received_bytes_total", "gRPC message bytes received."
 )
 GRPC_SENT_BYTES = Counter("etcd_network_client_grpc_sent_bytes_total", "gRPC message bytes sent.")
+
+# --- the native port ------------------------------------------------------------------------------
+
+_OTHER_PATH = "/kvnodepb/Other"
+_NATIVE_PATHS = [_OTHER_PATH, *(row.rpc for row in REQUESTS.values() if row.rpc)]
+NATIVE_HANDLED = Counter(
+    "kvnode_native_handled_total",
+    "Native requests answered, by the equivalent RPC and status. Streams count as RPCs instead. "
+    "The method Other has the errors that end a connection, such as a refused login.",
+    labels=[
+        {"grpc_service": service, "grpc_method": method, "grpc_code": code}
+        for _, service, method in (path.split("/") for path in _NATIVE_PATHS)
+        for code in GRPC_CODE_NAMES
+    ],
+)
+NATIVE_CONNECTIONS = Gauge("kvnode_native_connections", "Open connections of native clients.")
+NATIVE_RECEIVED_BYTES = Counter(
+    "kvnode_native_received_bytes_total", "Message bytes received from native clients."
+)
+NATIVE_SENT_BYTES = Counter(
+    "kvnode_native_sent_bytes_total", "Message bytes sent to native clients."
+)
+
+
+def native_path(kind: int) -> str:
+    """Returns the RPC under which a native request is counted and logged, whatever its kind."""
+    return REQUESTS.get(kind, KindInfo()).rpc or _OTHER_PATH
+
+
+def native_series(kind: int) -> int:
+    """Returns a kind's series for OK in NATIVE_HANDLED. Those of the other statuses follow it."""
+    return _NATIVE_PATHS.index(native_path(kind)) * len(GRPC_CODE_NAMES)

@@ -43,6 +43,7 @@ from kvnode.api.http.site import Site
 from kvnode.base import limits
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
+from kvnode.base.connections.source_address import address_of
 
 log = logging.getLogger("gateway")
 
@@ -131,7 +132,7 @@ class Http1Connection(asyncio.Protocol):
         self.charge(self.buffered_bytes + len(data))
         self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
-            refusals.report_ended_client(refusals.NO_MEMORY)
+            refusals.report_ended_client(refusals.NO_MEMORY, address_of(self.peer))
             self.transport.abort()
             return
         self._feed(data)
@@ -174,7 +175,7 @@ class Http1Connection(asyncio.Protocol):
         """Close the connection if the client has read nothing since the last check."""
         unsent = self.transport.get_write_buffer_size()
         if unsent_before is not None and unsent >= unsent_before:
-            refusals.report_ended_client(refusals.NOT_READING)
+            refusals.report_ended_client(refusals.NOT_READING, address_of(self.peer))
             self.transport.abort()
         else:
             self.stall_timer = self.loop.call_later(

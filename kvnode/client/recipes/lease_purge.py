@@ -14,21 +14,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.wire import protos
 from kvnode.client.operations.sender import RequestSender
-from kvnode.client.results import Response, Result
-
-
-class OwnedLease(Result):
-    """A lease, as it was when it was listed."""
-
-    id: int
-    has_keys: bool
-
-
-class OwnedLeasesResult(Response):
-    """One page of an owner's leases. `next` is 0 on the last."""
-
-    leases: list[OwnedLease]
-    next: int
+from kvnode.client.results import OwnedLease, OwnedLeasesResult
 
 
 @dataclass

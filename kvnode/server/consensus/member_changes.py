@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from kvnode._core.shared import metrics
+from kvnode._core.shared.refusals import report_limit
 from kvnode.base import versions
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError
@@ -184,6 +185,7 @@ class MemberChangeProposer:
         if table.holder_of(row.peer_urls) is not None:
             return Code.PEER_URL_EXIST
         if len(table.members) >= MEMBERS_MAX:
+            report_limit("members")
             return Code.TOO_MANY_LEARNERS
         # Learners that will be promoted, and those that stay learners, have separate limits.
         learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]

@@ -28,6 +28,7 @@ from kvnode.net import members as table
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.auth.authenticator import Authenticator
+from kvnode.server.gateway.auth.stored_users import StoredUsers
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
@@ -36,6 +37,7 @@ from kvnode.server.gateway.load.surveys import Surveys
 from kvnode.server.gateway.load.tables import OTHERS, LoadTables
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
 from kvnode.server.gateway.requests.paths import RequestPaths
+from kvnode.server.gateway.requests.request_log import RequestLog
 from kvnode.server.gateway.requests.watch_service import WatchService
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
@@ -83,7 +85,10 @@ class LocalMember:
         self.admin = paths.admin
         config = context.config
         limits = RateLimits(turns, queue_bytes_max(config), paths.accounts.load.unbind_all)
-        self.users = Authenticator(paths.admission, view, cluster, paths.own, turns, config, limits)
+        self.request_log = RequestLog(StoredUsers(view).name_of)
+        self.users = Authenticator(
+            paths.admission, view, cluster, paths.own, turns, config, limits, self.request_log
+        )
         tables = LoadTables(
             paths.accounts,
             limits,

@@ -54,6 +54,8 @@ class ClientPorts:
         turns.when_draining(paths.leases.calls.finish_streams, watches.drain)
         turns.drain_while(paths.has_open_requests)
         self.native = self._create_native_port(pump)
+        for source in (paths.writers.slow, paths.http2, self.native.conns):
+            source.reports.start(member.request_log, member.request_log.wants_all)
         listener = self._create_listener()
         turns.when_serving(services.start)
         self.http = HttpSite(context, turns, member, paths.proposer, watches.hub, listener)
@@ -110,11 +112,15 @@ class ClientPorts:
         )
         self.native.run(on_connections=guard.hurry)
         guard.run(self.turns.loop)
-        self.turns.every(FLUSH_SECONDS, self.slow_log.flush)
+        self.turns.every(FLUSH_SECONDS, self._flush_logs)
+
+    def _flush_logs(self) -> None:
+        self.slow_log.flush()
+        self.member.request_log.flush()
 
     def stop(self) -> None:
         """Detach from the loop, after the last turn."""
-        self.slow_log.flush()
+        self._flush_logs()
         self.native.stop()
 
     def check(self) -> None:

@@ -77,3 +77,4 @@ def test_members_cannot_use_up_the_sockets(tmp_path: Path) -> None:
             for number in range(1000):
                 client.member_add([f"unix:///none/{number}"], learner=True)
         assert len(client.member_list().members) == MEMBERS_MAX
+        cluster.nodes[0].wait_line(f"can't have over {MEMBERS_MAX} members")

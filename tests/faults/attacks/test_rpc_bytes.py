@@ -45,6 +45,7 @@ BODIES = {
 # Some bodies are valid requests: they name a user who does not exist, or the time 0.
 VALID_REFUSALS = {
     "/kvnodepb.Sessions/End": "FAILED_PRECONDITION",
+    "/kvnodepb.LeaseOwners/Purge": "NOT_FOUND",
     "/kvnodepb.History/RevisionAt": "OUT_OF_RANGE",
 }
 

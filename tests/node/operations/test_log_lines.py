@@ -1,4 +1,4 @@
-"""Tests the log's lines for slow requests, and for changes of users, members and history."""
+"""Tests the log's lines for slow or refused requests, and for audited changes."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
 SLOW = "request stats"
+REFUSED = "refused a request"
 EVERYTHING_IS_SLOW = "--warning-unary-request-duration=1ns"
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 
@@ -318,3 +319,88 @@ def promote(client: kvnode.Client, member: int) -> bool:
         return bool(client.member_promote(member))
     except RequestError:
         return False
+
+
+def metric(node: Node, series: str) -> float:
+    lines = ask(node.port, "GET", "/metrics")[1].decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(series))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", ["info", "debug"])
+@pytest.mark.parametrize("door", ["grpc", "native"])
+def test_the_log_says_who_was_refused(tmp_path: Path, door: str, level: str) -> None:
+    node = Node(tmp_path / "data", "--bcrypt-cost=4", f"--log-level={level}")
+    log = Log(node)
+    with node:
+        url = node.endpoint if door == "native" else f"http://{node.address}"
+        with kvnode.Client(url, 20) as client:
+            for name in ("root", "ann"):
+                client.user_add(name, "top-secret")
+            client.user_grant_role("root", "root")
+            client.put("open", "top-secret")
+            client.get("open")
+            client.auth_enable()
+        for name in ("ann", "top-secret-name"):
+            with (
+                pytest.raises(RequestError),
+                kvnode.Client(url, 20, user=name, password="top-secret?") as client,
+            ):
+                client.get("k")
+        with kvnode.Client(url, 20, user="ann", password="top-secret") as client:
+            client.grant(60)
+            for refused in (
+                lambda: client.put("put\n", "top-secret"),
+                lambda: client.get("get"),
+                lambda: client.txn(then=[kvnode.get("txn")]),
+                lambda: client.txn(then=[kvnode.get("many")] * 200),
+                lambda: next(iter(client.watch("watch"))),
+                lambda: client.user_add("bo", "top-secret"),
+            ):
+                with pytest.raises(RequestError):
+                    refused()
+        ask(node.port, "POST", "/v3/kv/deleterange", b'{"key": "eA=="}')
+    for key in ("put\\n", "get", "txn", "watch"):
+        assert log.lines(REFUSED, user="ann", key=key, code="PERMISSION_DENIED")
+    assert log.lines(REFUSED, user="ann", key="many", code="TOO_MANY_OPS")
+    assert log.lines(REFUSED, user="ann", method="/etcdserverpb.Auth/UserAdd")
+    assert log.lines(REFUSED, user="ann", code="AUTH_FAILED")
+    assert log.lines(REFUSED, reason="no such user")
+    assert log.lines(REFUSED, code="USER_EMPTY", method="/etcdserverpb.KV/DeleteRange")
+    assert all("key" in line for line in log.lines(REFUSED, method=PUT))  # no second, plain line
+    assert all(line["remote"].startswith("127.0.0.1:") for line in log.lines(REFUSED))
+    answered = {
+        line["method"].split("/")[-1] for line in log.lines("answered a request", code="OK")
+    }
+    assert (
+        answered >= {"Put", "Range", "LeaseGrant", "UserAdd"} if level == "debug" else not answered
+    )
+    assert "top-secret" not in log.path.read_text()
+
+
+@pytest.mark.slow
+def test_metrics_cover_the_native_port_and_the_size_limit(tmp_path: Path) -> None:
+    node = Node(tmp_path / "data")
+    log, handled = Log(node), 'kvnode_native_handled_total{grpc_code="%s",grpc_method="%s"'
+    with node:
+        with kvnode.Client(node.endpoint, 20) as client:
+            client.put("k", bytes(500_000))
+            for _ in range(3):
+                client.get("k")
+            client.leases()
+            with pytest.raises(RequestError):
+                client.revoke(7)
+            wait_until(lambda: metric(node, "kvnode_native_connections") == 1, "one client")
+        wait_until(lambda: metric(node, "kvnode_native_connections") == 0, "no client")
+        assert metric(node, handled % ("OK", "Range")) >= 3
+        for labels in (("OK", "Put"), ("OK", "LeaseLeases"), ("NotFound", "LeaseRevoke")):
+            assert metric(node, handled % labels)
+        assert metric(node, "kvnode_native_received_bytes_total") > 500_000
+        assert metric(node, "kvnode_native_sent_bytes_total") > 1_500_000
+        with kvnode.Client(f"http://{node.address}", 20) as client:
+            for size in (1_600_000, 3_000_000):  # gRPC itself refuses the second
+                with pytest.raises(RequestError):
+                    client.put("k", bytes(size))
+        assert metric(node, 'kvnode_limits_reached_total{limit="request_size"}') == 2
+    assert len(log.lines(REFUSED, code="REQUEST_TOO_LARGE")) == 2
+    assert "raise --max-request-bytes" in log.path.read_text()

@@ -18,7 +18,13 @@ from kvnode.state.members import MemberTable
 from tests.support.faults.random_protobuf import damage, fill
 from tests.unit.api.calls import Router
 
-HOT = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/etcdserverpb.Lease/", "/kvnodepb.Publisher/")
+HOT = (
+    "/etcdserverpb.KV/",
+    "/etcdserverpb.Watch/",
+    "/etcdserverpb.Lease/",
+    "/kvnodepb.Publisher/",
+    "/kvnodepb.LeaseOwners/Purge",
+)
 PYTHON_PATHS = {path for path in RPCS if not path.startswith(HOT)}
 M = "/etcdserverpb.Maintenance/"
 HEADER = rpcpb.ResponseHeader(cluster_id=7, member_id=8, revision=9, raft_term=2)

@@ -27,6 +27,7 @@ from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.requests.own_requests import OwnRequests
+from kvnode.server.gateway.requests.request_log import RequestLog
 from kvnode.server.gateway.turns import TurnScheduler
 
 if TYPE_CHECKING:
@@ -45,12 +46,14 @@ class Authenticator(StoredUsers):
         turns: TurnScheduler,
         config: Config,
         limits: RateLimits,
+        request_log: RequestLog,
     ) -> None:
         super().__init__(view)
         self.admission = admission
         self.counters = cluster.counters
         self.turns = turns
         self.limits = limits
+        self.request_log = request_log
         self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost)
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
@@ -130,15 +133,19 @@ class Authenticator(StoredUsers):
         name = name[: NAME_BYTES_MAX + 1]
         password = password[:BYTES_MAX]
         found = self.user(name)
+        peer = caller.peer()
+
+        def fail(code: Code) -> None:
+            metrics.LOGINS_REFUSED.add()
+            self.request_log.on_failed_login(code, found.number if found else USER_NOBODY, peer)
+            refuse(code)
 
         def checked(matches: bool) -> None:
             caller.when_disconnected(None)
             if found is not None and found.record.options.no_password:
-                metrics.LOGINS_REFUSED.add()
-                refuse(Code.NO_PASSWORD_USER)
+                fail(Code.NO_PASSWORD_USER)
             elif not matches or found is None:
-                metrics.LOGINS_REFUSED.add()
-                refuse(Code.AUTH_FAILED)
+                fail(Code.AUTH_FAILED)
             elif caller.open:
                 self.tokens.issue(
                     found.number, name, lambda code, token: issued(code, token, found.number)
@@ -155,7 +162,7 @@ class Authenticator(StoredUsers):
         stored = found.record.password if found is not None else None
         on_checked = guarded(checked, lambda: refuse(Code.UNAVAILABLE))
         encoded = password.encode()[:BYTES_MAX]
-        attempt = LoginAttempt(caller.peer(), name, encoded, stored or None, on_checked)
+        attempt = LoginAttempt(peer, name, encoded, stored or None, on_checked)
         caller.when_disconnected(self.passwords.verify(attempt))
 
     def hash_password(self, password: str, caller: Caller, done: Callable[[bytes], None]) -> None:

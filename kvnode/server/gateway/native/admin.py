@@ -14,9 +14,11 @@ from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.shared.metrics import native_path
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
+from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.native.hello import HelloExchange, guard_connection, peer_of
 from kvnode.server.gateway.native.waiting_requests import (
@@ -25,7 +27,8 @@ from kvnode.server.gateway.native.waiting_requests import (
     WaitingRequests,
 )
 from kvnode.server.gateway.requests.lease_service import FRAME_OF
-from kvnode.server.gateway.requests.slow_log import ClientIdentity, SlowLog
+from kvnode.server.gateway.requests.log_fields import ClientIdentity
+from kvnode.server.gateway.requests.slow_log import SlowLog
 
 TURN_REQUESTS = 64  # per connection
 
@@ -111,6 +114,10 @@ class NativeAdmin:
         def respond(code: int, response: bytes) -> None:
             self.charges.remove((conn, generation), request)
             self.slow_log.on_native_call(kind, len(body), client, arrived_us, code, len(response))
+            request_log = self.member.request_log
+            if code or request_log.wants_all:
+                took_us = monotonic_us() - arrived_us
+                request_log.on_call(native_path(kind), Code(code).name, client, took_us)
             self.conns.respond_to_request(conn, generation, request_id, size, kind, code, response)
 
         def execute(denied: int) -> None:

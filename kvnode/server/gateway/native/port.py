@@ -20,6 +20,7 @@ from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
 from kvnode._core.gateway.native_streams import NativeStreams
+from kvnode._core.shared import metrics
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
@@ -172,6 +173,7 @@ class NativePort:
         self.on_socket(pumped=True)
         if self.conns.expire(monotonic_us()):
             self.turns.soon()
+        metrics.NATIVE_CONNECTIONS.set(self.conns.connections)
 
     def socket_events(self) -> Iterator[tuple[int, bool]]:
         """Yield each descriptor that libzmq has accepted (True) or is closing (False)."""

@@ -12,10 +12,7 @@ No request carries timestamps through the other processes. Instead, `StageSample
 commit index and the applied index while requests are open. That is exact to about a third of the
 limit.
 
-Invariants:
-  1. A line never has a value. Keys and names are escaped and cut.
-  2. At most LINES_MAX lines a second are written. The rest are counted.
-  3. A request is not decoded again, because that can take 20 times its size.
+Invariant: at most LINES_MAX lines a second are written. The rest are counted.
 """
 
 from __future__ import annotations
@@ -24,17 +21,20 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from kvnode._core.gateway.slow_requests import SlowRequests, outline
+from kvnode._core.gateway.slow_requests import SlowRequests
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
-from kvnode.base.codes import REQUESTS, USER_OLD, Code, Grpc, Kind
-from kvnode.base.connections.authors import CERTIFICATE
+from kvnode.base.codes import REQUESTS, Code, Grpc
 from kvnode.base.system.clock import monotonic_us
-from kvnode.base.text.log_text import log_text
-from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.requests.log_fields import (
+    ClientIdentity,
+    LogFields,
+    client_fields,
+    key_fields,
+    seconds,
+)
 
 log = logging.getLogger("gateway")
 
@@ -45,23 +45,8 @@ SAMPLE_US_MIN = 2000
 SAMPLE_US_MAX = 100_000
 SPANS_MAX = 1024
 
-ClientIdentity = tuple[int, bytes, bytes]
-"""The user's number, the connection's author (base/connections/authors), and its address."""
 Times = tuple[int, int, int, int]
 """When a request arrived, was queued, was started and ended, in monotonic microseconds."""
-LogFields = dict[str, object]
-
-_MESSAGES: dict[int, Any] = {
-    Kind.PUT: rpcpb.PutRequest,
-    Kind.RANGE: rpcpb.RangeRequest,
-    Kind.TXN: rpcpb.TxnRequest,
-    Kind.DELETE_RANGE: rpcpb.DeleteRangeRequest,
-    Kind.PUT_BATCH: kvnodepb.PutBatch,
-    Kind.TXN_BATCH: kvnodepb.TxnBatch,
-    Kind.PUBLISH: kvnodepb.PublishRequest,
-}
-_PARTS = ("success", "failure", "compare", "puts", "deletes", "txns")
-_OPERATIONS = ("request_range", "request_put", "request_delete_range", "request_txn")
 
 
 class _StageSpan(NamedTuple):
@@ -197,7 +182,7 @@ class SlowLog:
         times: Times | None = None,
     ) -> None:
         if len(self._lines) < LINES_MAX:
-            head: LogFields = {"method": method, "time spent": _seconds(took_us), "code": code}
+            head: LogFields = {"method": method, "time spent": seconds(took_us), "code": code}
             self._lines.append((head, client, details, times))
             self._requests.allow(LINES_MAX - len(self._lines))
         else:
@@ -214,7 +199,7 @@ class SlowLog:
         self._requests.allow(LINES_MAX)
         for head, client, details, times in lines:
             stages = self._stage_fields(*times) if times else {}
-            fields = head | self._client_fields(*client) | details | stages
+            fields = head | client_fields(client, self._name_of) | details | stages
             log.warning("request stats", extra={"fields": fields})
         if missed:
             log.warning("more slow requests", extra={"fields": {"count": missed}})
@@ -224,16 +209,6 @@ class SlowLog:
         assert len(self._lines) + self._requests.room == LINES_MAX
         assert not (self._missed and self._requests.room), "a line was dropped despite room"
 
-    def _client_fields(self, user: int, author: bytes, address: bytes) -> LogFields:
-        name = self._name_of(user & ~USER_OLD).encode() if user else b""
-        is_certificate = author.startswith(CERTIFICATE)
-        texts = {
-            "user": name,
-            "certificate": author[1:] if is_certificate else b"",
-            "remote": address or (b"" if is_certificate else author[1:]),
-        }
-        return {field: log_text(text) for field, text in texts.items() if text}
-
     def _stage_fields(self, arrived: int, queued: int, started: int, ended: int) -> LogFields:
         spent = self._stages.split(queued, started)
         spent = {"waiting": started - arrived - sum(spent.values()), **spent}
@@ -241,45 +216,5 @@ class SlowLog:
             spent["reading"] = ended - started
         return {
             "stage": max(spent, key=spent.__getitem__),
-            **{stage: _seconds(us) for stage, us in spent.items()},
+            **{stage: seconds(us) for stage, us in spent.items()},
         }
-
-
-class _FieldOccurrences(NamedTuple):
-    """How often a field occurs in a message, and its first and last value."""
-
-    times: int
-    first: memoryview
-    last: memoryview
-
-
-def key_fields(kind: int, body: bytes) -> LogFields:
-    """Returns the key range of a request. For a request with parts, it is the first part's."""
-    fields: LogFields = {}
-    if kind not in _MESSAGES:
-        return fields
-    schema = _MESSAGES[kind].DESCRIPTOR
-    data = memoryview(body)
-    while schema is not None:
-        found = {
-            schema.fields_by_number[number].name: _FieldOccurrences(*field)
-            for number, field in outline(data).items()
-            if number in schema.fields_by_number
-        }
-        if "key" in schema.fields_by_name:
-            return {
-                name.replace("_", "-"): log_text(bytes(found[name].last))
-                for name in ("key", "range_end")
-                if name in found
-            } | fields
-        parts = [name for name in _PARTS + _OPERATIONS if name in found]
-        fields.setdefault("parts", sum(found[name].times for name in parts))
-        if not parts:
-            return fields
-        schema = schema.fields_by_name[parts[0]].message_type
-        data = found[parts[0]].first
-    return {"key": log_text(bytes(data))} | fields  # a key that a publication deletes
-
-
-def _seconds(us: int) -> str:
-    return f"{us / 1e6:.6f}s"

@@ -373,6 +373,7 @@ def test_a_client_that_reads_slowly_is_not_cut_off() -> None:
     """The test plays the timer, and the transport's buffer shrinks between its calls."""
     sizes, aborted, timers = iter([900, 600, 300, 300]), [], []
     connection: Any = Http1Connection.__new__(Http1Connection)
+    connection.peer = None
     connection.loop = SimpleNamespace(call_later=lambda _, *call: timers.append(partial(*call)))
     connection.transport = SimpleNamespace(
         get_write_buffer_size=lambda: next(sizes), abort=lambda: aborted.append(len(timers))

@@ -9,6 +9,7 @@ import pytest
 
 from kvnode._core.auth import users
 from kvnode._core.codec.envelope import build_batch
+from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.base.codes import Code, Kind
@@ -78,14 +79,16 @@ def state() -> State:
 
 
 def test_least_recently_used_token_is_evicted(
-    state: State, monkeypatch: pytest.MonkeyPatch
+    state: State, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    rate_limit.counts.clear()
     monkeypatch.setattr(users, "TOKENS_PER_USER_MAX", 3)
     for name in NAMES[:3]:
         assert state.tokens(given=[token(name)]) == Code.OK
     assert state.tokens(used=[token(NAMES[0])]) == Code.OK
     assert state.tokens(given=[token(NAMES[3])]) == Code.OK
     assert list(state.stamps()) == [NAMES[0], NAMES[2], NAMES[3]]
+    assert caplog.text.count("--auth-token-ttl") == 1
 
 
 def test_token_used_in_the_meantime_does_not_expire(state: State) -> None:

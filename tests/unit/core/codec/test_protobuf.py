@@ -17,6 +17,7 @@ from tests.support.faults.random_protobuf import damage, fill
 
 NOT_IN_THE_LOG = {Kind.STATUS, Kind.DEFRAG, Kind.SESSION_OPEN, Kind.SESSION_CLOSE}
 CONSENSUS_KINDS = {Kind.AUTOMATIC_ALARM}  # uses AlarmRequest, like ALARM
+TEXT_KINDS = {Kind.LEASE_PURGE}  # only protobuf checks UTF-8, so these are compared with the oracle
 STREAM_KINDS = {
     Kind.LEASE_KEEP_ALIVE,
     Kind.LEASE_TIME_TO_LIVE,
@@ -40,13 +41,14 @@ HANDLER_KINDS = {
     Kind.UPGRADE_FINISH,
     Kind.LOAD_REPORT,
     Kind.LOAD_LIMIT,
+    Kind.OWNED_LEASES,
 }
 AUTH_KINDS = {Kind.TOKENS, *(kind for kind, row in REQUESTS.items() if ".Auth/" in row.rpc)}
 
 
 def test_every_hot_kind_is_compared() -> None:
     rest = NOT_IN_THE_LOG | CONSENSUS_KINDS | STREAM_KINDS | HANDLER_KINDS | AUTH_KINDS
-    assert set(Kind) - set(KINDS) == rest
+    assert set(Kind) - set(KINDS) == rest | TEXT_KINDS
 
 
 @pytest.mark.parametrize("kind", KINDS)

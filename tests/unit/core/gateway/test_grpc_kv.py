@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.http2.calls import status_of
+from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.shared.counters import SHORTAGE, SharedCounters
 from kvnode._core.storage.store_txn import TREE_STAMPS
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
@@ -324,7 +325,8 @@ def test_freeing_waits_for_a_long_read() -> None:
 
 
 @pytest.mark.parametrize("method", ["KV/Range", "KV/RangeStream"])
-def test_a_read_overtaken_by_freeing_fails(method: str) -> None:
+def test_a_read_overtaken_by_freeing_fails(method: str, caplog: pytest.LogCaptureFixture) -> None:
+    rate_limit.counts.clear()
     member = filled(300, value_bytes=100_000)
     request = rpcpb.RangeRequest(key=b"k", range_end=b"l").SerializeToString()
     call = member.start(method, request)
@@ -339,6 +341,7 @@ def test_a_read_overtaken_by_freeing_fails(method: str) -> None:
     # A partly sent message cannot be withdrawn, so the call fails with INTERNAL.
     assert (call.status, call.text) == (Grpc.INTERNAL, STATUS[Code.COMPACTED][1])
     assert sum(map(len, call.messages)) < 20 << 20
+    assert caplog.text.count("--auto-compaction-retention") == 1
 
 
 def test_a_cancelled_read_is_forgotten() -> None:

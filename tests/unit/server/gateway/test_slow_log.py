@@ -16,7 +16,8 @@ from kvnode.base.codes import Kind
 from kvnode.base.wire import protos
 from kvnode.client.messages import batch, op_txn, put_request, txn_request
 from kvnode.server.gateway.requests import slow_log
-from kvnode.server.gateway.requests.slow_log import SlowLog, StageSampler, key_fields
+from kvnode.server.gateway.requests.log_fields import key_fields
+from kvnode.server.gateway.requests.slow_log import SlowLog, StageSampler
 
 INTERVAL_US = 10_000
 

@@ -1,0 +1,24 @@
+# distutils: language = c++
+"""Passes ended requests to the request log. See request_reports.pyx."""
+
+from libc.stdint cimport uint32_t, uint64_t
+
+from kvnode._core.admission.memory_accounts cimport Account
+from kvnode._core.bytes.buf cimport kv_slice
+
+
+cdef class RequestReports:
+    cdef object log
+    cdef bint wants_all
+
+    cdef inline bint may_want(self, bint failed) noexcept:
+        return self.wants_all or (failed and self.log is not None)
+
+    # Reports a request that is answered at once with this CODE_*.
+    cdef int report(
+        self, Account *account, uint32_t user, int kind, kv_slice body, int code
+    ) except -1
+    # Reports a gRPC call whose request is no longer known.
+    cdef int report_call(
+        self, Account *account, uint32_t user, str path, int status, bytes text, uint64_t took_us
+    ) except -1
