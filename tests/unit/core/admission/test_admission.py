@@ -169,6 +169,7 @@ def test_a_quarantined_member_only_reports_its_status(
     restricted = [kind for kind, rpc in RPC_OF.items() if NEEDS[rpc] in (Need.USER, Need.ROOT)]
     answers = native.ask(restricted, applier)
     assert answers.pop(Kind.STATUS) == Code.OK
+    assert answers.pop(Kind.LEASE_PURGE) in (Code.MALFORMED, Code.USER_EMPTY)  # it names no owner
     assert Code.QUARANTINED in answers.values()
     assert set(answers.values()) <= {Code.QUARANTINED, Code.USER_EMPTY}
 
