@@ -364,24 +364,6 @@ class LeasesResult(Response):
         return bool(self.leases)
 
 
-class OwnedLease(Result):
-    """A lease, as it was when it was listed."""
-
-    id: int
-    has_keys: bool
-
-
-class OwnedLeasesResult(Response):
-    """One page of an owner's leases. `next` is 0 on the last."""
-
-    leases: list[OwnedLease]
-    next: int
-
-    def __bool__(self) -> bool:
-        """Whether this page has a lease."""
-        return bool(self.leases)
-
-
 # --- members --------------------------------------------------------------------------------------
 
 
@@ -613,8 +595,7 @@ RESULTS: dict[int, type[Response]] = {
     Kind.AUTHENTICATE: AuthenticateResult, Kind.USER_GET: UserResult, Kind.USER_LIST: UsersResult,
     Kind.ROLE_GET: RoleResult, Kind.ROLE_LIST: RolesResult, Kind.END_SESSIONS: EndSessionsResult,
     Kind.REVISION_AT: RevisionAtResult, Kind.UPGRADE_STATUS: UpgradeStatusResult,
-    Kind.UPGRADE_FINISH: UpgradeFinishResult, Kind.LEASE_PURGE: RevokeResult,
-    Kind.OWNED_LEASES: OwnedLeasesResult,
+    Kind.UPGRADE_FINISH: UpgradeFinishResult,
     **{kind: AuthResult for kind in Kind if kind.request.changes_auth},
 }  # fmt: skip
 """The result class for each kind of request."""

@@ -14,7 +14,21 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.wire import protos
 from kvnode.client.operations.sender import RequestSender
-from kvnode.client.results import OwnedLease, OwnedLeasesResult
+from kvnode.client.results import Response, Result
+
+
+class _OwnedLease(Result):
+    """A lease, as it was when it was listed."""
+
+    id: int
+    has_keys: bool
+
+
+class _Page(Response):
+    """An OwnedLeasesResponse, whose leases are still encoded."""
+
+    leases: list[bytes]
+    next: int
 
 
 @dataclass
@@ -41,13 +55,14 @@ class LeasePurge:
             body = protos.OwnedLeasesRequest.encode(
                 start=start, user=self.user, address=self.address
             )
-            page = OwnedLeasesResult.decode(await client.call(Kind.OWNED_LEASES, body))
-            await asyncio.gather(*(self._take(client, lease) for lease in page.leases))
+            page = _Page.decode(await client.call(Kind.OWNED_LEASES, body))
+            leases = map(_OwnedLease.decode, page.leases)
+            await asyncio.gather(*(self._take(client, lease) for lease in leases))
             if not page.next:
                 return
             start = page.next
 
-    async def _take(self, client: RequestSender, lease: OwnedLease) -> None:
+    async def _take(self, client: RequestSender, lease: _OwnedLease) -> None:
         if lease.has_keys and not self.with_keys:
             self.had_keys += 1
         elif self.dry_run or await self._revoke(client, lease.id):

@@ -37,7 +37,6 @@ ANSWERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "History": ({"revisions": []}, {"revisions": ["one"]}),
     "KeepAliveResult": ({"ttl": 0}, {"ttl": 1}),
     "LeasesResult": ({"leases": []}, {"leases": ["one"]}),
-    "OwnedLeasesResult": ({"leases": []}, {"leases": ["one"]}),
     "Plan": ({"summary": pipeline.Summary()}, {"summary": pipeline.Summary(added=1)}),
     "RangeResult": (
         {"kvs": [], "count": 1},
@@ -61,8 +60,7 @@ ALWAYS_TRUE = """
     Alarm AsyncChanges AsyncClient AsyncTransaction AsyncWatch AuthResult AuthenticateResult Change
     Client CompactResult DefragmentResult DowngradeResult Event Excerpt Exported Files GrantResult
     HashKVResult HashResult Header KeyValue LeaseStatus MemberAddResult MemberInfo MemberVersion
-    MembersResult MoveLeaderResult OwnedLease
-    Permission Problem PutResult RangePart RecordedPast Refusal
+    MembersResult MoveLeaderResult Permission Problem PutResult RangePart RecordedPast Refusal
     Response RevisionAtResult RevokeResult RoleResult Size SnapshotPart Stamp StatusResult Store
     StoreIdentity Transaction UpgradeFinishResult UpgradeStatusResult Usage UserResult Validated
     Watch WatchHead WatchResult _BlockingIterator
