@@ -122,6 +122,7 @@ from kvnode.base.limits import (
     PUBLISH_MESSAGE_BYTES_MAX,
     RESPONSE_BYTES_MAX,
 )
+from kvnode.base.versions import FORMAT_LEASE_OWNERS
 
 
 cdef enum:
@@ -134,6 +135,7 @@ cdef enum:
     SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
+cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 
 
 cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
@@ -302,6 +304,8 @@ cdef class Proposer:
             code = CODE_REQUEST_TOO_LARGE
         if code or self.closed_code:
             return code or self.closed_code
+        if kind == KIND_LEASE_PURGE and self.format < format_lease_owners:
+            return CODE_NEEDS_UPGRADE
         if read_only:
             stale = shape.serializable != 0 and shape.linearizable == 0
             self.queue.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
@@ -312,7 +316,9 @@ cdef class Proposer:
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if may_only_read(kind) and shape.writes == 0:
             scans = self.scans_max  # it needs no write permission, so it always runs alone
-        cdef bint may_be_large = kind == KIND_LEASE_REVOKE or shape.large_ops != 0
+        cdef bint may_be_large = (
+            kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
+        )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
         cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
         if may_start and self.add_write(ref[0], kind, place, p, n, scans):
@@ -374,6 +380,8 @@ cdef class Proposer:
             if compact.physical:
                 self.compactions.wrap(&ref, compact.revision)
         cdef kv_slice author = kv_slice(client.author.data(), client.author.size())
+        if kind == KIND_LEASE_GRANT and self.format >= format_lease_owners:
+            author = kv_slice(client.grantor.data(), client.grantor.size())
         cdef EnvelopeRequest request = EnvelopeRequest(
             kind=kind, flags=0, author=author, body=kv_slice(p, n)
         )
@@ -411,6 +419,7 @@ cdef class Proposer:
     ) except -1:
         """Starts some of one client's requests. Returns whether another turn is needed."""
         cdef WaitingRequest *waiting
+        cdef kv_slice body
         cdef int _, code
         cdef bint progressed = False
         for _ in range(<int> RELEASE_MAX):
@@ -427,6 +436,8 @@ cdef class Proposer:
                     progressed = True
                     continue
                 if code != CODE_OK:
+                    body = kv_slice(waiting.body.data(), waiting.body.size())
+                    self.writers.slow.note_refusal(&waiting.ref, waiting.kind, body, code)
                     refusals.push_back(Refusal(waiting.ref, code))
             progressed = True
             count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
@@ -752,8 +763,7 @@ cdef class Proposer:
             refusal = CODE_UNAVAILABLE
         res_results(group, &results, &left)
         while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
-            if not slot.counted_as_failed and self.writers.slow.claim_report(&refs[i], now_ns):
-                self.note_slow(slot, i, result.code, result.body.n)
+            self.maybe_note_end(slot, i, result.code, result.body.n, now_ns)
             code = refusal if refused else result.code
             self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
             i += 1
@@ -762,6 +772,7 @@ cdef class Proposer:
         # The remaining requests have no result.
         code = refusal if refused else CODE_UNAVAILABLE
         while i < slot.count:
+            self.maybe_note_end(slot, i, code, size=0, now_ns=now_ns)
             self.settle(&refs[i], code, group.state, NULL, 0)
             i += 1
         return 0
@@ -778,8 +789,16 @@ cdef class Proposer:
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))
         return self.writers.of(ref).respond(ref, code, state, p, n)
 
-    cdef int note_slow(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1:
-        """Finds a slow write in its proposal, and reports it. Its response has `size` bytes."""
+    cdef int maybe_note_end(
+        self, GroupSlot *slot, uint32_t item, int code, size_t size, uint64_t now_ns
+    ) except -1:
+        cdef const RequestHandle *ref = requests_of(slot) + item
+        if not slot.counted_as_failed and self.writers.slow.claim_report(ref, code, now_ns):
+            self.note_end(slot, item, code, size)
+        return 0
+
+    cdef int note_end(self, GroupSlot *slot, uint32_t item, int code, size_t size) except -1:
+        """Finds a write in its proposal, and reports it. Its response has `size` bytes."""
         cdef bytes batch = self.batches.get(slot.proposal, b"")
         cdef kv_rd reader, requests
         cdef uint32_t _, groups, left
@@ -858,8 +877,7 @@ cdef class Proposer:
                     if self.compactions.original_writer(&refs[i]) != <int> writer.number:
                         continue
                 failed = True
-                if not slot.counted_as_failed and self.writers.slow.claim_report(&refs[i], now):
-                    self.note_slow(slot, i, code, size=0)
+                self.maybe_note_end(slot, i, code, size=0, now_ns=now)
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)
                 else:
