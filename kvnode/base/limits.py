@@ -22,6 +22,9 @@ NATIVE_CONNECTION_BYTES = 40 * KIB  # charged for an idle connection on the nati
 REQUEST_BYTES_DEFAULT = MIB + MIB // 2  # --max-request-bytes
 REQUEST_BYTES_CEILING = 64 * MIB
 NAME_BYTES_MAX = 500  # of a user or a role
+OWNED_LEASES_PAGE_MAX = 500  # a purge revokes one page at a time
+OWNED_LEASES_VISITS_MAX = 10_000  # leases of all owners that are read for one page
+LEASE_OWNERS_COUNTED_MAX = 100_000  # `kvnode top` reads the counts of this many owners
 TOKENS_PER_USER_MAX = 10_000  # a new token evicts the least recently used
 TXN_OPS_DEFAULT = 128  # --max-txn-ops
 TXN_DEPTH_MAX = 64
@@ -138,5 +141,6 @@ CONSOLE_SCAN_BYTES = 16 * MIB
 CONSOLE_LEASES_MAX = 1000  # searched for locks; also the keys shown for one lease
 
 # `kvnode cert`
+CERTIFICATE_VALID_DAYS = 365  # the default for members and users
 CA_VALID_DAYS = 3650  # no other certificate may last longer
 COMMON_NAME_BYTES_MAX = 64  # RFC 5280

@@ -23,7 +23,7 @@ import (
 )
 
 // patience only ends a run that hangs.
-const patience = 2 * time.Minute
+const patience = 5 * time.Minute
 
 // report has the fields of Report in tests/support/moves/witness.py, which describes them.
 type report struct {

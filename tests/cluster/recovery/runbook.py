@@ -1,0 +1,7 @@
+"""The outage guide, and the shell blocks of each of its sections."""
+
+from tests.support.checkers.pages import shell_blocks
+from tests.support.paths import ROOT
+
+PAGE = (ROOT / "docs/guides/operations.md").read_text()
+BLOCKS = shell_blocks(PAGE)
