@@ -1,1 +1,1 @@
-"""The event loop, and the links between processes and members. Python: net."""
+"""The event loop, the links between processes and members, and TLS records. Python: net."""

@@ -132,7 +132,7 @@ cert = {"create": create, "renew": renew, "list": list_command}
 
 
 def _need_extra() -> None:
-    need("server", "OpenSSL", "`kvnode cert`")
+    need("server", "cryptography", "`kvnode cert`")
 
 
 def _open_folder(args: Args) -> CertificateFolder:

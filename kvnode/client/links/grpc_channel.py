@@ -22,7 +22,7 @@ from ssl import SSLCertVerificationError, SSLContext, SSLError
 from typing import Any
 
 from kvnode._core.client.grpc_calls import MESSAGE, UNPROCESSED, GrpcCall, GrpcCalls
-from kvnode.base.connections.certificate_errors import EXPLANATIONS
+from kvnode.base.connections.certificate_errors import VERIFY_REMEDIES
 from kvnode.base.wire.protocol import Limit
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.endpoints import Endpoint
@@ -275,10 +275,10 @@ class GrpcChannel(asyncio.BufferedProtocol):
 
 def describe_failure(error: Exception | None) -> str:
     """Says why a connection failed. asyncio's own text leaves out the system's reason."""
-    if isinstance(error, SSLCertVerificationError) and error.verify_code in EXPLANATIONS:
+    if isinstance(error, SSLCertVerificationError) and error.verify_code in VERIFY_REMEDIES:
         return (
             f"{error.strerror}; if the CA file is right, fix the server's certificate: "
-            f"{EXPLANATIONS[error.verify_code].remedy}"
+            f"{VERIFY_REMEDIES[error.verify_code]}"
         )
     if isinstance(error, OSError) and error.errno:
         from_system = not isinstance(error, (SSLError, gaierror))

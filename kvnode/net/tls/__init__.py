@@ -1,1 +1,1 @@
-"""TLS for the client ports and the relay: certificates, handshakes and the transport."""
+"""TLS for the client ports and the relay: certificates, contexts and handshakes."""

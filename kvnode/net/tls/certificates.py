@@ -17,18 +17,18 @@ import datetime
 import logging
 import os
 import re
+import ssl
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import product, starmap
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from OpenSSL import SSL
 
 from kvnode.base.connections.certificate_errors import REMEDIES
 from kvnode.base.connections.ciphers import openssl_list
@@ -38,19 +38,13 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
 from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, subject_of
+from kvnode.net.tls.contexts import new_context, reason_of, require_certificate
+from kvnode.net.tls.handshake import CertificateError, TlsError, TlsHandshake
 from kvnode.net.tls.issuing import alternative_names, encode_key, new_key
-from kvnode.net.tls.transport import (
-    CertificateError,
-    TlsError,
-    TlsHandshake,
-    new_context,
-    reason_of,
-    require_certificate,
-)
 
 log = logging.getLogger("tls")
 
-VERSIONS = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
+VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 WARN_SECONDS = 30 * 86400.0
 WARN_AGAIN_SECONDS = 86400.0
 LOAD_TIMEOUT_SECONDS = 20.0
@@ -108,8 +102,8 @@ class Certificates:
         return [file_state(path) for path in _files(self.options).values()]
 
     def _read(self) -> None:
-        context = self._server_context(b"h2", b"http/1.1")
-        http1 = self._server_context(b"http/1.1")
+        context = self._server_context("h2", "http/1.1")
+        http1 = self._server_context("http/1.1")
         revoked = self._revoked()
         expiries = expiries_of(self.options)
         self.context = context  # for listeners with HTTP/2
@@ -117,20 +111,16 @@ class Certificates:
         self.revoked = revoked
         self.expiries = expiries
 
-    def _server_context(self, *protocols: bytes) -> SSL.Context:
+    def _server_context(self, *protocols: str) -> ssl.SSLContext:
         """Creates a server context. Like etcd, it prefers HTTP/2 if a client offers both protocols,
         because proxies send gRPC on such connections."""
-
-        def select(_: SSL.Connection, offered: list[bytes]) -> Any:
-            return next((one for one in protocols if one in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
-
         context = self._new_context()
-        context.set_alpn_select_callback(select)
+        context.set_alpn_protocols(protocols)
         if self.options.requires_certificates:
             self._trust(context)
         return context
 
-    def _new_context(self, outgoing: bool = False) -> SSL.Context:
+    def _new_context(self, outgoing: bool = False) -> ssl.SSLContext:
         """Creates a context that presents this node's certificate. For `outgoing` connections,
         that is the client certificate if there is one."""
         options = self.options
@@ -143,25 +133,30 @@ class Certificates:
             cert = options.cert_file
             key = options.key_file
         try:
-            context = new_context(cert, key)
-        except (OSError, ValueError, SSL.Error) as error:
+            context = new_context(cert, key, is_server=not outgoing)
+        except (OSError, ValueError) as error:
             why = reason_of(error)
             if why in REMEDIES:
                 why += f": {REMEDIES[why]}"
             raise ConfigError(f"{flag}cert-file {cert}, {flag}key-file {key}: {why}") from None
-        context.set_min_proto_version(VERSIONS[options.min_version])
-        if options.max_version:
-            context.set_max_proto_version(VERSIONS[options.max_version])
-        if suites := openssl_list(options.cipher_suites):
-            context.set_cipher_list(suites.encode())
+        self._restrict(context)
         return context
 
-    def _trust(self, context: SSL.Context) -> None:
+    def _restrict(self, context: ssl.SSLContext) -> None:
+        """Allows only the configured versions and cipher suites."""
+        options = self.options
+        context.minimum_version = VERSIONS[options.min_version]
+        if options.max_version:
+            context.maximum_version = VERSIONS[options.max_version]
+        if suites := openssl_list(options.cipher_suites):
+            context.set_ciphers(suites)
+
+    def _trust(self, context: ssl.SSLContext) -> None:
         """Requires a certificate that a trusted CA has signed."""
         path = self.options.trusted_ca_file
         try:
             require_certificate(context, path)
-        except (OSError, SSL.Error) as error:
+        except OSError as error:
             raise ConfigError(
                 f"--{self.options.prefix}trusted-ca-file {path}: {reason_of(error)}"
             ) from None
@@ -244,7 +239,8 @@ class Certificates:
         issuers = set(map(issuer_of, certificates_in(path)))
         # Clients may trust a CA that this node does not know. Then only the chain is checked.
         known = not issuers.isdisjoint(map(subject_of, certificates_in(ca_file)))
-        context = self._new_context()
+        context = new_context()
+        self._restrict(context)
         require_certificate(context, ca_file if known else path)
         if error := _rehearse(context, self._new_context()):
             yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
@@ -284,7 +280,7 @@ class PeerCertificates(Certificates):
             yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
 
 
-def _rehearse(client_context: SSL.Context, server_context: SSL.Context) -> str:
+def _rehearse(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> str:
     """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
     client = TlsHandshake(client_context, "localhost")
     server = TlsHandshake(server_context)
@@ -303,13 +299,7 @@ def check(kind: type[Certificates], options: TlsOptions) -> None:
     refuse. With auto TLS, creates the files first."""
     if options.auto:
         self_signed(options)
-    try:
-        certificates = kind(options)
-    except MemoryError:  # pyOpenSSL generates the code of its callbacks
-        raise ConfigError(
-            "TLS needs memory that is writable and executable, which this system refuses: remove "
-            "systemd's MemoryDenyWriteExecute=, or allow execmem in SELinux"
-        ) from None
+    certificates = kind(options)
     for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
         log.warning(problem)
 

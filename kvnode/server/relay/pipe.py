@@ -11,16 +11,18 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from typing import Any
+from typing import Any, cast
 
-from kvnode.net.tls.transport import TlsHandshake, TlsTransport
+from kvnode._core.net.tls_transport import TlsTransport
+from kvnode.net.tls.handshake import TlsHandshake
 
 LINGER_SECONDS = 5.0
 STALL_SECONDS = 30.0
 
 
-class _PipeEnd(asyncio.Protocol):
-    """Writes what it reads to the other end. The first end waits until the second is connected."""
+class _PipeEnd:
+    """An asyncio protocol that writes what it reads to the other end. The first end waits until the
+    second is connected."""
 
     def __init__(self, other: _PipeEnd | None = None) -> None:
         self.other = other or self  # the first end points to itself until the second connects
@@ -44,7 +46,7 @@ class _PipeEnd(asyncio.Protocol):
 
     def detach(self) -> None:
         """Breaks the cycle of two closed ends, so the TLS session needs no garbage collection."""
-        del self.other
+        self.other = None  # type: ignore[assignment]
 
     def data_received(self, data: bytes) -> None:
         if not self.other.transport.is_closing():
@@ -92,11 +94,9 @@ async def pipe(
     loop = asyncio.get_running_loop()
     member = _PipeEnd()
     libzmq = _PipeEnd(member)
-    await loop.connect_accepted_socket(
-        lambda: TlsTransport(handshake, member, lambda: buffer), remote
-    )
+    await loop.connect_accepted_socket(lambda: TlsTransport(handshake, member, buffer), remote)
     try:
-        await loop.connect_accepted_socket(lambda: libzmq, local)
+        await loop.connect_accepted_socket(lambda: cast(asyncio.Protocol, libzmq), local)
         await member.closed.wait()
         await libzmq.closed.wait()
     except BaseException:

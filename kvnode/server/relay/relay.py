@@ -43,13 +43,13 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.net.peers.peer_endpoints import open_requests, receive_request, router_path
 from kvnode.net.resolver import DnsAnswer, Resolver, addresses_of, is_address, names_of
 from kvnode.net.tls.certificates import PeerCertificates, SeparationWarning, wait_for
-from kvnode.net.tls.transport import (
+from kvnode.net.tls.contexts import reason_of
+from kvnode.net.tls.handshake import (
     CertificateError,
     HandshakeThreads,
     TlsError,
     TlsHandshake,
     linger,
-    reason_of,
 )
 from kvnode.server.process import ProcessContext, set_up_child
 from kvnode.server.relay.pipe import pipe

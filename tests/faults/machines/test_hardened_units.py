@@ -25,8 +25,6 @@ def test_a_filter_that_kills_is_named(tmp_path: Path, call: str) -> None:
     assert f"({call})" in line and "SystemCallErrorNumber=" in line
 
 
-def test_tls_names_the_executable_memory(tmp_path: Path) -> None:
-    host = "127.0.0.1", under("MemoryDenyWriteExecute=yes")
-    (node,) = Cluster(tmp_path, 1, *tour.FLAGS, hosts=[host], scheme="https").nodes
-    node.argv.append("--log-level=error")
-    assert "MemoryDenyWriteExecute=" in tour.refusal_of(node)
+@pytest.mark.slow(seconds=15)
+def test_tls_needs_no_executable_memory(tmp_path: Path) -> None:
+    tour.assert_serves(tmp_path, under("MemoryDenyWriteExecute=yes"))

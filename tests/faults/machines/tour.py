@@ -97,12 +97,8 @@ def assert_serves(folder: Path, prefix: Sequence[str]) -> None:
 
 
 def refusal(folder: Path, prefix: Sequence[str]) -> str:
-    """Like `refusal_of`, for a new node with default flags."""
-    return refusal_of(Node(folder / "data", prefix=prefix))
-
-
-def refusal_of(node: Node) -> str:
-    """Asserts that the node fails with a single line, and returns that line."""
+    """Asserts that a new node fails with a single line, and returns that line."""
+    node = Node(folder / "data", prefix=prefix)
     done = subprocess.run(node.argv, env=node.env, capture_output=True, text=True, timeout=SECONDS)
     assert done.returncode > 0 and len(done.stderr.splitlines()) == 1, done.stderr
     assert not re.search("Errno|damage|backup|verify", done.stderr)

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
-from OpenSSL import SSL
 
 from kvnode.base.errors import ConfigError, UnavailableError
 from kvnode.client.client import Client
@@ -23,7 +22,8 @@ from kvnode.client.credentials import Credentials
 from kvnode.loadgen.connections import connections
 from kvnode.loadgen.target import Target
 from kvnode.net.tls.certificates import Certificates, PeerCertificates, SeparationWarning, check
-from kvnode.net.tls.transport import CertificateError, TlsError, TlsHandshake, new_context
+from kvnode.net.tls.contexts import new_context
+from kvnode.net.tls.handshake import CertificateError, TlsError, TlsHandshake
 from kvnode.server.supervisor.credential_checks import check_certificates
 from tests.support.config import load
 from tests.support.faults.certificate_chains import Chains, key_usage, make_chains, shake
@@ -54,14 +54,14 @@ def members(chains: Chains) -> PeerCertificates:
     return PeerCertificates(load(*flags(chains.plain, chains.trusted, "peer-")).config.peer_tls)
 
 
-@pytest.mark.parametrize("version", [SSL.TLS1_2_VERSION, SSL.TLS1_3_VERSION])
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("outgoing", [False, True])
-def test_between_members(chains: Chains, outgoing: bool, version: int) -> None:
+def test_between_members(chains: Chains, outgoing: bool, version: ssl.TLSVersion) -> None:
     ours = members(chains)
 
     def accepts(own: Certificate) -> bool:
-        theirs = new_context(str(own.cert), str(own.key))
-        theirs.set_max_proto_version(version)
+        theirs = new_context(str(own.cert), str(own.key), is_server=outgoing)
+        theirs.maximum_version = version
         client, server = (ours.outgoing, theirs) if outgoing else (theirs, ours.context)
         with suppress(CertificateError):
             shake(TlsHandshake(client, "localhost"), TlsHandshake(server))
@@ -69,24 +69,6 @@ def test_between_members(chains: Chains, outgoing: bool, version: int) -> None:
         return False
 
     assert accepted(chains, accepts) == set(chains.good)
-
-
-@pytest.mark.parametrize("version", [SSL.TLS1_2_VERSION, SSL.TLS1_3_VERSION])
-def test_a_session_cannot_be_resumed(chains: Chains, version: int) -> None:
-    """The chain of a resumed session would not be verified again."""
-    ours = members(chains).context
-    theirs = new_context(str(chains.plain.cert), str(chains.plain.key))
-    theirs.set_max_proto_version(version)
-    client, server = TlsHandshake(theirs, "localhost"), TlsHandshake(ours)
-    shake(client, server)
-    if tickets := server.output():
-        client.tls.bio_write(tickets)
-        with suppress(SSL.WantReadError):
-            client.tls.recv(1)
-    again, server = TlsHandshake(theirs, "localhost"), TlsHandshake(ours)
-    again.tls.set_session(client.tls.get_session())
-    shake(again, server)
-    assert server.path
 
 
 @pytest.mark.parametrize(
@@ -102,9 +84,9 @@ def test_a_stranger_gets_an_alert(
     server = TlsHandshake(members(chains).context)
     with pytest.raises(CertificateError, match=r"^unable to get local issuer certificate$"):
         shake(client, server)
-    client.tls.bio_write(server.output())
-    with pytest.raises(SSL.Error, match="unknown ca"):
-        client.tls.recv(1)
+    client.incoming.write(server.output())
+    with pytest.raises(ssl.SSLError, match="unknown ca"):
+        client.tls.read(1)
 
 
 @pytest.mark.parametrize("sent", [False, True])

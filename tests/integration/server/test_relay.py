@@ -27,8 +27,8 @@ from kvnode.net.peers.peer_endpoints import PeerEndpoints, open_requests, router
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_sockets import PeerSockets, fetch_cluster
 from kvnode.net.resolver import DnsAnswer
-from kvnode.net.tls import transport
 from kvnode.net.tls.certificates import self_signed
+from kvnode.net.tls.handshake import TlsHandshake
 from kvnode.server.relay import pipe, relay
 from tests.support.checkers.collector import no_collection
 from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
@@ -324,8 +324,8 @@ def test_a_closed_connection_is_freed_at_once(
 ) -> None:
     sessions = []
 
-    def handshake(*arguments: Any) -> transport.TlsHandshake:
-        made = transport.TlsHandshake(*arguments)
+    def handshake(*arguments: Any) -> TlsHandshake:
+        made = TlsHandshake(*arguments)
         sessions.append(weakref.ref(made.tls))
         return made
 
@@ -399,7 +399,7 @@ def test_the_busiest_address_loses_its_oldest_handshake(
     ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(relay, "HANDSHAKES_MAX", 3)
-    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 600.0)
+    monkeypatch.setattr("kvnode.net.tls.handshake.HANDSHAKE_SECONDS", 600.0)
     nets.endpoints(1, *ca.peer_flags())
     with (
         socket.create_connection(("127.0.0.1", nets.port(1)), 1, ("127.0.0.2", 0)) as other,

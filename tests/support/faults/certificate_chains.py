@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvnode.net.tls.transport import TlsHandshake
+from kvnode.net.tls.handshake import TlsHandshake
 from tests.support.servers.authority import Authority, Certificate
 
 ANY = ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE

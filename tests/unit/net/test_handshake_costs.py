@@ -15,16 +15,12 @@ import pytest
 import uvloop
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from kvnode._core.net.tls_transport import TlsTransport
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.tls.certificates import PeerCertificates
-from kvnode.net.tls.transport import (
-    CertificateError,
-    HandshakeThreads,
-    TlsHandshake,
-    TlsTransport,
-    new_context,
-)
+from kvnode.net.tls.contexts import new_context
+from kvnode.net.tls.handshake import CertificateError, HandshakeThreads, TlsHandshake
 from tests.support.config import load
 from tests.support.faults.certificate_chains import shake
 from tests.support.servers.authority import Authority, Certificate
@@ -120,7 +116,7 @@ def test_costly_handshakes_hold_up_neither_the_loop_nor_other_addresses(tmp_path
 def test_a_handshake_that_has_begun_goes_first(
     sources: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.net.tls.transport.HANDSHAKE_THREADS", 1)
+    monkeypatch.setattr("kvnode.net.tls.handshake.HANDSHAKE_THREADS", 1)
     threads, all_queued, order = HandshakeThreads(), threading.Event(), []
 
     def step(name: str) -> bool:
@@ -145,12 +141,12 @@ def test_a_handshake_that_has_begun_goes_first(
 def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.net.tls.transport.SLOW_READ_SECONDS", 0.0)
+    monkeypatch.setattr("kvnode._core.net.tls_transport.SLOW_READ_SECONDS", 0.0)
     ca = Authority(tmp_path)
     client, server = both_sides(ca, ca.member())
     shake(client, server)
     for _ in range(1000):
-        client.tls.send(b"x")
+        client.tls.write(b"x")
     buffer, turns, received = memoryview(bytearray(1024)), [0], []
 
     class Receiver(asyncio.Protocol):
@@ -159,7 +155,7 @@ def test_a_read_that_is_slow_to_decrypt_ends_the_turn_of_its_connection(
 
     async def run(ours: socket.socket) -> None:
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: TlsTransport(server, Receiver(), lambda: buffer), ours
+            lambda: TlsTransport(server, Receiver(), buffer), ours
         )
         with suppress(TimeoutError):
             async with asyncio.timeout(20):

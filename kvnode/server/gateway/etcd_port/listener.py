@@ -21,7 +21,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode._core.admission.memory_accounts import AccountHolder
@@ -37,7 +37,7 @@ from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
     from kvnode.net.tls.certificates import Certificates
-    from kvnode.net.tls.transport import HandshakeThreads
+    from kvnode.net.tls.handshake import HandshakeThreads
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 UNSENT_BYTES = 131072
@@ -49,7 +49,6 @@ TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
 REFUSAL_LOG_SECONDS = 1.0
-EXHAUSTED_READ_BYTES = 256  # the loop reads a socket up to 32 times in a row
 CROWD_AT = 1 / 16  # of the memory for connections
 CROWD_RECORD_BYTES = 4096
 """Further TLS connections read and write this much at a time. That saves each up to 32 KiB in
@@ -131,9 +130,11 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
     async def _start_tls(self, certificates: Certificates) -> asyncio.BaseProtocol:
         """Run the handshake, and return the protocol for the socket. Raises OSError."""
-        from kvnode.net.tls import transport  # a node without TLS does not load OpenSSL
+        # A node without TLS does not load OpenSSL.
+        from kvnode._core.net.tls_transport import RECORD_BYTES, TlsTransport
+        from kvnode.net.tls.handshake import CertificateError, TlsError, TlsHandshake, linger
 
-        handshake = transport.TlsHandshake(
+        handshake = TlsHandshake(
             certificates.http1 if self.port.http1_only else certificates.context
         )
         self.sock.setblocking(False)
@@ -143,16 +144,16 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         except TimeoutError:
             report_ended_client("its TLS handshake took too long")
             raise
-        except transport.TlsError as error:
-            if isinstance(error, transport.CertificateError):
+        except TlsError as error:
+            if isinstance(error, CertificateError):
                 self.listener.log_refusal(str(error), self.sock)
-            await transport.linger(self.sock)
+            await linger(self.sock)
             raise
         accounts = self.holder.accounts
         is_in_crowd = accounts.fixed_bytes > CROWD_AT * accounts.fixed_max
-        record_bytes = CROWD_RECORD_BYTES if is_in_crowd else transport.RECORD_BYTES
-        buffer = partial(self.listener.tls_buffer, record_bytes)
-        return transport.TlsTransport(handshake, self, buffer, record_bytes)
+        record_bytes = CROWD_RECORD_BYTES if is_in_crowd else RECORD_BYTES
+        buffer = self.listener.http2.short_buffer[:record_bytes]
+        return TlsTransport(handshake, self, buffer, record_bytes, accounts)
 
     def _check_memory(self) -> None:
         self.holder.accounts.maybe_measure()
@@ -305,14 +306,9 @@ class ClientListener:
 
     @cached_property
     def handshake_threads(self) -> HandshakeThreads:
-        from kvnode.net.tls.transport import HandshakeThreads
+        from kvnode.net.tls.handshake import HandshakeThreads
 
         return HandshakeThreads()
-
-    def tls_buffer(self, size: int) -> memoryview:
-        """Return the memory for the next read of a TLS connection."""
-        buffer: memoryview = self.http2.short_buffer
-        return buffer[: EXHAUSTED_READ_BYTES if self.http2.accounts.exhausted else size]
 
     def log_refusal(self, why: str, sock: socket.socket) -> None:
         """Log a refused certificate. Clients keep retrying, so each reason has a pause."""

@@ -13,7 +13,7 @@ import grpc
 import pytest
 
 from kvnode.base.errors import ConfigError
-from kvnode.net.tls import transport
+from kvnode.net.tls import handshake
 from kvnode.net.tls.certificates import Certificates
 from kvnode.server.gateway.etcd_port import listener
 from kvnode.server.gateway.etcd_port.listener import PREFACE
@@ -183,7 +183,7 @@ def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
 ) -> None:
     """Clients are served while 1,000 others stall before, during or after their ClientHello."""
-    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 0.5)
+    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 0.5)
     secure = Running(certificates(*certificate))
     first = hello()
     held = []

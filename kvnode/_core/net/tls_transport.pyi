@@ -1,0 +1,16 @@
+import asyncio
+from typing import Any
+
+RECORD_BYTES: int
+EXHAUSTED_READ_BYTES: int
+SLOW_READ_SECONDS: float
+
+class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
+    def __init__(
+        self,
+        handshake: Any,
+        protocol: object,
+        buffer: memoryview,
+        record_bytes: int = ...,
+        accounts: Any = None,
+    ) -> None: ...

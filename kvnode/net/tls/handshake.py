@@ -1,0 +1,255 @@
+"""The TLS handshake on an asyncio loop. Afterwards, _core/net/tls_transport takes over.
+
+Callers: the gateway's listener and the relay between members.
+
+Invariants:
+  1. OpenSSL alone verifies the other side's chain, and its verdict is final.
+  2. A certificate counts only if this handshake has verified it, so not in a resumed session.
+  3. A handshake never blocks the loop, and the handshakes of one address occupy one thread. OpenSSL
+     decodes every key in a chain before it verifies anything. That took 127 ms for a certificate of
+     500 bytes with a chosen elliptic curve.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import sys
+import threading
+from collections import OrderedDict
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import cached_property, partial
+
+from cryptography import x509
+
+from kvnode._core.net.tls_transport import RECORD_BYTES
+from kvnode.base.connections.certificate_errors import REMEDIES, VERIFY_REMEDIES
+from kvnode.base.connections.peer_certificate import Certificate
+from kvnode.base.connections.source_address import host_of, source_of
+from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
+from kvnode.net.tls.certificate_names import UNREADABLE, names_of
+from kvnode.net.tls.contexts import reason_of
+
+HANDSHAKE_SECONDS = 10.0
+QUEUE_SECONDS = 60.0
+"""How much longer a handshake may take, if it spends that time waiting for its first thread."""
+
+
+class TlsError(OSError):
+    """A handshake has failed. The text says why."""
+
+    def __init__(self, reason: str, remedy: str = "") -> None:
+        super().__init__(reason)
+        self.remedy = remedy
+
+
+class CertificateError(TlsError):
+    """This side refuses the other side's certificate."""
+
+
+def _chains_of(tls: ssl.SSLObject) -> tuple[list[bytes], list[bytes]]:
+    """Returns the chain that the other side has sent, and the verified one, in DER."""
+    if sys.version_info >= (3, 13):
+        return tls.get_unverified_chain(), tls.get_verified_chain()
+    inner = tls._sslobj  # type: ignore[attr-defined]
+    sent, verified = (
+        [ssl.PEM_cert_to_DER_cert(one.public_bytes()) for one in chain or ()]
+        for chain in (inner.get_unverified_chain(), inner.get_verified_chain())
+    )
+    return sent, verified
+
+
+class HandshakeThreads:
+    """Runs the handshakes of one loop. Each address gets one thread at a time.
+
+    A thread starts an address's next step itself. Going through the loop took four turns per step.
+    """
+
+    def __init__(self) -> None:
+        self.threads = ThreadPoolExecutor(HANDSHAKE_THREADS, "handshakes")  # started on demand
+        self.lock = threading.Lock()
+        self.waiting: dict[str, OrderedDict[Future[bool], Callable[[], bool]]] = {}
+        """The steps of each address that has a thread or waits for one. The first is next."""
+        self.turns: OrderedDict[str, None] = OrderedDict()
+        """The addresses that wait for a thread. The first is next."""
+
+    async def run(self, step: Callable[[], bool], source: str, has_begun: bool) -> bool:
+        """Returns `step()`. `source` is the other side's `source_of`.
+
+        A handshake that has begun goes before new ones, also those of other addresses. Otherwise
+        all those of a crowd would be half done at once, hold their buffers, and time out.
+        """
+        result: Future[bool] = Future()
+        with self.lock:
+            if source not in self.waiting:
+                self._queue_turn(source)
+            if has_begun and source in self.turns:
+                self.turns.move_to_end(source, last=False)
+            steps = self.waiting.setdefault(source, OrderedDict())
+            steps[result] = step
+            steps.move_to_end(result, last=not has_begun)
+        try:
+            return await asyncio.wrap_future(result)
+        finally:
+            with self.lock:
+                steps.pop(result, None)
+
+    def _queue_turn(self, source: str) -> None:
+        """Queues an address after the others. The caller holds the lock."""
+        self.turns[source] = None
+        self.threads.submit(self._run_next)
+
+    def _run_next(self) -> None:
+        with self.lock:
+            source, _ = self.turns.popitem(last=False)
+            steps = self.waiting[source]
+            if not steps:
+                del self.waiting[source]
+                return
+            result, step = steps.popitem(last=False)
+        if result.set_running_or_notify_cancel():
+            try:
+                result.set_result(step())
+            except Exception as error:
+                result.set_exception(error)
+        with self.lock:
+            self._queue_turn(source)
+
+
+class TlsHandshake:
+    """One side of a handshake: a client of `server`, or else a server."""
+
+    def __init__(self, context: ssl.SSLContext, server: str = "") -> None:
+        self.context = context
+        self.server = server
+        self.incoming = ssl.MemoryBIO()
+        self.outgoing = ssl.MemoryBIO()
+        self.allowance_bytes = HANDSHAKE_BYTES_MAX
+        self.sent: list[x509.Certificate] = []
+        """The certificates that the other side has sent, its own first."""
+        self.path: list[x509.Certificate] = []
+        """The certificates from the other side's own to a trusted CA, if one is required."""
+        self.certificate: Certificate | None = None
+
+    @cached_property
+    def tls(self) -> ssl.SSLObject:
+        """OpenSSL's connection. A server creates it only when the hello arrives. By then, any
+        session that the client offers is an earlier one, which net/tls/contexts hides."""
+        return self.context.wrap_bio(
+            self.incoming,
+            self.outgoing,
+            server_side=not self.server,
+            server_hostname=self.server or None,
+        )
+
+    def output(self) -> bytes:
+        """Takes the bytes to send. After an error, they are the alert."""
+        return self.outgoing.read()
+
+    def step(self, data: bytes) -> bool:
+        """Handles received bytes. Returns whether the handshake is finished. Errors: TlsError."""
+        finished = self._advance(data)
+        if finished:
+            self._read_certificates()
+        return finished
+
+    def _advance(self, data: bytes) -> bool:
+        """The costly part of `step`. A thread must wait for the GIL after each call of OpenSSL."""
+        allowed = data[: self.allowance_bytes]
+        rest = data[self.allowance_bytes :]
+        self.allowance_bytes -= len(allowed)
+        self.incoming.write(allowed)
+        try:
+            self.tls.do_handshake()
+        except ssl.SSLWantReadError:
+            if self.allowance_bytes:
+                return False
+            raise CertificateError(
+                f"its handshake is larger than {HANDSHAKE_BYTES_MAX} bytes",
+                "use a shorter chain, or fewer names",
+            ) from None
+        except ssl.SSLCertVerificationError as error:
+            remedy = VERIFY_REMEDIES.get(error.verify_code, "reissue it")
+            raise CertificateError(error.verify_message, remedy) from None
+        except ssl.SSLError as error:
+            reason = reason_of(error)
+            if reason == "peer did not return a certificate":
+                raise CertificateError("it sent no certificate") from None
+            raise TlsError(reason, REMEDIES.get(reason, "")) from None
+        self.incoming.write(rest)
+        return True
+
+    def _read_certificates(self) -> None:
+        if self.tls.getpeercert(binary_form=True) is None:
+            return
+        if self.tls.session_reused:  # it has sent a part of its hello before it had the session
+            raise CertificateError("it resumed a session instead of sending its certificate")
+        sent, verified = _chains_of(self.tls)
+        try:
+            self.sent = [x509.load_der_x509_certificate(one) for one in sent]
+            self.path = [x509.load_der_x509_certificate(one) for one in verified]
+            self.certificate = names_of(self.sent[0])
+        except UNREADABLE as error:
+            raise CertificateError(
+                f"its certificate can't be read: {error}", "reissue it with a current tool"
+            ) from None
+
+    async def run(
+        self,
+        sock: socket.socket,
+        threads: HandshakeThreads,
+        before_step: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Runs the handshake on a connected, non-blocking socket. `before_step` may raise.
+
+        Errors: TlsError, TimeoutError, and another OSError if the other side just closes.
+        """
+        source = source_of(host_of(sock.getpeername()))
+        loop = asyncio.get_running_loop()
+        if sock.family != socket.AF_UNIX:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+        async def receive() -> bytes:
+            data = await loop.sock_recv(sock, RECORD_BYTES)
+            if not data:
+                raise ConnectionResetError("the connection was closed in the TLS handshake")
+            before_step()
+            return data
+
+        async def answer(data: bytes, has_begun: bool) -> bool:
+            try:
+                finished = await threads.run(partial(self._advance, data), source, has_begun)
+            except TlsError:
+                with suppress(OSError):
+                    sock.send(self.output())
+                raise
+            if output := self.output():
+                await loop.sock_sendall(sock, output)
+            return finished
+
+        deadline = loop.time() + HANDSHAKE_SECONDS
+        async with asyncio.timeout_at(deadline):
+            if self.server:
+                self._advance(b"")
+                await loop.sock_sendall(sock, self.output())
+            hello = await receive()
+        seconds_left = deadline - loop.time()
+        async with asyncio.timeout(QUEUE_SECONDS):
+            finished = await answer(hello, has_begun=False)
+        async with asyncio.timeout(seconds_left):
+            while not finished:
+                finished = await answer(await receive(), has_begun=True)
+        self._read_certificates()
+
+
+async def linger(sock: socket.socket) -> None:
+    """Waits until a refused client closes. Closing first would reset the connection, and the client
+    might not get the alert."""
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_WR)
+        async with asyncio.timeout(HANDSHAKE_SECONDS):
+            while await asyncio.get_running_loop().sock_recv(sock, RECORD_BYTES):
+                await asyncio.sleep(0)
