@@ -20,17 +20,15 @@ from tempfile import TemporaryDirectory
 
 from bench.groups import BUILDS, GROUPS, LARGE, USUAL, Group
 from bench.harness import other_build
+from bench.harness.conditions import describe_run
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Options, results_path, save_rows
 from bench.harness.servers import stop_filled
-from kvnode.loadgen.results import describe_machine
 
 
 def measure(groups: Mapping[str, Group], options: Options, results: Path) -> list[str]:
     """Runs all measurements, also after one has failed. Returns the groups with a failure."""
-    builds = filter(None, (ROOT, options.other_build))
-    commit = " against ".join(map(other_build.describe, builds))
     conditions = (
-        f"{time.strftime('%Y-%m-%d')}, commit {commit}, {describe_machine()}, "
+        f"{describe_run(options.other_build)}, "
         f"`--keys {options.keys} --seconds {options.seconds:g} --rounds {options.rounds}"
         f"{''.join(f' --node-flag={flag}' for flag in options.node_flags)}`"
     )

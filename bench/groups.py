@@ -14,6 +14,7 @@ from bench.comparisons import (
     light_load,
     ordinary,
     pipelines,
+    production,
     python_clients,
     requests,
     sizing,
@@ -32,13 +33,20 @@ class Group(NamedTuple):
 
 
 USUAL = {
-    "reads": Group(
-        "Linearizable reads, beside 100 puts a second", [partial(requests.whole_curve, kind="read")]
+    "quiet": Group(
+        "Production set-up: 200 requests a second, half of them puts", [production.quiet_cluster]
     ),
-    "puts": Group("Puts", [partial(requests.whole_curve, kind="put")], continues=True),
-    "failover": Group("Failover", [clusters.failover], continues=True),
+    "production": Group(
+        "Production set-up: linearizable reads, and puts", [production.curves], continues=True
+    ),
+    "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
 }
 LARGE = {
+    "reads": Group(
+        "Without TLS: linearizable reads, beside 100 puts a second",
+        [partial(requests.whole_curve, kind="read")],
+    ),
+    "puts": Group("Without TLS: puts", [partial(requests.whole_curve, kind="put")], continues=True),
     "idle": Group("An idle cluster", [ordinary.idle_cpu]),
     "few_clients": Group(
         "Few clients of etcd's `benchmark`, on an empty store without a watch",
@@ -64,6 +72,7 @@ LARGE = {
     "distant": Group("A round trip of 2 ms between the members", [ordinary.distant_members]),
     "tls": Group("TLS between the members", [clusters.tls]),
     "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),
+    "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
     "catch_up": Group("Catching up, with a million keys", [clusters.puts_beside_catch_up]),
     "load": Group(
         "One member: loading",
@@ -91,7 +100,9 @@ LARGE = {
         "One member under a memory limit",
         [partial(sizing.under_limit, limit_mib=mib) for mib in (160, 512, 2048)],
     ),
-    "pipelines": Group("Configuration pipelines", [pipelines.rows]),
+    "pipelines": Group(
+        "Configuration pipelines", [pipelines.import_rows, pipelines.puts_beside_publication]
+    ),
 }
 BY_NAME = {
     "beyond_memory": Group("One member with more data than memory", [storage.beyond_memory]),
@@ -103,6 +114,11 @@ BUILDS = {
     ),
 }
 FOR_DEVELOPERS = {
+    "single": Group(
+        "Production set-up: only one request in flight",
+        [partial(production.curves, in_flight=(1,))],
+    ),
+    "publication": Group("Only the publication", [pipelines.puts_beside_publication]),
     "many_keys": Group("Many keys", [partial(storage.load, part=5, value_size=256)]),
     "generator": Group(
         "The load generator",

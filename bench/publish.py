@@ -14,12 +14,13 @@ from statistics import median
 
 from bench.comparisons.clusters import FROZEN, KILLED
 from bench.comparisons.requests import IN_FLIGHT, point_name
+from bench.crowd import figures
 from bench.groups import PUBLISHED
 from bench.harness.chart import chart
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
 
 PANELS = {
-    title: [(f"{kind}s", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
+    title: [("production", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
     for title, kind, ending in (
         ("Puts per second", "put", ""),
         ("Linearizable reads per second", "read", ""),
@@ -29,37 +30,42 @@ PANELS = {
 }
 """The group and the name of each point of the README's curves."""
 FAILOVERS = [("failover", KILLED), ("failover", FROZEN)]
-README_ROWS = {*FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
+QUIET_PUT = "quiet", "Put: p50"
+README_ROWS = {QUIET_PUT, *FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
+README_PYTHON = "Debian's Python"
+"""The container image has this build."""
+TITLES = {name: group.title for name, group in PUBLISHED.items()} | figures.TITLES
 
 
 def tables(rows: list[Row]) -> str:
     sections = []
-    for name, group in PUBLISHED.items():
+    for name, title in TITLES.items():
         if own := [row for row in rows if row.group == name]:
             conditions = "; ".join(dict.fromkeys(row.conditions for row in own))
             lines = "\n".join(row.markdown() for row in own)
-            sections.append(f"## {group.title}\n\nGroup `{name}`: {conditions}\n\n{HEAD}\n{lines}")
+            sections.append(f"## {title}\n\nGroup `{name}`: {conditions}\n\n{HEAD}\n{lines}")
     return "\n\n".join(sections)
 
 
 def summary(rows: Mapping[tuple[str, str], Row]) -> str:
-    """Returns the README's table of throughput, and its sentence on failover."""
+    """Returns the README's table of throughput, and its sentences on latency and failover."""
     lines = [["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)]]
     lines.append(["---"] * len(lines[0]))
     for title, keys in PANELS.items():
         if rows[keys[0]].higher:
             lines.append([f"{title}, ratio to etcd", *(_cell(rows[key]) for key in keys)])
-    killed, frozen = (
-        f"{median(rows[key].kvnode):,.0f} ms (etcd: {median(rows[key].baseline):,.0f} ms)"
-        for key in FAILOVERS
-    )
+    killed, frozen = (_milliseconds(rows[key], digits=0) for key in FAILOVERS)
     return (
-        "The table shows ratios: kvnode's rate divided by etcd's. "
-        "Above 1, kvnode is faster.\n\n"
+        f"Set-up: mutual TLS, etcd's Go client, a watch on each member, {README_PYTHON}.\n\n"
         + "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
-        + f"\nWrites pause for {killed} after kill -9 of the leader, and for\n"
-        f"{frozen} after the leader freezes."
+        + f"\nIn a quiet cluster, a write takes {_milliseconds(rows[QUIET_PUT], digits=1)}. "
+        f"Writes pause for {killed}\n"
+        f"after kill -9 of the leader, and for {frozen} if it freezes."
     )
+
+
+def _milliseconds(row: Row, digits: int) -> str:
+    return f"{median(row.kvnode):,.{digits}f} ms (etcd: {median(row.baseline):,.{digits}f} ms)"
 
 
 def _cell(row: Row) -> str:
@@ -67,13 +73,18 @@ def _cell(row: Row) -> str:
 
 
 def publish(results: Path, root: Path) -> None:
-    """Updates the documents under `root`. It exits if the README needs a row that is missing."""
+    """Updates the documents under `root`. If the README lacks a row, it exits without a change."""
     published = root / "docs/reference/benchmarks.json"
-    save_rows(published, [row for row in read_rows(results) if row.group in PUBLISHED])
-    rows = {(row.group, row.name): row for row in read_rows(published)}
+    measured = [row for row in read_rows(results) if row.group in TITLES]
+    rows = {(row.group, row.name): row for row in read_rows(published) + measured}
+    usable = {key for key, row in rows.items() if README_PYTHON in row.conditions}
+    if missing := sorted({group for group, _ in README_ROWS - usable}):
+        raise SystemExit(
+            f"The README needs rows from {README_PYTHON}. On Debian, run this in a checkout "
+            f'without .venv: PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
+        )
+    save_rows(published, measured)
     _replace_figures(root / "docs/reference/benchmarks.md", tables(list(rows.values())))
-    if missing := sorted({group for group, _ in README_ROWS - rows.keys()}):
-        raise SystemExit(f'The README needs more rows: run make bench ARGS="{" ".join(missing)}"')
     _replace_figures(root / "README.md", summary(rows))
     (root / "docs/images/benchmark.svg").write_text(
         chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)

@@ -18,7 +18,7 @@ from bench.harness.servers import (
     cpu_row,
     filled,
     latency_row,
-    ordinary_cluster,
+    production_cluster,
     rate_row,
     run_rounds,
     running,
@@ -37,7 +37,7 @@ FAILOVER_SECONDS = 4.0
 
 def failover(options: Options) -> Iterator[Row]:
     """The followers get a put every 2 ms, and the longest time without a success counts."""
-    pair = ordinary_cluster(options)
+    pair = production_cluster(options)
     pair.compact()
 
     def gap_ms(fault: int, side: Side) -> float:

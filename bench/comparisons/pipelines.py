@@ -6,6 +6,7 @@ the same keys from the Go feeder, in transactions of 100 puts from 50 clients.
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
@@ -15,14 +16,14 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from bench.harness.rows import Options, Row
-from kvnode import Client
+from bench.harness.servers import SIDES, Side, run_rounds, running
 from kvnode.base.limits import PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
-from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.etcd import QUOTA_BYTES, Etcd, find
 from tests.support.servers.node import Node
 
@@ -60,14 +61,14 @@ def write_jsonl(path: Path, pairs: Iterator[tuple[bytes, bytes]]) -> Path:
 
 
 def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
-    """Runs `kvnode import`, which must write exactly `writes` keys."""
+    """Runs `kvnode import` of the node's build, which must write exactly `writes` keys."""
     begun = time.monotonic()
     printed, peak_kib = subprocess.check_output(
         [
             sys.executable,
             "-c",
             WITH_PEAK_KIB,
-            sys.executable,
+            node.argv[0],
             "-m",
             "kvnode",
             "import",
@@ -78,15 +79,17 @@ def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
             "json",
             "--no-progress",
             *flags,
-        ]
+        ],
+        env=node.env,
     ).splitlines()
     seconds, result = time.monotonic() - begun, json.loads(printed)
     assert result["added"] + result["changed"] == writes, result
     return Run(seconds, int(peak_kib) * 1024 / 1e6)
 
 
-def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
+def import_rows(options: Options) -> Iterator[Row]:
     """Measures a first import, and two repeated ones."""
+    folder, keys = options.folder, options.keys
     original = write_jsonl(folder / "original.jsonl", records(keys, VALUE_BYTES))
     edited = write_jsonl(folder / "edited.jsonl", records(keys, VALUE_BYTES, 100))
     edits = len(range(0, keys, 100))
@@ -95,7 +98,7 @@ def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
         feed.writelines(lengths + key + value for key, value in records(keys, VALUE_BYTES))
     os.sync()
     fed, first, same, changed = [], [], [], []
-    for _ in range(rounds):
+    for _ in range(min(options.rounds, ROUNDS_MAX)):
         with TemporaryDirectory(dir=folder) as data, Etcd(Path(data, "etcd")) as etcd:
             fed.append(
                 json.loads(
@@ -146,40 +149,42 @@ def import_rows(folder: Path, keys: int, rounds: int) -> Iterator[Row]:
     )
 
 
-def publication_row(folder: Path, keys: int, rounds: int) -> Row:
-    """Times another client's puts on three members. Fails on an election or a lost lease."""
-    value_bytes = (PUBLISH_BYTES_MAX // PUBLISH_CHANGES_MAX) - KEY_BYTES - len("0/")
-    path = write_jsonl(folder / "publication.jsonl", records(keys, value_bytes))
-    waits = []
-    with (
-        serving(Cluster(folder / "cluster", 3)) as cluster,
-        ThreadPoolExecutor() as pool,
-        Client(f"http://{cluster.leader().address}", timeout=30) as client,
-        client.lease(LEASE_SECONDS) as lease,
-    ):
-        term = client.status().raft_term
-        for number in range(rounds):
-            importing = pool.submit(run_import, cluster.leader(), path, keys, f"--prefix={number}/")
-            longest = 0.0
-            while not importing.done():
-                begun = time.monotonic()
-                client.put("bystander", "x", lease=lease)
-                longest = max(longest, time.monotonic() - begun)
-                time.sleep(0.005)
-            importing.result()
-            waits.append(longest)
-        assert client.status().raft_term == term and not lease.lost
-    return Row(
+def puts_beside_publication(options: Options) -> Iterator[Row]:
+    """etcd has no publications, so only another build can be the baseline."""
+    keys = min(options.keys, PUBLISH_CHANGES_MAX)
+    value_bytes = (PUBLISH_BYTES_MAX // PUBLISH_CHANGES_MAX) - KEY_BYTES - len("000/")
+    path = write_jsonl(options.folder / "publication.jsonl", records(keys, value_bytes))
+    prefixes = (f"{number:03}/" for number in itertools.count())
+    with ExitStack() as stack:
+        names = SIDES if options.other_build else ["kvnode"]
+        sides = [stack.enter_context(running(options, name, 3)) for name in names]
+        waits = run_rounds(
+            options.rounds, sides, lambda side: _longest_put(side, path, keys, next(prefixes))
+        )
+    yield Row(
         name=f"longest put during a publication of {keys:,} keys, three members",
         unit="s",
-        baseline=[],
-        kvnode=waits,
+        baseline=waits[0] if options.other_build else [],
+        kvnode=waits[-1],
         higher=False,
     )
 
 
-def rows(options: Options) -> Iterator[Row]:
-    """Yields the rows for `options.keys` keys. Its files go to `options.folder`."""
-    rounds = min(options.rounds, ROUNDS_MAX)
-    yield from import_rows(options.folder, options.keys, rounds)
-    yield publication_row(options.folder, min(options.keys, PUBLISH_CHANGES_MAX), rounds)
+def _longest_put(side: Side, path: Path, keys: int, prefix: str) -> float:
+    """Times another client's puts to the leader. Fails on an election or a lost lease."""
+    with (
+        ThreadPoolExecutor() as pool,
+        side.target.client(side.target.urls[0]) as client,
+        client.lease(LEASE_SECONDS) as lease,
+    ):
+        term = client.status().raft_term
+        importing = pool.submit(run_import, side.cluster.leader(), path, keys, f"--prefix={prefix}")
+        longest = 0.0
+        while not importing.done():
+            begun = time.monotonic()
+            client.put("bystander", "x", lease=lease)
+            longest = max(longest, time.monotonic() - begun)
+            time.sleep(0.005)
+        importing.result()
+        assert client.status().raft_term == term and not lease.lost
+    return longest

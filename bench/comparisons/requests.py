@@ -57,6 +57,16 @@ def native_puts(options: Options) -> Iterator[Row]:
     )
 
 
+def native_batches(options: Options) -> Iterator[Row]:
+    batch = {"kind": "batch", "txn_ops": 100}
+    yield row(
+        "Txns of 100 puts, 50 in flight, kvnode over ZeroMQ",
+        "keys/s",
+        filled(options, 3).run({"batch": batch}, native=True, clients=50, watchers=[]),
+        lambda one: one.measurement.operations["batch"].key_rate,
+    )
+
+
 def swaps(options: Options) -> Iterator[Row]:
     swap = {"kind": "swap", "among": 20_000, "distribution": "sequential"}
     yield rate_row(

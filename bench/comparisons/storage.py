@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from statistics import mean
 from typing import NamedTuple
 
@@ -15,6 +13,7 @@ from bench.harness.servers import (
     PUTS,
     SIDES,
     START_SECONDS,
+    TIMEOUT_SECONDS,
     Metered,
     Pair,
     Side,
@@ -25,10 +24,16 @@ from bench.harness.servers import (
     latency_row,
     rate_row,
     running,
+    unstarted,
+    urls_of,
 )
+from kvnode import Client
 from kvnode.base.limits import MIB
 from tests.support.servers.etcd import find
 from tests.support.servers.node import CLI
+from tests.support.servers.process import Server
+
+RESTORE_FLAGS = "--data-dir", "--name", "--initial-cluster", "--initial-advertise-peer-urls"
 
 
 class Loaded(NamedTuple):
@@ -128,17 +133,27 @@ def restart(options: Options) -> Iterator[Row]:
 
 def _restart_seconds(side: Side) -> float:
     side.node.kill()
+    return _start_seconds(side.node)
+
+
+def _start_seconds(node: Server) -> float:
+    """Starts a sole member that has data, and returns the time up to its first read."""
     started = time.monotonic()
-    side.node.start(START_SECONDS)
-    with side.target.client() as client:
-        client.get("any")
+    node.start(START_SECONDS)
+    with Client(urls_of([node]), TIMEOUT_SECONDS) as client:
+        if client.range("any").revision <= 1:
+            raise RuntimeError(f"{node.name} has started without its data")
         return time.monotonic() - started
 
 
 def snapshots(options: Options) -> Iterator[Row]:
-    """Each side uses its own commands."""
+    """Each side uses its own commands.
 
-    def seconds(side: Side, etcd_program: str, *words: str | Path) -> float:
+    A restore counts up to the first read: kvnode builds its index in the command, and etcd at the
+    start.
+    """
+
+    def seconds(side: Side, etcd_program: str, *words: str) -> float:
         program = [find(etcd_program)] if side.name == "etcd" else side.node.argv[: len(CLI)]
         started = time.monotonic()
         subprocess.run(
@@ -154,9 +169,14 @@ def snapshots(options: Options) -> Iterator[Row]:
         return seconds(side, "etcdctl", "save", "--endpoints", side.target.urls[0])
 
     def restore(side: Side) -> float:
-        shutil.rmtree(options.folder / "restored", ignore_errors=True)
-        return seconds(side, "etcdutl", "restore", "--data-dir", options.folder / "restored")
+        with unstarted(options, side.name) as cluster:
+            (node,) = cluster.nodes
+            flags = (f"{name}={node.flag(name)}" for name in RESTORE_FLAGS)
+            command_seconds = seconds(side, "etcdutl", "restore", *flags)
+            return command_seconds + _start_seconds(node)
 
     pair = filled(options)
     yield Row("Snapshot save", "s", *pair.measure_both(save), higher=False)
-    yield Row("Snapshot restore", "s", *pair.measure_both(restore), higher=False)
+    yield Row(
+        "Snapshot restore, start and first read", "s", *pair.measure_both(restore), higher=False
+    )

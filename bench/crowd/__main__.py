@@ -4,7 +4,10 @@
     python -m bench.crowd --habits one_password --sizes 5000 --products kvnode --bcrypt-cost 10
 
 It fails on an error or a hang that etcd doesn't have, and if the CPU time grows much faster than
-the size. Without etcd among the products, every error counts.
+the size. Where etcd has not run, every error counts. To save time, four habits run on etcd only up
+to the reported N, unless --sizes asks for more.
+
+A run without options, or with only --habits, saves each habit's rows for `make bench-publish`.
 """
 
 from __future__ import annotations
@@ -14,11 +17,17 @@ import signal
 import sys
 from collections.abc import Iterator, Sequence
 
+from bench.crowd.figures import crowd_rows
 from bench.crowd.habits import HABITS
 from bench.crowd.trial import Outcome, run_trial
 from bench.crowd.verdict import cpu_growth, errors_beyond, grows_too_fast
+from bench.harness.conditions import describe_run
+from bench.harness.rows import FULL_KEYS, results_path, save_rows
 from kvnode.base.limits import MIB
 from tests.support.servers import etcd
+
+Outcomes = dict[tuple[str, int], Outcome]
+"""The trials of one habit, by product and size."""
 
 
 def print_row(habit: str, size: int, product: str, outcome: Outcome, smallest: Outcome) -> None:
@@ -39,24 +48,40 @@ def print_row(habit: str, size: int, product: str, outcome: Outcome, smallest: O
     )
 
 
-def run_habit(name: str, args: argparse.Namespace) -> Iterator[str]:
-    """Prints the habit's rows, and yields its faults."""
+def run_habit(name: str, args: argparse.Namespace) -> Outcomes:
+    """Runs the habit's trials, and prints a row for each."""
     habit = HABITS[name]
     sizes = sorted(args.sizes or (max(1, round(habit.size * scale)) for scale in args.scales))
-    outcomes: dict[tuple[str, int], Outcome] = {}
+    outcomes: Outcomes = {}
     for size in sizes:
+        skips_etcd = habit.is_slow_on_etcd and size > habit.size and not args.sizes
         for product in args.products:
+            if product == "etcd" and skips_etcd:
+                continue
             own_flags = () if product == "etcd" else args.flag
             flags = [f"--bcrypt-cost={args.bcrypt_cost}", *habit.flags, *own_flags]
             outcomes[product, size] = run_trial(product, name, size, flags, args.patience)
             print_row(name, size, product, outcomes[product, size], outcomes[product, sizes[0]])
+    return outcomes
+
+
+def find_faults(name: str, outcomes: Outcomes) -> Iterator[str]:
     for (product, size), outcome in outcomes.items():
         if product == "etcd":
             continue
-        faults = errors_beyond(outcomes.get(("etcd", size), Outcome()), outcome, habit, size)
-        if grows_too_fast(outcomes[product, sizes[0]], outcome, size / sizes[0]):
+        faults = errors_beyond(outcomes.get(("etcd", size), Outcome()), outcome, HABITS[name], size)
+        smallest = min(size for _, size in outcomes)
+        if grows_too_fast(outcomes[product, smallest], outcome, size / smallest):
             faults.append("the CPU time grows faster than the size")
         yield from (f"{name} at {size:,} on {product}: {fault}" for fault in faults)
+
+
+def save(name: str, outcomes: Outcomes, conditions: str) -> None:
+    for size in sorted({size for _, size in outcomes}):
+        rows = list(crowd_rows(name, size, outcomes.get(("etcd", size)), outcomes["kvnode", size]))
+        for row in rows:
+            row.conditions = conditions
+        save_rows(results_path(FULL_KEYS), rows)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -78,11 +103,19 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     if not etcd.find("crowd"):
         parser.error(etcd.why_missing())
+    is_usual_run = args == parser.parse_args(["--habits", *args.habits])
+    conditions = describe_run()
+    print(conditions, end="\n\n")
     print(
         "| habit | N | product | trial, s | members' CPU, s | largest member, MiB | growth "
         "| longest, s | errors |\n" + "|---" * 9 + "|"
     )
-    faults = [fault for name in args.habits for fault in run_habit(name, args)]
+    faults: list[str] = []
+    for name in args.habits:
+        outcomes = run_habit(name, args)
+        faults += find_faults(name, outcomes)
+        if is_usual_run:
+            save(name, outcomes, conditions)
     print("", *faults, f"Faults: {len(faults)}", sep="\n")
     return int(bool(faults))
 

@@ -19,6 +19,8 @@ class Habit(NamedTuple):
     flags: tuple[str, ...] = ()
     refused_above: float = math.inf
     """Above this size, "too many requests" is a difference that docs/reference/etcd.md lists."""
+    is_slow_on_etcd: bool = False
+    """etcd needs about a minute or more for ten times the size, and kvnode much less."""
 
 
 HABITS = {
@@ -26,13 +28,15 @@ HABITS = {
     "own_passwords": Habit(40, "N users each watch a key"),
     "connections": Habit(1000, "N connections each list 1 MB, and then watch"),
     "keep_alive_once": Habit(600, "N KeepAliveOnce a second share a connection"),
-    "gets": Habit(5000, "N small gets at once share a connection"),
-    "old_watches": Habit(100_000, "ten watches a second start before N changes"),
+    "gets": Habit(5000, "N small gets at once share a connection", is_slow_on_etcd=True),
+    "old_watches": Habit(
+        100_000, "ten watches a second start before N changes", is_slow_on_etcd=True
+    ),
     "stm": Habit(
         100, "N STM transactions use three endpoints", races=("future revision", "misses the put")
     ),
     "idle": Habit(500, "N clients watch a quiet key, and only ping"),
-    "watches": Habit(120_000, "N watches share streams of 1,000"),
+    "watches": Habit(120_000, "N watches share streams of 1,000", is_slow_on_etcd=True),
     "watch_streams": Habit(3000, "N watch streams share a connection", refused_above=25_000),
     "prefix_watches": Habit(3000, "N watches of different prefixes have each missed an event"),
     "json_watches": Habit(780, "N HTTP connections arrive at once, and watch with JSON"),
@@ -45,7 +49,7 @@ HABITS = {
         flags=("--max-txn-ops=100000", "--max-request-bytes=104857600"),
     ),
     "large_delete": Habit(20_000, "a transaction deletes N watched keys in ten ranges"),
-    "leases": Habit(25_000, "one client keeps N leases alive"),
+    "leases": Habit(25_000, "one client keeps N leases alive", is_slow_on_etcd=True),
     "locks": Habit(1000, "N Lock calls at once share a connection, ten for each lock"),
     "backups": Habit(10, "N hashes run at once, and then N snapshots"),
 }

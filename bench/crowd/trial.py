@@ -19,7 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench.harness import other_build
-from bench.harness.servers import QUIET_ETCD, QUOTA_FLAG
+from bench.harness.servers import QUIET_ETCD, QUOTA_FLAG, urls_of
 from tests.support.servers import etcd
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, EtcdCluster
@@ -48,7 +48,7 @@ def run_trial(
     """`product` is "etcd", "kvnode", or the folder of another built kvnode."""
     start = time.monotonic()
     with TemporaryDirectory() as folder, _serving(product, Path(folder), flags) as (cluster, url):
-        endpoints = ",".join(f"https://{node.address}" for node in cluster.nodes)
+        endpoints = ",".join(urls_of(cluster.nodes))
         command = [
             str(etcd.find("crowd")), f"-habit={habit}", f"-size={size}", f"-endpoints={endpoints}",
             f"-metrics={url}", f"-certificates={folder}", f"-patience={patience_seconds}s",
@@ -70,21 +70,14 @@ def run_trial(
 def _serving(product: str, folder: Path, flags: Sequence[str]) -> Iterator[tuple[Cluster, str]]:
     """Yields a running cluster, and the metrics URL of its first member."""
     authority = Authority(folder)
-    authority.issue("root")
     authority.issue("app")
     authority.issue("guest", cn="", hosts=("guest",))
-    server = authority.member("server")  # etcd's JSON gateway also uses it as a client
-    flags = (
-        f"--cert-file={server.cert}", f"--key-file={server.key}", "--client-cert-auth",
-        f"--trusted-ca-file={authority.root.cert}", *Authority(folder, "peers").peer_flags(),
-        QUOTA_FLAG, *flags,
-    )  # fmt: skip
     if product == "etcd":
-        cluster: Cluster = EtcdCluster(folder, 3, *QUIET_ETCD, *flags, scheme="https")
+        cluster: Cluster = EtcdCluster(folder, 3, *QUIET_ETCD, QUOTA_FLAG, *flags)
     else:
-        cluster = Cluster(folder, 3, "--zmq-insecure", *flags, scheme="https")
+        cluster = Cluster(folder, 3, QUOTA_FLAG, *flags)
+    cluster.use_mutual_tls(authority)
     for node in cluster.nodes:
-        node.argv = [word.replace("http://", "https://") for word in node.argv]
         if product == "kvnode":
             node.quick = True  # it is forked with its code loaded, but keeps the default log
         elif product != "etcd":

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 from bench.harness.rows import ROOT
 from tests.support.servers.node import CLI, Node
 
+PYTHON = ".venv/bin/python"
+
 
 def checkout(source: str) -> Path:
     """Returns the built folder of `source`, which is a checkout's path or a commit of this one.
 
-    A commit is built once, below build/bench. Errors: CalledProcessError.
+    A commit is built once, below build/bench, with this Python and its own packages.
+    Errors: CalledProcessError.
     """
     folder = Path(source).resolve()
     if not (folder / "tools/setup.sh").exists():
@@ -21,7 +26,8 @@ def checkout(source: str) -> Path:
         if not folder.exists():
             _git(ROOT, "clone", "--quiet", "--shared", "--no-checkout", ".", str(folder))
         _git(folder, "checkout", "--quiet", "--detach", commit)
-    subprocess.run(["sh", "tools/setup.sh", "run"], cwd=folder, check=True)
+    env = os.environ | {"PYTHON": os.path.realpath(sys.executable)}
+    subprocess.run(["sh", "tools/setup.sh", "run"], cwd=folder, env=env, check=True)
     return folder
 
 
@@ -36,7 +42,7 @@ def describe(folder: Path) -> str:
 def switch_to(folder: Path, node: Node) -> None:
     """Makes a node run the code in `folder`, and never that in the current directory."""
     # The tests' own launcher may have another path in that version.
-    node.argv[: len(CLI)] = [str(folder / ".venv/bin/python"), "-m", "kvnode"]
+    node.argv[: len(CLI)] = [str(folder / PYTHON), "-m", "kvnode"]
     node.env |= {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
 
 

@@ -34,12 +34,14 @@ from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.results import ALL, Measurement
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload
+from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, EtcdCluster
 from tests.support.servers.process import Server
 
 T = TypeVar("T")
 
 SIDES = ("baseline", "kvnode")
+KEY_SET = "pods"
 PUTS = {"put": {"kind": "put"}}
 QUOTA_FLAG = f"--quota-backend-bytes={128 << 30}"
 QUIET_ETCD = ("--warning-apply-duration=1m", "--warning-unary-request-duration=1m")
@@ -80,7 +82,7 @@ class Side:
         self.name = name
         self.cluster = cluster
         self.node = cluster.nodes[0]
-        self.target = Target(name, urls_of(cluster.nodes), TIMEOUT_SECONDS)
+        self.target = Target(name, urls_of(cluster.nodes), TIMEOUT_SECONDS, cluster.credentials)
         self.clients = ExitStack()
         self.sandbox = self.clients.enter_context(
             PrefixSandbox(self.target, parent="/registry/", compact=True, keep=True)
@@ -140,9 +142,9 @@ class Side:
         return sum(node.cpu_seconds() for node in self.cluster.nodes if node.running())
 
 
-def urls_of(nodes: Sequence[Any]) -> list[str]:
+def urls_of(nodes: Sequence[Server]) -> list[str]:
     """Returns the gRPC URLs of members."""
-    return [f"http://{node.address}" for node in nodes]
+    return [node.flag("--listen-client-urls") for node in nodes]
 
 
 def send_signal(node: Server, number: int) -> None:
@@ -161,6 +163,24 @@ def device_bytes(folder: Path) -> int:
 
 
 @contextmanager
+def unstarted(
+    options: Options, name: str, members: int = 1, flags: Sequence[str] = (), scheme: str = "http"
+) -> Iterator[Cluster]:
+    """Yields the members for `running`. Afterwards, it kills them and removes their data."""
+    is_etcd = name != "kvnode" and not options.other_build
+    kind, own_flags = (EtcdCluster, QUIET_ETCD) if is_etcd else (Cluster, options.node_flags)
+    with TemporaryDirectory(dir=options.folder.parent) as folder:
+        cluster = kind(Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme)
+        if name == "baseline" and options.other_build:
+            for node in cluster.nodes:
+                other_build.switch_to(options.other_build, node)
+        try:
+            yield cluster
+        finally:
+            cluster.kill()
+
+
+@contextmanager
 def running(
     options: Options,
     name: str,
@@ -168,24 +188,20 @@ def running(
     flags: Sequence[str] = (),
     scheme: str = "http",
     round_trip: float = 0.0,
+    mutual_tls: bool = False,
 ) -> Iterator[Side]:
     """Starts an empty "baseline" or "kvnode".
 
     `scheme` and `round_trip`, in seconds, are those of the connections between the members.
+    `mutual_tls` secures those and the clients' connections.
     """
-    is_etcd = name == "baseline" and not options.other_build
-    kind, own_flags = (EtcdCluster, QUIET_ETCD) if is_etcd else (Cluster, options.node_flags)
-    with ExitStack() as stack:
-        folder = stack.enter_context(TemporaryDirectory(dir=options.folder.parent))
-        cluster = kind(Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme)
-        if name == "baseline" and options.other_build:
-            for node in cluster.nodes:
-                other_build.switch_to(options.other_build, node)
+    with unstarted(options, name, members, flags, scheme) as cluster, ExitStack() as stack:
+        if mutual_tls:
+            cluster.use_mutual_tls(Authority(cluster.folder))
         if round_trip:
             stack.enter_context(delayed_peers(cluster.nodes, round_trip))
-        stack.callback(cluster.kill)
         cluster.start()
-        side = Side("etcd" if is_etcd else name, cluster)
+        side = Side("etcd" if isinstance(cluster, EtcdCluster) else name, cluster)
         stack.enter_context(side.clients)
         for node in cluster.nodes:
             stack.callback(send_signal, node, signal.SIGCONT)
@@ -230,7 +246,7 @@ class Pair:
     def __init__(self, options: Options, sides: Sequence[Side], value_size: int = 256) -> None:
         self.options = options
         self.sides = sides
-        self._keys = {"pods": {"count": options.keys, "value_size": value_size, "preload": False}}
+        self._keys = {KEY_SET: {"count": options.keys, "value_size": value_size, "preload": False}}
         self._seed = 0
         load = {"kind": "batch", "txn_ops": 100, "distribution": "sequential"}
         workload = self.workload(
@@ -346,21 +362,27 @@ def cpu_row(results: list[list[Metered]], seconds: float) -> Row:
 
 
 _shared = ExitStack()
-_pairs: dict[tuple[int, int], Pair] = {}
+_pairs: dict[tuple[int, int, bool], Pair] = {}
 
 
-def filled(options: Options, members: int = 1) -> Pair:
-    """Returns both sides with keys. Filling is slow, so they stay until another size is needed."""
-    size = options.keys, members
-    if size not in _pairs:
+def filled(options: Options, members: int = 1, mutual_tls: bool = False) -> Pair:
+    """Returns both sides with keys. Filling is slow, so they stay until others are needed."""
+    set_up = options.keys, members, mutual_tls
+    if set_up not in _pairs:
         stop_filled()
-        _pairs[size] = Pair(options, _shared.enter_context(both_running(options, members)))
-    return _pairs[size]
+        sides = _shared.enter_context(both_running(options, members, mutual_tls=mutual_tls))
+        _pairs[set_up] = Pair(options, sides)
+    return _pairs[set_up]
 
 
 def ordinary_cluster(options: Options) -> Pair:
     """Returns both sides with three members, and a tenth of the keys."""
     return filled(options.scaled(0.1), 3)
+
+
+def production_cluster(options: Options) -> Pair:
+    """Like `ordinary_cluster`, with mutual TLS on both ports."""
+    return filled(options.scaled(0.1), 3, mutual_tls=True)
 
 
 def stop_filled() -> None:

@@ -6,17 +6,20 @@ import itertools
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
 
 from bench.__main__ import measure
-from bench.groups import BUILDS, USUAL, Group
+from bench.comparisons.storage import snapshots
+from bench.crowd.figures import crowd_rows
+from bench.crowd.trial import Outcome
+from bench.groups import GROUPS, USUAL, Group
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
-from bench.publish import FAILOVERS, README_ROWS, publish
-from tests.support.servers.etcd import find, why_missing
+from bench.publish import FAILOVERS, QUIET_PUT, README_PYTHON, README_ROWS, publish
+from tests.support.servers.etcd import require
 from tests.support.waiting import wait_until
 
 
@@ -44,17 +47,52 @@ def test_a_failure_loses_no_other_row(tmp_path: Path) -> None:
     assert [row.name for row in read_rows(tmp_path / "rows")] == ["before", "after"]
 
 
-def test_publishing_keeps_rows_that_were_not_measured_again(tmp_path: Path) -> None:
-    shutil.copytree(ROOT / "docs", tmp_path / "docs")
-    shutil.copy(ROOT / "README.md", tmp_path)
-    for value, names in ((77, README_ROWS), (88, FAILOVERS)):
-        results = tmp_path / f"{value}.json"
-        save_rows(results, [Row(name, "/s", [1], [value], group=group) for group, name in names])
-        publish(results, tmp_path)
-    readme = (tmp_path / "README.md").read_text()
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    """A copy of the pages that get figures."""
+    for name in ("README.md", "docs/reference/benchmarks.md", "docs/images/benchmark.svg"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    return tmp_path
+
+
+def measured(keys: Iterable[tuple[str, str]], value: int, python: str = README_PYTHON) -> list[Row]:
+    return [Row(name, "/s", [1], [value], group=group, conditions=python) for group, name in keys]
+
+
+def publish_rows(rows: list[Row], root: Path) -> None:
+    results = root / "results.json"
+    results.unlink(missing_ok=True)
+    save_rows(results, rows)
+    publish(results, root)
+
+
+def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
+    publish_rows(measured(README_ROWS, 77), root)
+    publish_rows(measured(FAILOVERS, 88), root)
+    readme = " ".join((root / "README.md").read_text().split())
     assert "88 ms (etcd: 1 ms) after kill -9" in readme and "| 77.00 | 77.00 |" in readme
-    assert "| 1 /s | 77 /s | 77 |" in (tmp_path / "docs/reference/benchmarks.md").read_text()
-    assert (tmp_path / "docs/images/benchmark.svg").read_text().count("<polyline") == 8
+    assert "a write takes 77.0 ms (etcd: 1.0 ms)" in readme
+    assert "| 1 /s | 77 /s | 77 |" in (root / "docs/reference/benchmarks.md").read_text()
+    assert (root / "docs/images/benchmark.svg").read_text().count("<polyline") == 8
+
+
+@pytest.mark.parametrize("quiet", [[], measured([QUIET_PUT], 1, "a custom Python")])
+def test_the_readme_needs_all_rows_from_the_python_it_names(root: Path, quiet: list[Row]) -> None:
+    with pytest.raises(SystemExit, match='ARGS="quiet"'):
+        publish_rows(measured(README_ROWS - {QUIET_PUT}, 1) + quiet, root)
+    assert not (root / "docs/reference/benchmarks.json").exists()
+
+
+def test_crowds_are_published_with_their_errors(root: Path) -> None:
+    served = Outcome(figures={"burst": 3}, cpu_seconds=1)
+    failed = Outcome(errors={"get": {"etcdserver: timed\nout": 5}}, cpu_seconds=2)
+    rows = [*crowd_rows("gets", 5, failed, served), *crowd_rows("gets", 50, None, served)]
+    publish_rows(measured(README_ROWS, 1) + rows, root)
+    page = (root / "docs/reference/benchmarks.md").read_text()
+    assert '| `gets`, 5 | 2 s | 1 s | 0.5 | baseline: "timed out" |' in page
+    assert '| `gets`, 5: burst | - | 3 s | - | baseline: "timed out" |' in page
+    assert "| `gets`, 50 | - | 1 s | - |  |" in page
 
 
 def test_the_sides_alternate_in_going_first() -> None:
@@ -91,14 +129,22 @@ def rows_of(groups: dict[str, Group], options: Options) -> set[tuple[str, str]]:
 
 @pytest.mark.slow(seconds=100)
 def test_a_small_run_has_the_rows_of_the_readme(tmp_path: Path) -> None:
-    if find("etcd") is None:
-        pytest.skip(why_missing())
-    assert rows_of(USUAL, Options(50_000, 0.5, 1, tmp_path / "files")) == README_ROWS
+    require("etcd")
+    assert rows_of(USUAL, Options(50_000, 0.5, 1, tmp_path / "files")) >= README_ROWS
+
+
+@pytest.mark.slow(seconds=30)
+def test_a_restored_snapshot_is_read(tmp_path: Path) -> None:
+    require("etcd")
+    groups = {"snapshots": Group("Snapshots", [snapshots])}
+    assert len(rows_of(groups, Options(1000, 0.5, 1, tmp_path / "files"))) == 2
 
 
 @pytest.mark.slow(seconds=40)
-def test_two_builds_are_compared(tmp_path: Path) -> None:
-    assert len(rows_of(BUILDS, Options(50_000, 0.5, 1, tmp_path / "files", other_build=ROOT))) == 6
+@pytest.mark.parametrize(("name", "count"), [("builds", 6), ("bulk", 1), ("publication", 1)])
+def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
+    options = Options(10_000, 0.5, 1, tmp_path / "files", other_build=ROOT)
+    assert len(rows_of({name: GROUPS[name]}, options)) == count
 
 
 @pytest.mark.slow

@@ -14,11 +14,13 @@ from pathlib import Path
 import grpc
 
 from kvnode._core.storage.store_txn import TREE_META
+from kvnode.client.credentials import Credentials
 from kvnode.net.members import decode_members
 from kvnode.net.peers.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.faults.netns import default_hosts
 from tests.support.files.live_database import SHARED, applied, read_database
+from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
@@ -39,6 +41,9 @@ class Cluster:
     `hosts` gives the address and command prefix of members in network namespaces. `folders`
     overrides data directories by member number. `scheme` is the scheme of the peer URLs.
     """
+
+    credentials = Credentials()
+    """What a client needs to connect."""
 
     def __init__(
         self,
@@ -82,12 +87,31 @@ class Cluster:
         at = len(self.nodes)
         host = self.hosts[at][0] if at < len(self.hosts) else "127.0.0.1"
         url = f"{self.scheme}://{host}:{port}"
-        members = [
-            f"{node.argv[node.argv.index('--name') + 1]}={node.peer_url}" for node in self.nodes
-        ]
+        members = [f"{node.flag('--name')}={node.peer_url}" for node in self.nodes]
         node = self._node(name, url, ",".join([*members, f"{name}={url}"]), "existing")
         self.nodes.append(node)
         return node
+
+    def use_mutual_tls(self, authority: Authority) -> None:
+        """Secures the client and peer ports of the initial members, before their start.
+
+        `authority` signs for the clients. The peers get another one, in the same folder.
+        """
+        server = authority.member("server")  # etcd's JSON gateway also uses it as a client
+        flags = [
+            f"--cert-file={server.cert}",
+            f"--key-file={server.key}",
+            "--client-cert-auth",
+            f"--trusted-ca-file={authority.root.cert}",
+            *Authority(authority.folder, "peers").peer_flags(),
+        ]
+        for node in self.nodes:
+            node.peer_url = node.peer_url.replace("http://", "https://")
+            node.argv = [word.replace("http://", "https://") for word in node.argv] + flags
+            if isinstance(node, Node):
+                node.argv.append("--zmq-insecure")
+        root = authority.issue("root")
+        self.credentials = Credentials(str(authority.root.cert), str(root.cert), str(root.key))
 
     @property
     def endpoints(self) -> str:
@@ -112,12 +136,19 @@ class Cluster:
 
     def status(self, node: Node) -> rpcpb.StatusResponse:
         """Returns a member's Status response."""
-        with grpc.insecure_channel(node.address) as channel:
+        with self._channel(node) as channel:
             call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
             raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
         found = rpcpb.StatusResponse()
         found.ParseFromString(raw)
         return found
+
+    def _channel(self, node: Node) -> grpc.Channel:
+        if not self.credentials.imply_tls:
+            return grpc.insecure_channel(node.address)
+        files = self.credentials.cacert, self.credentials.key, self.credentials.cert
+        tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
+        return grpc.secure_channel(node.address, tls)
 
     def leader(self) -> Node:
         """Waits for a leader and returns it. Raises AssertionError on timeout."""
@@ -171,6 +202,7 @@ class EtcdCluster(Cluster):
     """A cluster of etcd members that can be started, killed and queried like a Cluster."""
 
     def __init__(self, folder: Path, count: int = 3, *flags: str, scheme: str = "http") -> None:
+        self.folder = folder
         urls = {f"n{i}": f"{scheme}://127.0.0.1:{port}" for i, port in enumerate(free_ports(count))}
         members = ",".join(f"{name}={url}" for name, url in urls.items())
         self.nodes = [  # type: ignore[assignment]

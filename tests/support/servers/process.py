@@ -220,6 +220,10 @@ class Server:
         assert self._process is not None, "not started"
         return self._process.pid
 
+    def flag(self, name: str) -> str:
+        """Returns the word after `name` on the command line."""
+        return self.argv[self.argv.index(name) + 1]
+
     def start(self, seconds_max: float = READY_SECONDS_MAX) -> None:
         """Starts the server and waits until it is ready, or raises RuntimeError with its output."""
         self.begin()

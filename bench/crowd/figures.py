@@ -1,0 +1,39 @@
+"""Turns the outcomes of trials into rows for docs/reference/benchmarks.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from bench.crowd.trial import Outcome
+from bench.harness.rows import Row
+from kvnode.base.limits import MIB
+
+TITLES = {
+    "crowd_cpu": "Crowds: CPU time of all members",
+    "crowd_memory": "Crowds: anonymous and shared memory of the largest member",
+    "crowd_waits": "Crowds: the longest waits",
+}
+
+
+def crowd_rows(habit: str, size: int, etcd: Outcome | None, kvnode: Outcome) -> Iterator[Row]:
+    """Yields the rows of one size. Each names the errors, because a trial may have ended early."""
+    name = f"`{habit}`, {size:,}"
+    sides = {"baseline": [etcd] if etcd else [], "kvnode": [kvnode]}
+    note = "; ".join(
+        f"{side}: {_errors(one)}" for side, own in sides.items() for one in own if one.errors
+    )
+    cpu = ([one.cpu_seconds for one in own] for own in sides.values())
+    yield Row(name, "s", *cpu, higher=False, note=note, group="crowd_cpu")
+    memory = ([one.member_bytes / MIB for one in own] for own in sides.values())
+    yield Row(name, "MiB", *memory, higher=False, note=note, group="crowd_memory")
+    for step in sorted({step for own in sides.values() for one in own for step in one.figures}):
+        waits = (
+            [one.figures[step] for one in own if step in one.figures] for own in sides.values()
+        )
+        yield Row(f"{name}: {step}", "s", *waits, higher=False, note=note, group="crowd_waits")
+
+
+def _errors(outcome: Outcome) -> str:
+    """Lists the errors' causes. Go puts the cause at the end of a message."""
+    texts = (" ".join(text.split()) for errors in outcome.errors.values() for text in errors)
+    return ", ".join(sorted({f'"{text.rpartition(": ")[2]}"' for text in texts}))

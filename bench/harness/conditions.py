@@ -1,0 +1,30 @@
+"""Describes what a row was measured with: the day, the commit, its Python and the machine."""
+
+from __future__ import annotations
+
+import platform
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from bench.harness import other_build
+from bench.harness.rows import ROOT
+from kvnode.loadgen.results import describe_machine
+
+
+def describe_run(other: Path | None = None) -> str:
+    """Returns one line. `other` is a built checkout that is the baseline."""
+    builds = _describe_build(ROOT, Path(sys.executable))
+    if other:
+        builds += f" against {_describe_build(other, other / other_build.PYTHON)}"
+    return f"{time.strftime('%Y-%m-%d')}, commit {builds}, {describe_machine()}"
+
+
+def _describe_build(folder: Path, python: Path) -> str:
+    """Says who built the Python, because an unoptimised one costs a node 10% more CPU time."""
+    version = subprocess.check_output([python, "--version"], text=True).strip()
+    origin = "a custom"
+    if python.resolve().parent == Path("/usr/bin"):
+        origin = f"{platform.freedesktop_os_release()['ID'].capitalize()}'s"
+    return f"{other_build.describe(folder)} on {origin} {version}"
