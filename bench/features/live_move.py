@@ -13,6 +13,7 @@ import time
 from bisect import bisect_right
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Event, Thread
@@ -22,7 +23,7 @@ from kvnode import put
 from kvnode.client.client import Client
 from kvnode.live_move.directory import MoveDirectory, Progress
 from tests.support.moves.guide import FOLDER, Machine
-from tests.support.moves.installation import RELEASES, USER, running_etcd
+from tests.support.moves.installation import RELEASES, USER, Installation, running_etcd
 from tests.support.moves.witness import Witness
 
 VALUE_BYTES = 800  # a million keys then take 1 GB in etcd
@@ -44,13 +45,20 @@ FAULTS = (
 )
 
 
-def fill(client: Client, keys: int) -> None:
-    def send(first: int) -> None:
+def fill(site: Installation, keys: int) -> None:
+    """Writes through all members in rounds, so that none of them falls behind.
+
+    An etcd that had fallen 500 of these entries behind took more than six minutes to catch up.
+    """
+
+    def send(client: Client, first: int) -> None:
         numbers = range(first, min(first + TXN_PUTS, keys))
         client.txn(then=[put(f"fill/{n:09}", random.randbytes(VALUE_BYTES)) for n in numbers])
 
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(send, range(0, keys, TXN_PUTS)))
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        clients = [stack.enter_context(site.client(name)) for name in site.names]
+        for first in range(0, keys, len(clients) * TXN_PUTS):
+            list(pool.map(send, clients, range(first, keys, TXN_PUTS)))
 
 
 class MemorySampler:
@@ -124,10 +132,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     with (
         TemporaryDirectory() as folder,
         running_etcd(Path(folder), args.etcd, settings=settings) as (site, operator),
-        site.client() as client,
+        site.client("n1") as client,
         MemorySampler(operator.machines) as memory,
     ):
-        fill(client, args.keys)
+        fill(site, args.keys)
         operator.rehearse()
         snapshot = operator.machines[0].path(f"{FOLDER}/etcd.db")
         row("etcd's database, MB", snapshot.stat().st_size // 10**6)

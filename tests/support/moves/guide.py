@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -23,6 +22,7 @@ FOLDER = "/var/lib/kvnode-move"
 THIS_KVNODE = {"/opt/kvnode/bin": str(Path(sys.executable).parent)}
 STAND_INS = Path(__file__).parent
 """The folder with `systemctl`."""
+MIGRATOR_STATUS = "systemctl status --full --lines=25 kvnode-migrator || true"
 SECONDS_MAX = 300
 
 
@@ -76,9 +76,20 @@ class Operator:
     def _copy(self, name: str) -> None:
         original, *copies = (machine.path(f"{FOLDER}/{name}") for machine in self.machines)
         for copy in copies:
-            shutil.copy(original, copy)
+            copy.hardlink_to(original)
 
     # --- the way in
+
+    def _wait_until_migrators_say(self, text: str) -> None:
+        """Raises AssertionError, with its output, as soon as one of them has failed."""
+
+        def have_said() -> bool:
+            outputs = self.on_each(MIGRATOR_STATUS)
+            for output in outputs:
+                assert "(Result: " not in output, f"a migrator has failed:\n{output}"
+            return all(text in output for output in outputs)
+
+        wait_until(have_said, f"all migrators say {text!r}", SECONDS_MAX, pause=0.5)
 
     def rehearse(self) -> None:
         """Takes steps 1 to 4. Returns when each migrator has compared its data with etcd's."""
@@ -89,17 +100,17 @@ class Operator:
         self.on_one(save)
         self._copy("etcd.db")
         self.on_each(start)
-        for machine in self.machines:
-            machine.wait_for(SHELL + WAY_IN["4. Rehearse"][0], "were equal")
+        self._wait_until_migrators_say("Compared at")
+        for report in self.on_each(*WAY_IN["4. Rehearse"]):
+            assert "were equal" in report, report
 
     def finish(self) -> None:
-        """Returns at the decision, before kvnode serves."""
+        """Returns when each migrator has started kvnode, which may not serve yet."""
         assert "Go" in self.on_one(WAY_IN["5. Finish"][0])
+        self._wait_until_migrators_say("This machine has moved")
 
     def clean_up(self) -> None:
         self.machines[0].wait_for(SHELL + WAY_IN["5. Finish"][1], "")
-        for machine in self.machines:
-            machine.wait_for(SHELL + WAY_IN["4. Rehearse"][0], "this machine has moved")
         self.on_each(*WAY_IN["6. Clean up"])
 
     # --- the way back

@@ -53,9 +53,9 @@ class Installation:
             f"--key={app.key}",
         ]
 
-    def client(self) -> Client:
-        """Returns a client whose certificate names the user `app`."""
-        return Client(self.endpoints, timeout=120, credentials=self.credentials)
+    def client(self, name: str) -> Client:
+        """Returns a client of one member, whose certificate names the user `app`."""
+        return Client(self.urls[name], timeout=120, credentials=self.credentials)
 
     def settings(self, name: str) -> dict[str, str]:
         """Returns a member's flags, except for its directory."""
