@@ -100,6 +100,7 @@ from kvnode._core.shared.codes cimport (
     CODE_OUTCOME_UNKNOWN,
     CODE_PERMISSION_DENIED,
     KIND_LEASE_GRANT,
+    KIND_LEASE_PURGE,
     NEED_USER,
     USER_NODE,
 )
@@ -275,7 +276,7 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
         if out != NULL:
             open_at = res_open(out, at, request.kind)
         outcome_at = machine.outcome.n
-        if machine.responding and is_audited(request.kind):
+        if machine.responding and (is_audited(request.kind) or request.kind == KIND_LEASE_PURGE):
             code = execute_audited(machine, group, &request, user, internal, out)
         else:
             code = exec_request(executor, &request, user, internal, out, &machine.outcome)
@@ -644,7 +645,7 @@ cdef class Machine:
         Without `respond` no results are encoded, which suits replaying the log at start-up.
         `members` is the member table after these entries, and is stored with them.
         `migrations` lists those of state/migrations by the index of their configuration change.
-        With `respond`, `audited` then lists the compactions and the changes of users and roles:
+        With `respond`, `audited` then lists compactions, purges, and changes of users and roles:
         (index, kind, body, user, the user's name, the connection's author).
         Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
         MemoryError or NewerFormatError the machine is dead.

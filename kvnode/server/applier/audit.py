@@ -1,4 +1,4 @@
-"""Logs who changed users, roles and members, and who compacted.
+"""Logs who changed users, roles and members, who compacted, and who purged leases.
 
 The authors are in the Raft log, so every member writes these lines when it applies the change. A
 member that replays its log after a crash writes some again, with the same `index`.
@@ -10,7 +10,9 @@ Invariant: only the fields in _LINES are logged, so a line never has a password 
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
+from itertools import groupby, starmap
 from typing import NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
@@ -39,6 +41,9 @@ class _LineFormat(NamedTuple):
 _KEY_RANGE = {"key": "key", "range_end": "range-end"}
 _LINES: dict[int, _LineFormat] = {
     Kind.COMPACT: _LineFormat("compacted the history", protos.CompactionRequest, {}),
+    Kind.LEASE_PURGE: _LineFormat(
+        "purged leases", protos.LeasePurgeRequest, {"user": "user-name", "address": "address"}
+    ),
     Kind.AUTH_ENABLE: _LineFormat("enabled authentication", protos.AuthEnableRequest, {}),
     Kind.AUTH_DISABLE: _LineFormat("disabled authentication", protos.AuthDisableRequest, {}),
     Kind.USER_ADD: _LineFormat("added a user", protos.AuthUserAddRequest, {"name": "user-name"}),
@@ -77,8 +82,18 @@ _LINES: dict[int, _LineFormat] = {
 Fields = dict[str, object]
 
 
-def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, origin: bytes) -> None:
-    """Logs one of `Machine.audited`. `origin` is the author of the client's connection."""
+def log_requests(audited: Iterable[tuple[int, int, bytes, int, bytes, bytes]]) -> None:
+    """Logs `Machine.audited`. Equal lines, such as those of a purge, become one with a count."""
+    for (kind, fields), equal in groupby(starmap(_describe, audited)):
+        count = len(list(equal))
+        counted = {"count": count} if count > 1 or kind == Kind.LEASE_PURGE else {}
+        log.info(_LINES[kind].message, extra={"fields": counted | fields})
+
+
+def _describe(
+    index: int, kind: int, body: bytes, user: int, name: bytes, origin: bytes
+) -> tuple[int, Fields]:
+    """Returns the kind and the fields of a line. `origin` is the author of the client's connection."""
     line = _LINES[kind]
     fields: Fields = {}
     with suppress(DecodeError):  # a line must never stop the applier
@@ -86,6 +101,8 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
         fields |= _texts(request, line.labels)
         if kind == Kind.COMPACT:
             fields["revision"] = request.integer("revision")
+        elif kind == Kind.LEASE_PURGE:
+            fields["with-keys"] = bool(request.integer("with_keys"))
         elif kind == Kind.ROLE_GRANT_PERMISSION:
             fields |= _permission_fields(request)
     if user == USER_NODE:
@@ -94,7 +111,7 @@ def log_request(index: int, kind: int, body: bytes, user: int, name: bytes, orig
         fields |= _author_fields(USER + name if name else origin)
     if name and origin:
         fields["via"] = log_text(origin[1:])
-    log.info(line.message, extra={"fields": fields | {"index": index}})
+    return kind, fields | {"index": index}
 
 
 def log_members(index: int, old: MemberTable, new: MemberTable, context: bytes) -> None:

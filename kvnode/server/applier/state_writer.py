@@ -98,8 +98,8 @@ class StateWriter:
         self.members = members or self.members
         self.freeing_debt.charge(self.machine.written_bytes)
         if respond:
-            for request in self.machine.audited:
-                audit.log_request(*request)
+            if self.machine.audited:
+                audit.log_requests(self.machine.audited)
             for index, old, new, context in changes:
                 audit.log_members(index, old, new, context)
         return results, members is not None

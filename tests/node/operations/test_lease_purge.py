@@ -92,4 +92,5 @@ def test_owners_survive_and_are_purged(tmp_path: Path) -> None:
         )
         assert (rest["revoked"], rest["had_keys"]) == (5, 2)
         assert owners(node) == {}
+        node.wait_line("purged leases")
     node.fsck()
