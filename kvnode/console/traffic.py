@@ -27,6 +27,7 @@ _BACKUP_AGE = "kvnode_backup_age_seconds"
 _QUOTA = "etcd_server_quota_backend_bytes"
 _VERSION = "kvnode_version"
 _TIMED_TYPES = "Range", "ReadonlyTxn", "Put", "DeleteRange", "Txn"
+_READ_ONLY_TXNS = {"type": "ReadonlyTxn", "success": "true", "le": "+Inf"}
 _READS = "Range", "RangeStream"
 _WRITES = {kind.request.rpc.rpartition("/")[2] for kind in Kind if kind.request.writes}
 _RATES = "reads", "writes", "errors"
@@ -60,6 +61,8 @@ def parse_metrics(page: str, read_at: float) -> MemberMetrics:
                 metrics.kvnode_version = labels["version"]
             elif name == _LATENCY and labels.get("type") in _TIMED_TYPES:
                 metrics.buckets[float(labels["le"])] += int(value)
+                if labels == _READ_ONLY_TXNS:
+                    metrics.requests["read-only"] = int(value)
             elif name in _HANDLED:
                 metrics.requests[_series_of(labels)] += int(value)
     return metrics
@@ -130,8 +133,11 @@ def _figures(pairs: list[tuple[MemberMetrics, MemberMetrics]]) -> Json:
     for old, new in pairs:
         # Each member has its own interval, because one that is down delays the end of a scrape.
         seconds = new.read_at - old.read_at
+        added = new.requests - old.requests
+        read_only = min(added["read-only"], added["writes"])  # their method is Txn too
+        added.update(reads=read_only, writes=-read_only)
         for name in _RATES:
-            figures[name] += (new.requests[name] - old.requests[name]) / seconds
+            figures[name] += added[name] / seconds
         buckets.update(new.buckets)
         buckets.subtract(old.buckets)
     for name, part in _PERCENTILES.items():

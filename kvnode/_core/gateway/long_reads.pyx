@@ -66,7 +66,7 @@ from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
-from kvnode._core.shared.request_meters cimport meter_long_range, meter_response
+from kvnode._core.shared.request_meters cimport READ_ONLY_TXN, meter_long_range, meter_response
 from kvnode._core.shared.work cimport SLICE_WORK, count_work, work_done
 
 from kvnode._core.shared.refusals import report_limit
@@ -571,7 +571,7 @@ cdef class LongReads:
         else:
             writer.refuse(&read.ref, code)
         if read.is_txn:
-            meter_response(KIND_TXN, failed=code != CODE_OK, ns=now - read.queued_ns, times=1)
+            meter_response(READ_ONLY_TXN, failed=code != CODE_OK, ns=now - read.queued_ns, times=1)
         elif read.mode != LONG_WHOLE:
             meter_long_range(code, now - read.started_ns)
         return self.drop(read)

@@ -28,7 +28,12 @@ from kvnode._core.mvcc.range_reader cimport reader_serve
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, needs_sorting, range_free, range_init
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
-from kvnode._core.shared.request_meters cimport meter_range, meter_ranges, meter_response
+from kvnode._core.shared.request_meters cimport (
+    READ_ONLY_TXN,
+    meter_range,
+    meter_ranges,
+    meter_response,
+)
 from kvnode._core.shared.work cimport DECODED_PER_WORK, QUEUE_WORK, count_work, work_done
 
 cdef enum:
@@ -197,7 +202,7 @@ cdef class ReadQueue:
             self.note_end(&item, kv_slice(reads.bodies.p + item.at, item.n), code, size=0)
             self.writers.of(&item.ref).refuse(&item.ref, code)
             meter_response(
-                KIND_TXN if item.flags & READ_TXN else KIND_RANGE,
+                <int> READ_ONLY_TXN if item.flags & READ_TXN else <int> KIND_RANGE,
                 failed=True,
                 ns=meter_now_ns() - reads.since_ns,
                 times=1,
@@ -286,7 +291,7 @@ cdef class ReadQueue:
         if code == CODE_OK:
             return self.longs.start_txn(self.start_of(item, body), reader)
         self.note_end(item, body, code, size=0)
-        meter_response(KIND_TXN, failed=True, ns=meter_now_ns() - self.queued_ns, times=1)
+        meter_response(READ_ONLY_TXN, failed=True, ns=meter_now_ns() - self.queued_ns, times=1)
         return self.writers.of(&item.ref).refuse(&item.ref, code)
 
     cdef int serve_short(

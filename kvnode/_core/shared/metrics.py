@@ -365,7 +365,11 @@ REQUEST_TIME = Histogram(
     "etcd_server_request_duration_seconds",
     "Time from a request's proposal or read index request to its response.",
     doubling(0.001, 14),
-    labels=[{"type": op, "success": success} for op in OPERATIONS for success in _SUCCESS],
+    labels=[
+        {"type": op, "success": success}
+        for op in (*OPERATIONS, "ReadonlyTxn")
+        for success in _SUCCESS
+    ],
 )
 HASH_TIME = Histogram(
     "etcd_mvcc_hash_duration_seconds", "Time to compute Hash.", doubling(0.01, 15)

@@ -2,6 +2,9 @@
 
 from libc.stdint cimport uint64_t
 
+cdef enum:
+    READ_ONLY_TXN = 127  # for meter_response; no KIND_* has this number
+
 # Counts an executed request. meter_applied publishes the count.
 cdef void meter_request(int kind, int code) noexcept nogil
 # Discards the unpublished requests, because their transaction was aborted and will be retried.

@@ -61,6 +61,8 @@ def _find_series():
             request_series[kind][failed] = NO_SERIES
             if op in metrics.OPERATIONS:
                 request_series[kind][failed] = REQUEST_TIME.series(type=op, success=success)
+        read_only = REQUEST_TIME.series(type="ReadonlyTxn", success=success)
+        request_series[<int> READ_ONLY_TXN][failed] = read_only
 
 
 _find_series()

@@ -84,3 +84,12 @@ def test_refused_requests_are_errors() -> None:
         + handled("RangeStream", 10)
     )
     assert parse_metrics(page, 0).requests == {"errors": 45, "reads": 10, "other": 7}
+
+
+def test_a_transaction_without_writes_is_a_read() -> None:
+    labels = 'le="+Inf",success="true",type="ReadonlyTxn"'
+    page = handled("Txn", 10) + f"etcd_server_request_duration_seconds_bucket{{{labels}}} 7\n"
+    traffic = TrafficCharts()
+    traffic.add(0, 0, {1: parse_metrics("", 0)})
+    traffic.add(1, 1, {1: parse_metrics(page, 1)})
+    assert (traffic.points[1]["reads"], traffic.points[1]["writes"]) == (7, 3)
