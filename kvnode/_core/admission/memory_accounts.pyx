@@ -419,6 +419,13 @@ cdef class AccountHolder:
         """The author of its writes (base/connections/authors). It is empty if unknown."""
         return author_of_account(self.account) if self.account else b""
 
+    @property
+    def remote(self) -> str:
+        """Its client's address and port, for the log. It is empty if unknown."""
+        if self.account == NULL or self.account.address.empty():
+            return ""
+        return self.account.address.data()[: self.account.address.size()].decode()
+
     def set_author(self, bytes author not None) -> None:
         cdef const uint8_t *p = author
         if self.account != NULL:

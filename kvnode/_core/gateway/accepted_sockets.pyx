@@ -18,8 +18,7 @@ Invariants:
 from kvnode._core.codec.native cimport CREDIT_BYTES, HELLO_MS, PIECE_BYTES
 from kvnode._core.shared.meters cimport meter_now_ns
 
-from kvnode._core.shared import metrics
-from kvnode._core.shared.connection_errors import log
+from kvnode._core.shared.refusals import report_ended_client
 from kvnode.base.limits import NATIVE_CONNECTION_BYTES
 
 cdef extern from *:
@@ -98,12 +97,11 @@ cdef class AcceptedSocket:
             if kv_tcp_written(self.fd) > self.table.handshake_bytes:
                 silent.remove(self)
         if held > UNDELIVERED_MAX or (self.read > PIECE_BYTES and self in silent):
-            metrics.CLIENTS_ENDED.add()
             if self in silent:
                 what = "too much before its HELLO was accepted"
             else:
                 what = "more than its credit"
-            log.warning("a native client was disconnected: it sent %s", what)
+            report_ended_client("it sent " + what, self.holder.remote)
             self.end()
         return 0
 
@@ -175,10 +173,8 @@ cdef class AcceptedSockets:
         cdef AcceptedSocket sock
         for sock in list(self.open.values()):
             if sock.read - sock.delivered > size and not sock.ended:
-                metrics.CLIENTS_ENDED.add()
-                log.warning(
-                    "a native client was disconnected, because clients have exceeded "
-                    "--max-all-clients-bytes"
+                report_ended_client(
+                    "clients have exceeded --max-all-clients-bytes", sock.holder.remote
                 )
                 sock.end()
 

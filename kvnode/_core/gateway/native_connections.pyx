@@ -103,10 +103,6 @@ cdef int count_handled(uint8_t kind, int code) except -1:
     return 0
 
 
-cdef str remote_of(ClientConnection *conn):
-    return conn.account.address.data()[: conn.account.address.size()].decode()
-
-
 cdef void free_data(void *data, void *hint) noexcept nogil:
     cdef QueuedMessage *sent = <QueuedMessage *> hint
     kv_count(sent.queued, -sent.n)
@@ -458,6 +454,7 @@ cdef class NativeConnections(ResponseWriter):
             holder = self.holder_of[number]
             holder.set_author(author_of(peer))
             holder.set_peer(peer)
+            (<AcceptedSocket> self.socket_of[number]).holder.set_peer(peer)
             holder.set_name(name)
             holder.count_as_client(peer, is_connection=True)
             holder.count_read()
@@ -496,7 +493,7 @@ cdef class NativeConnections(ResponseWriter):
         self.accounts.load.count_error(&conn.account.client, conn.user)
         count_handled(NO_KIND, code)
         self.reports.report(conn.account, conn.user, NO_KIND, kv_slice(NULL, 0), code)
-        remote = remote_of(conn)
+        remote = self.remote(conn.number)
         # A closed connection's last messages carry a descriptor that may have a new owner. So a
         # fault counts only if the ROUTER still knows the sender.
         if self.drop_with_error(conn, code, text):
@@ -533,12 +530,12 @@ cdef class NativeConnections(ResponseWriter):
         if queued_bytes(conn) > STREAMS_BYTES and not socket.ended:
             socket.end()  # no account is left to charge for these bytes
             if socket.fd >= 0:
-                refusals.report_ended_client(refusals.NOT_READING, remote_of(conn))
+                refusals.report_ended_client(refusals.NOT_READING, holder.remote)
         holder.close()
 
     cdef int disconnect_for(self, ClientConnection *conn, str reason) except -1:
         """Disconnects a client at a limit, and reports that."""
-        refusals.report_ended_client(reason, remote_of(conn))
+        refusals.report_ended_client(reason, self.remote(conn.number))
         self.disconnect(conn)
         return 0
 
@@ -562,6 +559,10 @@ cdef class NativeConnections(ResponseWriter):
             return False
         self.holder_of[number].add(n)
         return not self.accounts.over_limit(conn.account)
+
+    def remote(self, uint32_t number) -> str:
+        """Returns the address of an open connection for the log, or "" before its HELLO."""
+        return self.holder_of[number].remote
 
     def descriptor(self, uint32_t number, uint32_t generation) -> int:
         """Returns the client's TCP socket, or -1 if it is gone. Use it at once."""

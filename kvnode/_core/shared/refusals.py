@@ -39,8 +39,8 @@ def report_refused_call(reason: str) -> None:
     log.warning("a call was refused, because " + reason)
 
 
-def report_ended_client(reason: str, remote: str = "") -> None:
-    """`remote` is the client's address, if it is known."""
+def report_ended_client(reason: str, remote: str) -> None:
+    """`remote` is the client's address. It is empty if unknown."""
     metrics.CLIENTS_ENDED.add()
     fields = {"remote": remote} if remote else {}
     log.warning("a client was disconnected, because " + reason, extra={"fields": fields})

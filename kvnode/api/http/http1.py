@@ -83,6 +83,7 @@ class Http1Connection(asyncio.Protocol):
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = AccountHolder(site.accounts, transport.abort, cost)
         self.holder.set_author(author_of(self.peer, common_name(certificate)))
+        self.holder.set_peer(self.peer)
         self.holder.count_as_client(self.peer, is_connection=True)
         self.buffered_bytes = 0
         """The bytes that have arrived since the application last took any."""

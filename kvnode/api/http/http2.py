@@ -96,6 +96,7 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     holder = exchange.holder
     scope["holder"] = holder
     holder.set_author(call.author)
+    holder.set_peer(call.peer)
     holder.count_as_client(call.peer, is_connection=False)
     holder.add(request_cost(call.target, call.headers))
     try:

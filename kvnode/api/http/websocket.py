@@ -114,7 +114,7 @@ class WebSocket(asyncio.Protocol):
         self._charge()
         self.holder.accounts.maybe_measure()
         if self.holder.over_limit:
-            refusals.report_ended_client(refusals.NO_MEMORY)
+            refusals.report_ended_client(refusals.NO_MEMORY, self.holder.remote)
             self.transport.abort()
 
     def pause_writing(self) -> None:
@@ -162,7 +162,7 @@ class WebSocket(asyncio.Protocol):
         keeps_up = unsent < unsent_before or (is_open and not unsent)
         self.silent_intervals = 0 if keeps_up else self.silent_intervals + 1
         if self.silent_intervals > (STALL_INTERVALS if is_open else 1):
-            refusals.report_ended_client(refusals.NOT_READING)
+            refusals.report_ended_client(refusals.NOT_READING, self.holder.remote)
             self.transport.abort()
             return
         if is_open:
@@ -189,7 +189,9 @@ class WebSocket(asyncio.Protocol):
             self.parser_bytes += len(data)
             self.protocol.receive_data(data)
             if isinstance(self.protocol.parser_exc, PayloadTooBig):
-                refusals.report_ended_client("a message in its WebSocket is too large")
+                refusals.report_ended_client(
+                    "a message in its WebSocket is too large", self.holder.remote
+                )
             try:
                 for frame in self.protocol.events_received():
                     assert isinstance(frame, Frame)

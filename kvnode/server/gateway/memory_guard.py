@@ -221,5 +221,6 @@ class MemoryGuard:
                     "a client that held %d KiB was disconnected, because clients have "
                     "reached --max-all-clients-bytes",
                     holder.size // KIB,
+                    extra={"fields": {"remote": holder.remote or "unknown"}},
                 )
                 holder.evict()

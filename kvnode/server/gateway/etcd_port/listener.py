@@ -113,7 +113,9 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
         self.holder = AccountHolder(listener.http2.accounts, self.abort, cost)
         with suppress(OSError):
-            self.holder.count_as_client(sock.getpeername(), is_connection=True)
+            peer = sock.getpeername()
+            self.holder.set_peer(peer)
+            self.holder.count_as_client(peer, is_connection=True)
         self.timer: asyncio.TimerHandle | None = None
         listener.sniffers.add(self)
 
@@ -141,7 +143,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             await handshake.run(self.sock, self.listener.handshake_threads, self._check_memory)
             certificates.check_allowed(handshake)
         except TimeoutError:
-            report_ended_client("its TLS handshake took too long")
+            report_ended_client("its TLS handshake took too long", self.holder.remote)
             raise
         except transport.TlsError as error:
             if isinstance(error, transport.CertificateError):
@@ -159,7 +161,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         is_reserved = self.sock in self.listener.reserve.accepted_at
         if self.holder.accounts.exhausted and not is_reserved:  # a message can take 128 KiB
             report_ended_client(
-                "there is no memory for its handshake: raise --max-all-clients-bytes"
+                "there is no memory for its handshake: raise --max-all-clients-bytes",
+                self.holder.remote,
             )
             raise ConnectionAbortedError
 
@@ -171,7 +174,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, self._on_silence)
 
     def _on_silence(self) -> None:
-        report_ended_client("it sent no request after it had connected")
+        report_ended_client("it sent no request after it had connected", self.holder.remote)
         self.abort()
 
     def get_buffer(self, sizehint: int) -> memoryview:

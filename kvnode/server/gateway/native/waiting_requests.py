@@ -41,7 +41,8 @@ class WaitingRequests:
         size = WAITING_BYTES + 2 * body_bytes
         self.open.setdefault(client, {})[request] = size, cancel
         if not self.conns.add_charge(*client, size):
-            report_ended_client(NO_MEMORY)
+            number, _ = client
+            report_ended_client(NO_MEMORY, self.conns.remote(number))
             self.conns.reject(*client, Code.TOO_MANY_REQUESTS, b"too many requests at once")
 
     def remove(self, client: ConnectionKey, request: Hashable) -> None:
