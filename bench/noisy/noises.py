@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import NamedTuple
 
 from kvnode import Client, Watch, put, version
@@ -36,6 +37,12 @@ class Connections:
     stranger: Client
     connect: Callable[[], Client]
     watches: deque[Watch] = field(default_factory=deque)
+
+    @cached_property
+    def catalog_revision(self) -> int:
+        """Writes the catalog again, because its first revision may be compacted."""
+        catalog = {key: value for key, value in KEYS.items() if key.startswith(CATALOG)}
+        return self.client.publish(catalog).revision
 
 
 def list_catalog(own: Connections) -> None:
@@ -89,6 +96,12 @@ def use_ended_lease(own: Connections) -> None:
         own.client.put(PREFIX + "jobs/nightly", "mine", lease=1)
 
 
+def replay_catalog(own: Connections) -> None:
+    """It lists nothing, but each new watch starts at the same old revision."""
+    with own.client.watch(CATALOG, prefix=True, start_revision=own.catalog_revision) as watch:
+        next(iter(watch))
+
+
 class Noise(NamedTuple):
     """A step, and how often a second the noisy client takes it while nothing slows it."""
 
@@ -98,6 +111,7 @@ class Noise(NamedTuple):
 
 NOISES = {
     "large-lists": Noise(list_catalog, 8),
+    "replays": Noise(replay_catalog, 5),
     "hot-key": Noise(read_hot_key, 100),
     "leaked-watches": Noise(leak_watch, 50),
     "leaked-leases": Noise(leak_lease, 50),

@@ -1,7 +1,7 @@
 """The load of a cluster: merges the reports of its gateways, and ranks the rows.
 
-Callers: `kvnode top` and the console. docs/reference/top.md explains the
-columns. The node has escaped all texts, so they are safe to print.
+Callers: `kvnode top` and the console. docs/reference/top.md explains the columns.
+The node has escaped all texts, so they are safe to print.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ MODEST = {
     "waiting": 10,
 }
 """A value of each column that is no load to speak of. It makes the columns comparable."""
+_NO_OWNER = "(others)"
 _PERIOD_MS_MIN = 1000  # a gateway that has just started must not turn one request into a flood
 _CLIENT_RATES = ("reads", "writes", "errors", "bytes_in", "bytes_out", "work")
 _CLIENT_COUNTS = ("connections", "watches", "watch_lag", "leases", "waiting")
@@ -137,6 +138,13 @@ def grouped(clients: Iterable[ClientLoad], by: str) -> list[ClientLoad]:
     """Returns one ranked row for each "user" or for each "address"."""
     blanks: dict[str, Any] = {name: "" for name in ("user", "address", "name") if name != by}
     return ranked(_merged(replace(client, **blanks) for client in clients))
+
+
+def lease_notes(clients: Iterable[ClientLoad]) -> list[str]:
+    """Explains the leases in the row of all other users, if it has any."""
+    if any(client.leases and client.user == _NO_OWNER for client in clients):
+        return ["Leases from etcd, or from before `kvnode upgrade finish`, count under (others)."]
+    return []
 
 
 def fetch_load(client: Client, depth: int = 2) -> ClusterLoad:

@@ -8,7 +8,16 @@ from typing import Literal
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.client.client import Client
-from kvnode.client.load import MODEST, ClientLoad, ClusterLoad, KeyLoad, fetch_load, grouped, ranked
+from kvnode.client.load import (
+    MODEST,
+    ClientLoad,
+    ClusterLoad,
+    KeyLoad,
+    fetch_load,
+    grouped,
+    lease_notes,
+    ranked,
+)
 from kvnode.console.access import Json
 
 ROWS_MAX = 100
@@ -39,6 +48,7 @@ class ClientRoutes:
             "supported": True,
             "rows": [asdict(row) | {"bytes": row.bytes} for row in rows[:ROWS_MAX]],
             "unlisted": len(rows[ROWS_MAX:]),
+            "notes": lease_notes(load.clients),
             "limits": load.limits,
             "members": load.members,
         }

@@ -12,12 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from kvnode import AsyncClient, Client
+from kvnode import AsyncClient, Client, version
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.wire import protos
 from kvnode.base.wire.protocol import Opcode
+from kvnode.client.credentials import Credentials
 from kvnode.client.load import ClusterLoad, decode_load, fetch_load
+from kvnode.console.traffic import maybe_fetch_metrics
 from tests.support.clients.binding import Binding, get, put, watch
 from tests.support.clients.commands import KVNODE
 from tests.support.clients.users import FLAGS, Server
@@ -154,3 +156,12 @@ def test_wrong_passwords_for_root_are_slowed_and_root_is_not(node: Node) -> None
             assert {binding.answer(number).code for number in range(30)} == {Code.AUTH_FAILED}
             worst = max(fetch_load(root).clients, key=lambda row: row.errors)
             assert (worst.user, worst.address, worst.name) == ("", HOST, "guesser")
+
+
+def test_a_healthy_reader_causes_neither_errors_nor_writes(node: Node) -> None:
+    with Client(grpc_url(node), 60) as client, client.watch("k"):
+        client.txn(version("k") == 0)
+        assert not any(row.errors or row.writes for row in fetch_load(client).clients)
+    metrics = maybe_fetch_metrics(grpc_url(node), Credentials(), 60)
+    assert metrics is not None
+    assert metrics.requests["read-only"] == 1

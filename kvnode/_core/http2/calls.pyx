@@ -59,6 +59,9 @@ cdef class CallTransport:
     cdef int report_message(self, CallHandle call, kv_slice body, int code) except -1:
         return 0
 
+    def count_replay(self, CallHandle call, uint64_t size, uint64_t work) -> None:
+        """Charges the history that a new watch reads to its client's rate limit, like a list."""
+
     cdef void charge(self, CallHandle call, int64_t n) noexcept:
         pass
 

@@ -17,7 +17,7 @@ Invariants:
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
   5. A message that admission refuses is parked first, because this member's database may lag behind
      what the client has seen elsewhere. It is refused only if it fails again after a read index.
-  6. Before that, a rate limit may hold a message back. The stream's later messages wait behind it.
+  6. Before that, a rate limit may hold a message back. The stream's later messages then wait too.
 """
 
 import zlib
@@ -58,14 +58,14 @@ from kvnode._core.http2.stream_state cimport (
     write_prefix,
 )
 from kvnode._core.load.load_meter cimport name_client
-from kvnode._core.shared.codes cimport CODE_OK, CODE_RATE_LIMITED, NEED_NOTHING
+from kvnode._core.shared.codes cimport CODE_OK, CODE_RATE_LIMITED, KIND_RANGE, NEED_NOTHING
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
 from kvnode._core.load.load_meter import kind_of_rpc
 from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_limit, report_refused_call
-from kvnode.base.codes import NEEDS, Need
+from kvnode.base.codes import GO_RETRY_TEXT, NEEDS, Need
 
 cdef enum:
     HIGH_BYTES = 524288
@@ -554,7 +554,11 @@ cdef class Streams(CallTransport):
             is_wanted=partial(self.is_alive, stream.call),
             must_fit=stream.has_started,  # a refusal would end its open watches
         ):
-            self.refuse_with_code(stream, CODE_RATE_LIMITED)
+            status, text = status_of(CODE_RATE_LIMITED)
+            may_write = is_unary(stream.route) and stream.route.kind != KIND_RANGE
+            if may_write and b"grpc-go/" in <bytes> client.name:
+                text = GO_RETRY_TEXT
+            self.refuse(stream, status, text)
         return False
 
     cdef int hold_message(self, Stream *stream, bytes message) except -1:
@@ -694,6 +698,14 @@ cdef class Streams(CallTransport):
         if stream == NULL:
             return 0
         return self.reports.report(stream.account, stream.user, stream.route.kind, body, code)
+
+    def count_replay(self, CallHandle call, uint64_t size, uint64_t work) -> None:
+        cdef Stream *stream = self.find(call)
+        if stream != NULL:
+            client = &stream.account.client
+            self.accounts.load.add_work(client, stream.user, work)
+            if client.limit != NULL:
+                (<object> client.limit).charge(size=size)
 
     cdef void charge(self, CallHandle call, int64_t n) noexcept:
         cdef Stream *stream = self.find(call)

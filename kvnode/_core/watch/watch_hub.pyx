@@ -89,6 +89,7 @@ from kvnode._core.watch.watch_structs cimport (
     W_PREV,
     W_PROGRESS,
     W_QUIET,
+    W_REPLAY,
     W_STAMPS,
     list_append,
     list_remove,
@@ -322,6 +323,10 @@ cdef class WatchHub:
             stream.with_progress += 1
             self.schedule(stream)
         self.place(watcher)
+        if watcher.state == AT_LAG and watcher.first >= self.compacted:
+            watcher.flags |= W_REPLAY
+            revisions = max(self.revision + 1 - watcher.first, 0)
+            self.calls.count_replay(stream.call, size=0, work=WORK_RECORD * revisions)
         return None
 
     cdef void kill(self, Watcher *watcher) noexcept:
@@ -378,6 +383,7 @@ cdef class WatchHub:
         list_append(&watcher.interest.watchers[watcher.state], watcher, IN_INTEREST)
         if watcher.state == AT_HEAD:
             watcher.stream.at_head += 1
+            watcher.flags &= <uint8_t> ~W_REPLAY
 
     cdef void leave(self, Watcher *watcher) noexcept:
         """Removes a watcher from all lists, which leaves it DEAD."""
@@ -760,6 +766,8 @@ cdef class WatchHub:
                 head_bytes if part == response.parts.back() else self.header.n,
                 part,
             )
+            if watcher.flags & W_REPLAY:
+                self.calls.count_replay(watcher.stream.call, size=part.n, work=0)
         watcher.flags &= <uint8_t> ~W_QUIET
         self.events_sent += response.events
         spent[0] += WORK_SEND * response.parts.size()

@@ -23,6 +23,7 @@ cdef enum:
     W_VARIANTS = 32  # the number of combinations of those five
     W_PROGRESS = 32
     W_QUIET = 64  # no event since the last tick, so the next tick sends progress
+    W_REPLAY = 128  # it has started in the past, and has not reached the head yet
 
     AT_HEAD = 0  # Watcher.state; the first two also index Interest.watchers
     AT_LAG = 1

@@ -6,7 +6,7 @@ the log with each write. The state machine prefers the request's user (`_core/tx
 
 from __future__ import annotations
 
-from kvnode.base.connections.source_address import SocketAddress, host_of
+from kvnode.base.connections.source_address import UNIX_HOST, SocketAddress, host_of
 from kvnode.base.limits import NAME_BYTES_MAX
 
 UNKNOWN = b"\0"
@@ -26,7 +26,7 @@ def author_of(peer: SocketAddress, common_name: str = "") -> bytes:
     if common_name:
         name = common_name.encode(errors="replace")[:NAME_BYTES_MAX]
         return CERTIFICATE + name.decode(errors="ignore").encode()  # ends with a whole letter
-    return b"" if peer is None else ADDRESS + (host_of(peer) or "unix socket").encode()
+    return b"" if peer is None else ADDRESS + (host_of(peer) or UNIX_HOST).encode()
 
 
 def grantor_of(author: bytes, peer: SocketAddress) -> bytes:

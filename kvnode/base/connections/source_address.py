@@ -7,6 +7,8 @@ from typing import Any
 
 SocketAddress = tuple[Any, ...] | str | bytes | None
 """What `accept` or `getpeername` has returned, or None if the connection is gone."""
+UNIX_HOST = "unix socket"
+"""Stands for the address of all clients on Unix sockets."""
 
 
 def host_of(address: SocketAddress) -> str:
@@ -21,7 +23,9 @@ def host_of(address: SocketAddress) -> str:
 
 
 def maybe_host(text: str) -> str | None:
-    """Returns an IP address as `host_of` spells it, or None if the text is not one."""
+    """Returns UNIX_HOST, or an IP address as `host_of` spells it. Other texts give None."""
+    if text == UNIX_HOST:
+        return text
     try:
         return host_of((str(ip_address(text)),))
     except ValueError:

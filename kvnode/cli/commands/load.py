@@ -22,7 +22,7 @@ from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.load_table import client_lines, key_lines, limit_line, problem_lines
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.client.client import Client
-from kvnode.client.load import ClusterLoad, decode_load, fetch_load, grouped, ranked
+from kvnode.client.load import ClusterLoad, decode_load, fetch_load, grouped, lease_notes, ranked
 
 REFRESH_SECONDS = 2.0
 ROWS_DEFAULT = 20
@@ -81,11 +81,12 @@ def _arranged(load: ClusterLoad, args: Args, rows: int | None) -> ClusterLoad:
 
 
 def _table(load: ClusterLoad, args: Args) -> list[str]:
+    notes = lease_notes(load.clients)
     load = _arranged(load, args, args.limit or ROWS_DEFAULT)
     if args.by in _KEY_VIEWS:
         return key_lines(load.prefixes if args.by == "prefix" else load.keys, args.by)
     texts = ["user", "address", "name"] if args.by == "client" else [args.by]
-    return client_lines(load.clients, texts)
+    return client_lines(load.clients, texts) + notes
 
 
 def _show_live(client: Client, load: ClusterLoad, args: Args) -> None:

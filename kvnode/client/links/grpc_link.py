@@ -182,8 +182,9 @@ class GrpcLink(Link):
     async def wants_fragments(self, timeout: float | None) -> bool:
         """False for etcd, which cuts fragments in quadratic time: minutes for 100,000 events."""
         if self._server_kind is _ServerKind.UNKNOWN:
+            now = protos.RevisionAtRequest.encode(now=True)
             try:
-                await self.call(Kind.REVISION_AT, b"", timeout)  # only kvnode has it
+                await self.call(Kind.REVISION_AT, now, timeout)  # only kvnode has it
                 self._server_kind = _ServerKind.KVNODE
             except RequestError as error:
                 is_etcd = error.code == Code.UNKNOWN_KIND

@@ -443,7 +443,7 @@ class NativeLink(Link):
             self._requests.retry_after_login(request)
             self._back_off(request.attempts)
             self.forget_token()
-        elif (code in AGAIN or try_others) and request.repeats:
+        elif code == Code.RATE_LIMITED or ((code in AGAIN or try_others) and request.repeats):
             self._requests.retry(request, code)
             self._last_error = STATUS[Code(code)][1]
             if len(self._addresses) > 1 and (try_others or code in TRY_ELSEWHERE):

@@ -35,7 +35,7 @@ export function Clients({ by = "client", sort, depth }) {
       ${load.members.map(({ name, problem }) => problem && html`
         <${Alert}><strong>The load on ${name} is missing:</strong> ${problem}<//>`)}
       ${load.limits.length > 0 && html`<${Limits} limits=${load.limits} />`}
-      <${Load} query=${query} rows=${load.rows} unlisted=${load.unlisted} />` : html`
+      <${Load} query=${query} ...${load} />` : html`
       <${Empty} icon="User" title="This store does not report its clients">
         That needs a version of kvnode after 0.1. etcd does not count by client.<//>`)}<//>`;
 }
@@ -56,7 +56,7 @@ const Limits = ({ limits }) => html`
         </tr>`)}<//>
   </section>`;
 
-function Load({ query, rows, unlisted }) {
+function Load({ query, rows, unlisted, notes }) {
   const { by, sort, depth = "2" } = query;
   if (!rows.length) {
     return html`<${Empty} icon="Timer" title="No load">
@@ -88,6 +88,7 @@ function Load({ query, rows, unlisted }) {
         </tr>`)}<//>
     </section>
     <p class="form-text">${unlisted > 0 && `And ${number(unlisted)} more. `}
+      ${!isSampled && notes.map((note) => `${note.replaceAll("`", "")} `)}
       To slow a client down, run <code>kvnode limit set address IP --rate 10</code>.</p>`;
 }
 

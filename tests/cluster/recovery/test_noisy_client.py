@@ -45,8 +45,6 @@ def test_the_guide(scenario: Scenario, kind: str, users: str) -> None:
 
         # The last round stays in the table for a few seconds.
         wait_until(is_named, "the noisy client comes first", pause=1)
-        if (kind, users) == ("failed-logins", "none"):
-            pytest.xfail("without users, any login may be a keep-alive's, so none waits in a queue")
         scenario.run(LIMIT.replace(EXAMPLE_ADDRESS, current.noisy.address), users)
         wait_until(current.is_solved, "only the noisy client is slowed", pause=0.1)
 

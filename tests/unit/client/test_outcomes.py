@@ -27,7 +27,7 @@ from kvnode.client.links.native_link import NativeLink
 from kvnode.client.operations.single_write import SingleWrite
 from kvnode.client.recipes.lock import AsyncLock
 from kvnode.client.recipes.transaction import AsyncTransaction, Conflict
-from kvnode.net.native import decode_header, encode_message
+from kvnode.net.native import RESPONSE, decode_header, encode_message
 from kvnode.proto.kvnodepb_pb2 import HelloOk
 
 
@@ -96,6 +96,20 @@ def test_a_sent_write_is_not_repeated_in_a_new_session(code: Code) -> None:
         await member.accept(session=8)
         assert isinstance(write.exception(), UncertainError)
         assert member.sent.count(Opcode.REQUESTS) == 1
+
+    play(case)
+
+
+def test_a_rate_limit_does_not_fail_a_request_that_is_unsafe_to_repeat() -> None:
+    async def case(member: Member) -> None:
+        change = asyncio.create_task(member.link.call(Kind.ROLE_ADD, b""))
+        await member.settle()
+        await member.accept(session=0)
+        refusal = RESPONSE.pack(1, 0, Code.RATE_LIMITED, 0, 0, 0)
+        member.on_message(encode_message(Opcode.RESPONSES, refusal, count=1))
+        await member.settle()
+        assert [request.attempts for request in member.link._requests.queue] == [1]
+        assert change.cancel()
 
     play(case)
 

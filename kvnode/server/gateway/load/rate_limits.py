@@ -23,7 +23,7 @@ from kvnode._core.shared import connection_errors
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode.api.node import Caller
 from kvnode.base import limits
-from kvnode.base.connections.source_address import host_of
+from kvnode.base.connections.source_address import UNIX_HOST, host_of
 from kvnode.base.text.log_text import log_text
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.turns import Hook, TurnScheduler
@@ -33,7 +33,8 @@ log = logging.getLogger("gateway")
 BURST_SECONDS = 0.1  # an idle client saves up the rate of this long
 CHECK_SECONDS = 0.1  # between two searches for requests that were given up
 PAUSE_SECONDS_MIN = 0.002
-LOGIN_PAUSE_SECONDS = 0.1
+LOGIN_PAUSE_SECONDS_MIN = 0.1  # meanwhile, the other members learn whose the new token is
+LOGIN_PAUSE_SECONDS_MAX = 0.5  # a keep-alive may wait for the login, and a lease may have only 2 s
 
 Label = tuple[bytes, bytes, bytes]
 """A client's user, address and name."""
@@ -55,6 +56,10 @@ class _Held(NamedTuple):
     size: int
     resume: Hook
     is_wanted: Callable[[], bool]
+
+
+def _address_of(caller: Caller) -> bytes:
+    return (host_of(caller.peer()) or UNIX_HOST).encode()
 
 
 def queue_bytes_max(config: Config) -> int:
@@ -80,7 +85,7 @@ class RateLimit:
     def renew(self, rate: int, seconds: float) -> None:
         """Allow `rate` requests per second, for that long. Earlier charges are forgotten."""
         self.rate = rate
-        self.used_until = self.loop.time()
+        self.used_until = self.last_login_at = self.loop.time()
         self.ends_at = self.loop.time() + seconds
         self._set_timer()
 
@@ -95,6 +100,13 @@ class RateLimit:
             return False
         self.charge(items, size)
         return True
+
+    def schedule_login(self) -> float:
+        """Return the seconds until a login is answered. Logins have the rate to themselves."""
+        now = self.loop.time()
+        due = max(self.last_login_at + 1 / self.rate, now + LOGIN_PAUSE_SECONDS_MIN)
+        self.last_login_at = min(due, now + LOGIN_PAUSE_SECONDS_MAX)
+        return self.last_login_at - now
 
     def hold(
         self,
@@ -207,7 +219,7 @@ class RateLimits:
 
         The limit of the user is left alone, because anybody can claim a name.
         """
-        address = host_of(caller.peer()).encode()
+        address = _address_of(caller)
         limit = self.limit_of(b"", address)
         items = limits.FAILED_LOGIN_REQUESTS
         if limit is None or limit.try_start(items, size=0):
@@ -217,7 +229,8 @@ class RateLimits:
 
     def pace_login(self, user: str, caller: Caller, respond: Hook) -> None:
         """Answer a limited client after a short pause. That slows a loop, but no keep-alive."""
-        if self.limit_of(user.encode(), host_of(caller.peer()).encode()) is None:
+        limit = self.limit_of(user.encode(), _address_of(caller))
+        if limit is None:
             respond()
             return
 
@@ -225,4 +238,4 @@ class RateLimits:
             respond()
             self.turns.soon()
 
-        self.turns.loop.call_later(LOGIN_PAUSE_SECONDS, respond_and_flush)
+        self.turns.loop.call_later(limit.schedule_login(), respond_and_flush)

@@ -61,6 +61,7 @@ class ClientCall:
     def __init__(self, member: OneMember, kind: Kind, host: str, name: str, user: int) -> None:
         self.messages: list[bytes] = []
         self.status: int | None = None
+        self.text = ""
         self.made = member.http2.open_local(
             kind.request.rpc,
             self.messages.append,
@@ -72,6 +73,7 @@ class ClientCall:
 
     def on_end(self, status: int, text: str) -> None:
         self.status = status
+        self.text = text
 
 
 class MeteredMember(OneMember):

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode.base.codes import Grpc, Kind
+from kvnode.base.codes import GO_RETRY_TEXT, Code, Grpc, Kind
 from kvnode.base.connections.authors import author_of
+from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.limits import KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
@@ -146,10 +147,59 @@ def test_only_failed_logins_wait_in_the_queue() -> None:
     for _ in range(3):
         member.limits.pace_failed_login(caller, failed)
         member.limits.pace_login("ann", caller, passed)
-    member.wait(0.2)
+    member.wait(0.6)
     assert (failed.call_count, passed.call_count) == (1, 3)
     member.wait(10)
     assert failed.call_count == 2
+
+
+def test_parallel_logins_share_the_rate_but_none_waits_long() -> None:
+    member = MeteredMember()
+    member.limits.set(ADDRESS, rate=10, seconds=60)
+    respond = Mock()
+    for _ in range(20):
+        member.limits.pace_login("ann", Mock(peer=lambda: (HOST, 1)), respond)
+    member.wait(0.45)
+    assert respond.call_count == 4
+    member.wait(0.1)
+    assert respond.call_count == 20
+
+
+def test_a_watch_pays_for_its_history_but_not_for_later_events() -> None:
+    member = limited()
+    large = pb.PutRequest(key=b"k", value=bytes(80 * KIB))
+    member.ask(Kind.PUT, large, host=OTHER_HOST)
+    member.wait()
+    replay = pb.WatchRequest(create_request={"key": b"k", "start_revision": 1})
+    stream = member.ask(Kind.WATCH, replay)
+    member.wait()
+    member.ask(Kind.PUT, large, host=OTHER_HOST)
+    after = member.ask(Kind.RANGE, GET)
+    member.wait(5.5)
+    assert (len(stream.messages), after.status) == (3, None)
+    member.wait(1)
+    assert after.status == 0
+
+
+def test_only_a_write_from_go_is_refused_with_the_text_that_go_retries() -> None:
+    member = limited(places=1)
+    *_, write = [member.ask(Kind.PUT, PUT) for _ in range(3)]
+    go_read = member.ask(Kind.RANGE, GET, name="grpc-go/1.80.0")
+    go_write = member.ask(Kind.PUT, PUT, name="shop grpc-go/1.80.0")
+    member.wait()
+    assert (write.status, write.text) == (go_read.status, go_read.text) == Code.RATE_LIMITED.status
+    assert (go_write.status, go_write.text) == (Grpc.UNAVAILABLE, GO_RETRY_TEXT.decode())
+
+
+def test_a_unix_socket_is_limited_under_the_address_that_is_shown() -> None:
+    member = MeteredMember()
+    pair = Pair(member.http2, peer="")
+    (row,) = member.report().clients
+    assert maybe_host(row.address) == row.address
+    member.limits.set(Target(address=row.address.encode()), rate=1, seconds=60)
+    pair.call(Kind.PUT.request.rpc, message(PUT.SerializeToString()))
+    member.limits.pace_failed_login(Mock(peer=lambda: ""), Mock())
+    assert member.report().limits[0].waiting == 1
 
 
 def test_the_number_of_limits_is_bounded() -> None:

@@ -10,11 +10,12 @@ import pytest
 from kvnode.api.handlers.load import limit_problem
 from kvnode.base.codes import Code, Kind
 from kvnode.cli.output.load_table import limit_line
-from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, ranked
+from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, lease_notes, ranked
 from kvnode.net.frames import Frame, Survey
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.load.surveys import ANSWER_SECONDS, WAITING_MAX, Surveys
+from kvnode.server.gateway.load.tables import OTHERS
 from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember
 
 
@@ -113,3 +114,9 @@ def test_a_client_that_stands_out_in_any_column_comes_first(noise: dict[str, Any
     noisy = ClientLoad("app", "10.0.1.1", "", **noise)
     assert ranked([*honest, noisy])[0] == noisy
     assert [row.watches for row in grouped(honest, "user")] == [60]
+
+
+def test_leases_without_an_owner_are_explained() -> None:
+    others = OTHERS.decode()
+    assert lease_notes([ClientLoad(others, others, others, leases=1)])
+    assert not lease_notes([ClientLoad(others, others, others), ClientLoad("al", "", "", leases=1)])
