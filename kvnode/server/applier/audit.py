@@ -93,7 +93,7 @@ def log_requests(audited: Iterable[tuple[int, int, bytes, int, bytes, bytes]]) -
 def _describe(
     index: int, kind: int, body: bytes, user: int, name: bytes, origin: bytes
 ) -> tuple[int, Fields]:
-    """Returns the kind and the fields of a line. `origin` is the author of the client's connection."""
+    """Returns the kind and the fields of a line. `origin` is the author of the connection."""
     line = _LINES[kind]
     fields: Fields = {}
     with suppress(DecodeError):  # a line must never stop the applier
