@@ -1,7 +1,7 @@
 """The filters that convert a value in a template. Callers: template, type_checks.
 
-Jinja2's own `int` and `float` turn bad input into 0. These raise ValueError, unless the template
-gives a default. No message shows the value, which may be secret.
+Jinja2's own `int` and `float` turn bad input into 0. These raise UnfitValueError, unless the
+template gives a default. No message shows the value, which may be secret.
 """
 
 from __future__ import annotations
@@ -19,6 +19,10 @@ _BOOLEANS = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
+
+
+class UnfitValueError(ValueError):
+    """A template can't use a value in this way. The message has no secret, so it is shown whole."""
 
 
 def maybe_bool(text: str) -> bool | None:
@@ -68,7 +72,7 @@ def _filter(convert: Callable[..., object], expected: str) -> Callable[..., obje
             if default is not REQUIRED:
                 return default
             where = f": {error}" if isinstance(error, json.JSONDecodeError) else ""
-            raise ValueError(f"the value is not {expected}{where}") from None
+            raise UnfitValueError(f"the value is not {expected}{where}") from None
 
     return apply
 

@@ -7,6 +7,7 @@ A template reads keys through functions. With a mapping, Jinja2 would answer a m
 from __future__ import annotations
 
 import os
+import re
 import socket
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
@@ -18,7 +19,7 @@ from typing import Any
 from kvnode.base.errors import CallerError
 from kvnode.base.extras import need
 from kvnode.client.results import KeyValue
-from kvnode.sidecar.conversions import CONVERSIONS, REQUIRED
+from kvnode.sidecar.conversions import CONVERSIONS, REQUIRED, UnfitValueError
 
 need("render", "jinja2", "`kvnode render`")
 
@@ -33,6 +34,9 @@ _CAUSES: dict[type, str] = {
     TemplateNotFound: "template not found: ",
     UnicodeDecodeError: "a template must be UTF-8: ",
 }
+_LITERAL = re.compile(r"""(?<!\w)(?:b?(['"])(?P<text>(?:\\.|.)*?)(?:\1|$)|\d[\w.]*)""", re.DOTALL)
+"""A number or a quoted text in a message. Python may have cut off the closing quote."""
+_TYPE_NAME = re.compile(r"None|[\w.]+ object")
 
 
 def _text(data: bytes) -> str:
@@ -158,15 +162,15 @@ class Template:
     def __init__(self, path: str) -> None:
         self.path = path
         folder, name = os.path.split(os.path.abspath(path))
-        files = TemplateFiles(folder)
-        self._jinja = _TrackingEnvironment(files)
+        self._files = TemplateFiles(folder)
+        self._jinja = _TrackingEnvironment(self._files)
         if not os.path.isfile(path):
             raise CallerError(f"template not found: {path} is not a file")
         try:
-            files.read(self._jinja, name)
+            self._files.read(self._jinja, name)
             self._template = self._jinja.get_template(name)
         except Exception as error:
-            raise self._explain(error) from None
+            raise self._explain(error, str(error)) from None
 
     def render(self, prefix: bytes, kvs: Iterable[KeyValue]) -> bytes:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
@@ -174,11 +178,26 @@ class Template:
         try:
             return _bytes(self._template.render(key=keys.key, keys=keys.keys, folders=keys.folders))
         except Exception as error:  # a template can raise anything, such as ZeroDivisionError
-            raise self._explain(error) from None
+            raise self._explain(error, self._without_values(error)) from None
         finally:
             self._jinja.forget()
 
-    def _explain(self, error: Exception) -> CallerError:
+    def _without_values(self, error: Exception) -> str:
+        """Returns an error's message. Python and Jinja2 quote values, which may be secret.
+
+        A search for the values would miss those that were cut or decoded. So this hides every
+        literal that does not come from a template.
+        """
+
+        def hide(literal: re.Match[str]) -> str:
+            text = literal["text"] or literal[0]
+            is_public = _TYPE_NAME.fullmatch(text) or self._files.mentions(text)
+            return literal[0] if is_public else "(hidden)"
+
+        has_only_names = isinstance(error, UnfitValueError | _MissingError | TypeError | OSError)
+        return str(error) if has_only_names else _LITERAL.sub(hide, str(error))
+
+    def _explain(self, error: Exception, message: str) -> CallerError:
         if isinstance(error, TemplateSyntaxError):
             return CallerError(f"{error.filename}:{error.lineno}: {error.message}")
         places = [
@@ -186,7 +205,7 @@ class Template:
             for frame in extract_tb(error.__traceback__)
             if frame.name.startswith(("top-level template", "template", "block "))
         ]
-        cause = f"{_CAUSES.get(type(error), '')}{error}"
+        cause = _CAUSES.get(type(error), "") + message
         if self._jinja.last_key and not isinstance(error, _MissingError | TemplateNotFound):
             cause += f" (the last key used was {_text(self._jinja.last_key)!r})"
         return CallerError(f"{places[-1] if places else self.path}: {cause}")

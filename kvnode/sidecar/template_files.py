@@ -7,6 +7,7 @@ computes the name of a file, as in `{% include key("kind") ~ ".j2" %}`, its whol
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import MutableMapping
 from pathlib import Path
 from typing import Any
@@ -23,6 +24,7 @@ class TemplateFiles(BaseLoader):
     def __init__(self, folder: str) -> None:
         self._folder = Path(folder)
         self._files: dict[Path, bytes | OSError] = {}  # an error counts when the file is used
+        self._sources: set[str] = set()  # only templates: the folder may also hold their output
 
     def read(self, jinja: Environment, name: str) -> None:
         """Reads a template, and the files that it includes, imports or extends.
@@ -37,6 +39,11 @@ class TemplateFiles(BaseLoader):
                 names += meta.find_referenced_templates(self._parse(jinja, one))
         if None in names:
             self._read_folder()
+
+    def mentions(self, text: str) -> bool:
+        """Returns whether a template has this text, and not only as a part of a word."""
+        sources = (source for source in self._sources if text in source)
+        return any(re.search(rf"(?<!\w){re.escape(text)}(?!\w)", source) for source in sources)
 
     def load(
         self, environment: Environment, name: str, globals: MutableMapping[str, Any] | None = None
@@ -54,7 +61,9 @@ class TemplateFiles(BaseLoader):
             raise TemplateNotFound(name)
         if isinstance(data, OSError):
             raise data.with_traceback(None)
-        return jinja.parse(data.decode(), name, str(path))
+        source = data.decode()
+        self._sources.add(source)
+        return jinja.parse(source, name, str(path))
 
     def _path(self, name: str) -> Path:
         return self._folder / name.lstrip("/")

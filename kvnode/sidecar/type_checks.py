@@ -19,7 +19,7 @@ from jinja2 import nodes
 from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
-from kvnode.sidecar.conversions import CONVERSIONS, maybe_bool
+from kvnode.sidecar.conversions import CONVERSIONS, UnfitValueError, maybe_bool
 
 # The names of the filters. They have spaces, so that no template can use them.
 _TESTED = "tested for truth"
@@ -47,7 +47,7 @@ def _check_tested(value: object) -> object:
     is_false_json = text in ("[]", "{}", "null", "0.0")
     if is_false_json or maybe_bool(text) is False:
         conversion = "fromjson" if is_false_json else "bool"
-        raise ValueError(
+        raise UnfitValueError(
             f"the text {text!r} would count as true; convert it with `| {conversion}`, "
             'or test for empty text with `!= ""`'
         )
@@ -57,7 +57,7 @@ def _check_tested(value: object) -> object:
 def _check_equated(value: object, other: object) -> object:
     match value, other:
         case str(text), bool() if maybe_bool(text) is not None:
-            raise ValueError(
+            raise UnfitValueError(
                 f"the text {text.strip()!r} equals neither true nor false; convert it with `| bool`"
             )
         case str(), int() | float():
@@ -77,7 +77,7 @@ def _check_ordered(value: Any, other: Any) -> object:
 
 def _check_computed(value: object) -> object:
     if _spells_number(value):
-        raise ValueError(
+        raise UnfitValueError(
             "the value is text, and not a number; convert it with `| int` or `| float`"
         )
     return value
@@ -85,7 +85,7 @@ def _check_computed(value: object) -> object:
 
 def _check_iterated(value: object) -> object:
     if isinstance(value, str) and value:
-        raise ValueError(
+        raise UnfitValueError(
             'the value is text, and not a list; convert it with `| fromjson` or `.split(",")`'
         )
     return value
@@ -93,7 +93,9 @@ def _check_iterated(value: object) -> object:
 
 def _check_indexed(value: object) -> object:
     if isinstance(value, str) and isinstance(CONVERSIONS["fromjson"](value, None), list | dict):
-        raise ValueError("the value is the text of a list or a map; convert it with `| fromjson`")
+        raise UnfitValueError(
+            "the value is the text of a list or a map; convert it with `| fromjson`"
+        )
     return value
 
 
@@ -105,7 +107,7 @@ CHECKS: dict[str, Callable[..., object]] = {
     _ITERATED: _check_iterated,
     _INDEXED: _check_indexed,
 }
-"""Filters that return their value, or raise ValueError."""
+"""Filters that return their value, or raise UnfitValueError."""
 
 
 def add_checks(template: nodes.Template) -> None:

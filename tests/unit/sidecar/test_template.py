@@ -146,6 +146,39 @@ def test_text_is_no_number_and_no_list(conversion: str, value: str, expressions:
         render(template(text.replace("v", f"(v | {conversion})")), value)
 
 
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "v | filesizeformat",
+        "v.encode() | filesizeformat",
+        "env('TOKEN') | filesizeformat",
+        "{}[v]",
+        "{}[v[-6:] | upper]",
+        "{}[v[-4:] | int]",
+        "{}[v.split()]",
+        "{}.pop(v)",
+        "[].index(v)",
+        "{} | attr(v)",
+        "[{}] | map(attribute=v) | join",
+        "[1] | map(v) | list",
+        "('{' ~ v ~ '}').format()",
+    ],
+)
+def test_no_error_shows_a_value(monkeypatch: pytest.MonkeyPatch, expression: str) -> None:
+    made = template("{{ " + expression + " }}")
+    for value in "hush7391", "it's hush7391", "'\" hush\\\nhush7391", "hush7391" * 100:
+        monkeypatch.setenv("TOKEN", value)
+        with pytest.raises(CallerError, match="last key used") as caught:
+            render(made, value)
+        _, message = str(caught.value).split("in.j2:1: ")
+        assert "hush" not in message and "7391" not in message
+
+
+def test_an_error_shows_what_the_template_says() -> None:
+    with pytest.raises(CallerError, match="'dict object' has no attribute 'db-host'"):
+        render(template("{{ (v | fromjson)['db-host'] }}"), "{}")
+
+
 def test_numbers_are_not_compared_as_text() -> None:
     with pytest.raises(CallerError, match="not a number"):
         render(template("{{ v > '10' }}"), "9")
