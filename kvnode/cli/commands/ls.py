@@ -11,6 +11,7 @@ from kvnode.base.text.key_names import key_of, name_of
 from kvnode.cli.flags import Args, positional
 from kvnode.cli.global_flags import acting_user, client_command, connect, output
 from kvnode.cli.output.formats import print_json
+from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import is_terminal, report, write_line
 from kvnode.cli.pipeline.undo_hint import command_line
 from kvnode.client.client import Client
@@ -42,12 +43,12 @@ def ls(args: Args) -> None:
     --keys-only`.
     """
     path = key_of("".join(positional(args, 0, "ls takes one folder", optional=1)))
-    as_json = output(args, unsupported=["fields", "protobuf", "table"]).name == "json"
+    out = output(args, unsupported=["fields", "protobuf", "table"])
     with_counts = is_terminal()
     is_empty = True
     with connect(args) as client:
         for entry in _entries(args, client, path):
-            _print(entry, as_json, with_counts)
+            _print(entry, out, with_counts)
             is_empty = False
     if is_empty and path:
         above, slash, _ = path.removesuffix(b"/").rpartition(b"/")
@@ -87,10 +88,10 @@ def _readable_parts(args: Args, client: Client, wanted: list[KeySpan]) -> list[K
     return parts
 
 
-def _print(entry: FolderEntry, as_json: bool, with_counts: bool) -> None:
-    name = name_of(entry.key)
+def _print(entry: FolderEntry, out: Output, with_counts: bool) -> None:
+    name = out.line(entry.key).decode() if out.hex else name_of(entry.key)
     is_folder = entry.stored is None
-    if as_json:
+    if out.name == "json":
         print_json({"folder": name, "keys": entry.keys} if is_folder else {"key": name})
     elif is_folder and with_counts:
         write_line(f"{name}  ({entry.keys:,} {'key' if entry.keys == 1 else 'keys'})")

@@ -233,7 +233,8 @@ def _put_options(args: Args, value: bytes) -> dict[str, Any]:
         raise Fault("put command needs only 1 argument when 'ignore-value' is set", EXIT_ARGS)
     if len(found) > 1:
         value = os.fsencode(found[1])
-        warn_if_dropped(args, 2, 'a value with spaces needs quotes: `kvnode put KEY "two words"`')
+        hint = 'a value with spaces needs quotes: `kvnode put KEY "two words"`'
+        warn_if_dropped(args, 2, f"{hint}. For a key that expires, use --ttl SECONDS")
     elif not value and not args.ignore_value:
         raise Fault(_PUT_USAGE, EXIT_ARGS, 'an empty value is written as kvnode put KEY ""')
     return {

@@ -47,7 +47,7 @@ class Output:
 
     def values(self, response: Any) -> Iterator[bytes]:
         """Returns the lines for a get with --print-value-only."""
-        return (self._line(kv.value) for kv in response.kvs)
+        return (self.line(kv.value) for kv in response.kvs)
 
     def put(self, response: Any) -> list[bytes]:
         """Returns the lines for a put: OK, then the previous pair if it was requested."""
@@ -60,8 +60,9 @@ class Output:
     def pairs(self, kvs: Iterable[Any]) -> Iterator[bytes]:
         """Yields a line for each key and another for its value. Skips None."""
         for kv in filter(None, kvs):
-            yield self._line(kv.key)
-            yield self._line(kv.value)
+            yield self.line(kv.key)
+            yield self.line(kv.value)
 
-    def _line(self, data: bytes) -> bytes:
+    def line(self, data: bytes) -> bytes:
+        """Returns a key or a value as it is, or as --hex spells it."""
         return b"".join(b"\\x%02x" % byte for byte in data) if self.hex else data

@@ -59,6 +59,7 @@ def test_ls(person: Run) -> None:
     assert ok(person("ls")) == b"/  (4 keys)\ntop\n"
     assert ok(person("ls /shop")) == ok(person("ls /shop/")) == b"/shop/db/  (2 keys)\n/shop/it's\n"
     assert ok(person("ls /shop2")) == b"/shop2\n"
+    assert ok(person("ls --hex")) == b"\\x2f  (4 keys)\n\\x74\\x6f\\x70\n"
     status, out, err = person("ls shop")
     assert (status, out) == (0, b"") and "shop/ has no keys" in err
 
