@@ -2,6 +2,6 @@
 clients: 1
 conns: 1
 keys:
-  pods: {count: 100000, value_size: 256}
+  pods: {count: 10000, value_size: 256}
 operations:
   list: {kind: list, limit: 500}

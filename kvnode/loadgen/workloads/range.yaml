@@ -1,5 +1,5 @@
 # Linearizable reads of random keys.
 keys:
-  pods: {count: 100000, value_size: 256}
+  pods: {count: 1000, value_size: 256}
 operations:
   range: {kind: range}

@@ -1,6 +1,6 @@
 # YCSB A: many updates, as in a store of sessions.
 keys:
-  records: {count: 100000, value_size: 1000}
+  records: {count: 1000, value_size: 1000}
 operations:
   read: {kind: range, weight: 50, distribution: zipfian}
   update: {kind: put, weight: 50, distribution: zipfian}

@@ -1,5 +1,5 @@
 # YCSB C: only reads.
 keys:
-  records: {count: 100000, value_size: 1000}
+  records: {count: 1000, value_size: 1000}
 operations:
   read: {kind: range, distribution: zipfian}

@@ -189,7 +189,10 @@ def test_a_restricted_user_over_an_encrypted_port(bench: Bench, tmp_path: Path, 
         assert "authentication failed" in bench(f"{line} --user bob:wrong", 1)
         assert "choose another --prefix" in bench(f"{line} --user bob:secret", 1)
         assert "may not compact" in bench(f"{line} --user bob:secret --prefix /bob/ --compact", 1)
-        assert "secret" not in bench(f"{line} --user bob:secret --prefix /bob/ --slo max<1h -wjson")
+        said = bench(f"{line} --user bob:secret --prefix /bob/ --slo max<1h -wjson")
+        assert "secret" not in said
+        assert re.search(r"\((kvnode|etcd) [\d.]+, 1 member", said)
+        assert way == "curve" or "sync_seconds" in said
 
 
 @pytest.mark.slow(seconds=10)

@@ -13,7 +13,14 @@ import pytest
 
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.request_plans import plans
-from kvnode.loadgen.workload import KeyShape, Watchers, Workload, WorkloadOperation, read_workload
+from kvnode.loadgen.workload import (
+    BUILT_IN,
+    KeyShape,
+    Watchers,
+    Workload,
+    WorkloadOperation,
+    read_workload,
+)
 from tests.support.paths import ROOT
 
 KEYS = "keys: {a: {}}\n"
@@ -124,3 +131,9 @@ def test_keys_are_written_first_only_if_the_load_needs_them() -> None:
     assert preloaded("put", preload=True) and preloaded("watch", prev_kv=True)
     assert not preloaded("range", preload=False)
     assert {*read_workload("kubernetes").keys} - {*preloaded("kubernetes")} == {"idle"}
+
+
+def test_only_kubernetes_fills_the_store_by_default() -> None:
+    for name in BUILT_IN.keys() - {"kubernetes"}:
+        for keys in read_workload(name).keys.values():
+            assert not keys.preload or keys.count * max(keys.value_sizes) < 3_000_000, name
