@@ -39,7 +39,11 @@ class Settings(Section):
 
 
 async def follow(config: kvnode.AsyncMirror, changes: AsyncIterator[kvnode.Event]) -> None:
+    revision = 0
     async for _ in changes:
+        if config.revision == revision:  # an import brings an event for each of its keys
+            continue
+        revision = config.revision
         try:
             app.state.settings = Settings(**config.nested())
         except ValueError as error:

@@ -14,6 +14,7 @@ from kvnode.client.arguments import public
 from kvnode.client.concurrency.threads import in_thread
 
 SCHEMES = "tcp", "http", "https"
+NATIVE_PORT = 2382
 VARIABLE = "KVNODE_ENDPOINTS"
 
 
@@ -53,7 +54,7 @@ def parse_endpoints(endpoints: str | Sequence[str], tls: bool = False) -> list[E
 
     tls: an address without a scheme gets https:// instead of http://.
     """
-    texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+    texts = (endpoints if isinstance(endpoints, str) else ",".join(endpoints)).split(",")
     refuse_logins(texts)
     found = [_parse(with_scheme(text.strip(), tls)) for text in texts if text.strip()]
     if not found:

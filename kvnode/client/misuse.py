@@ -19,9 +19,19 @@ def refuse_plain_value(own: object, other: object, part: str) -> None:
         )
 
 
+def require_prefix(key: bytes, prefix: bytes) -> None:
+    """Raises ValueError for a key that a mirror can't have. A KeyError would lead to a default."""
+    if not key.startswith(prefix):
+        raise ValueError(
+            f"the mirror of {prefix!r} can't have the key {key!r}: "
+            "give the whole key, including the prefix"
+        )
+
+
 class WithoutTruth:
     """Makes `if`, `and`, `or` and `not` raise TypeError."""
 
+    __slots__ = ()
     _instead_of_truth: ClassVar[str]
 
     def __bool__(self) -> bool:

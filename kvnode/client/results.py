@@ -20,7 +20,7 @@ from kvnode.base.text.times import from_ms
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.client.messages import Data, as_bytes
-from kvnode.client.misuse import refuse_plain_value
+from kvnode.client.misuse import WithoutTruth, refuse_plain_value
 
 Unsigned = int
 
@@ -267,6 +267,12 @@ class BatchResult(Response):
     def __bool__(self) -> bool:
         """Whether no item was refused."""
         return not self.refused
+
+
+class TxnBatchResult(WithoutTruth, BatchResult):
+    """The result of `txn_batch`. A transaction whose conditions failed counts as applied."""
+
+    _instead_of_truth = "it does not say whether the conditions held; test `refused`, or use txn()"
 
 
 class RangePart(Result):

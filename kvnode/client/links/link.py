@@ -27,7 +27,7 @@ from kvnode.base.errors import (
 )
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
-from kvnode.client.endpoints import Endpoint
+from kvnode.client.endpoints import NATIVE_PORT, Endpoint
 from kvnode.client.links.addresses import Addresses
 from kvnode.client.results import decode
 
@@ -267,4 +267,8 @@ class Link:
         reason = f": {self._last_error}" if self._last_error else ""
         if in_doubt:
             return UncertainError(f"{text}{IN_DOUBT}{reason}")
+        if any(
+            one.scheme != "tcp" and one.port == NATIVE_PORT for one in self._addresses.endpoints
+        ):
+            reason += f" ({NATIVE_PORT} is usually kvnode's native port, which needs tcp://)"
         return UnavailableError(f"{text}nothing was changed{reason}")

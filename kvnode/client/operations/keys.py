@@ -24,6 +24,7 @@ from kvnode.client.results import (
     PutResult,
     RangePart,
     RangeResult,
+    TxnBatchResult,
     TxnResult,
 )
 
@@ -248,12 +249,13 @@ class KeyOperations(RequestSender):
 
     async def txn_batch(
         self, txns: Iterable[bytes], *, timeout: float | None = None
-    ) -> BatchResult:
+    ) -> TxnBatchResult:
         """Executes many transactions, each in its own revision. Needs a tcp:// endpoint.
 
         txns: encoded TxnRequests, as `kvnode.client.messages.txn_request` returns them.
         """
-        return BatchResult.decode(await self._call(Kind.TXN_BATCH, messages.batch(txns), timeout))
+        body = messages.batch(txns)
+        return TxnBatchResult.decode(await self._call(Kind.TXN_BATCH, body, timeout))
 
     async def publish(
         self,

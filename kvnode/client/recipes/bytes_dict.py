@@ -15,6 +15,7 @@ from collections.abc import (
 from typing import Any
 
 from kvnode.client.messages import Data, as_bytes
+from kvnode.client.misuse import require_prefix
 
 
 def _encoded(item: Any) -> Any:
@@ -39,7 +40,8 @@ class _EncodingSet(Set[Any]):
 
 
 class _Keys(_EncodingSet, KeysView[bytes]):
-    pass
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(_encoded(key))
 
 
 class _Items(_EncodingSet, ItemsView[bytes, bytes]):
@@ -55,17 +57,24 @@ class _Values(ValuesView[bytes]):
 class BytesDict(MutableMapping[Data, bytes]):
     """Like a dict of bytes to bytes. But a str finds, replaces and equals its UTF-8.
 
-    Errors: TypeError for a key or a value that is neither bytes nor a str.
+    Errors: TypeError for a key or a value that is neither bytes nor a str. ValueError for looking
+    up a key without the mirror's `prefix`, unless other keys were assigned or merged in.
     """
 
-    def __init__(self, contents: dict[bytes, bytes]) -> None:
+    def __init__(self, contents: dict[bytes, bytes], prefix: bytes = b"") -> None:
         self._contents = contents
+        self._prefix = prefix
 
     def __getitem__(self, key: Data) -> bytes:
-        return self._contents[as_bytes(key)]
+        whole = as_bytes(key)
+        require_prefix(whole, self._prefix)
+        return self._contents[whole]
 
     def __setitem__(self, key: Data, value: Data) -> None:
-        self._contents[as_bytes(key)] = as_bytes(value)
+        whole = as_bytes(key)
+        self._contents[whole] = as_bytes(value)
+        if not whole.startswith(self._prefix):
+            self._prefix = b""
 
     def __delitem__(self, key: Data) -> None:
         del self._contents[as_bytes(key)]
@@ -82,7 +91,7 @@ class BytesDict(MutableMapping[Data, bytes]):
         return self._contents == dict(map(_encoded, other.items()))
 
     def __or__(self, other: Mapping[Any, Any]) -> BytesDict:
-        merged = self.copy()
+        merged = BytesDict(self._contents.copy())
         merged.update(other.items())
         return merged
 
@@ -94,13 +103,13 @@ class BytesDict(MutableMapping[Data, bytes]):
 
     def copy(self) -> BytesDict:
         """Returns an independent copy."""
-        return BytesDict(self._contents.copy())
+        return BytesDict(self._contents.copy(), self._prefix)
 
     __copy__ = copy
 
     def keys(self) -> KeysView[bytes]:
         """Returns a view of the keys."""
-        return _Keys(self)
+        return _Keys(self._contents)
 
     def items(self) -> ItemsView[bytes, bytes]:
         """Returns a view of the (key, value) pairs."""

@@ -31,6 +31,7 @@ from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.concurrency.resource import AsyncResource
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range, range_request
+from kvnode.client.misuse import require_prefix
 from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
 from kvnode.client.recipes.bytes_dict import BytesDict
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
@@ -65,6 +66,12 @@ class MirrorView(Mapping[Data, bytes]):
             raise CallerError("the mirror is not open yet: use `await` or `async with` on it")
         return source
 
+    def _find(self, key: Data) -> KeyValue | None:
+        source = self._loaded()
+        whole = as_bytes(key)
+        require_prefix(whole, source._prefix)
+        return source._kvs.get(whole)
+
     @property
     def revision(self) -> int:
         """The revision of the last change that was applied."""
@@ -87,7 +94,7 @@ class MirrorView(Mapping[Data, bytes]):
         return max(0.0, time.time() - self._source()._current_at) if self.stale else 0.0
 
     def __getitem__(self, key: Data) -> bytes:
-        kv = self._loaded()._kvs.get(as_bytes(key))
+        kv = self._find(key)
         if kv is None:
             raise KeyError(key)
         return kv.value
@@ -102,18 +109,18 @@ class MirrorView(Mapping[Data, bytes]):
         key: the whole key, including the prefix, as bytes or str.
         default: the result if the key doesn't exist.
 
-        Errors: TypeError for a key of another type.
+        Errors: TypeError for a key of another type, and ValueError for one without the prefix.
         """
-        kv = self._loaded()._kvs.get(as_bytes(key))
+        kv = self._find(key)
         return default if kv is None else kv.value
 
     @public
     def key_value(self, key: Data) -> KeyValue | None:
         """Returns the key with its value, revisions and lease, or None if it doesn't exist.
 
-        Errors: TypeError for a key of another type.
+        Errors: TypeError for a key of another type, and ValueError for one without the prefix.
         """
-        return self._loaded()._kvs.get(as_bytes(key))
+        return self._find(key)
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.copy())
@@ -126,8 +133,9 @@ class MirrorView(Mapping[Data, bytes]):
 
     def copy(self) -> BytesDict:
         """Returns all keys and values as of one revision. A str finds them too. Errors: none."""
-        kvs = self._loaded()._kvs.copy()
-        return BytesDict({key: kv.value for key, kv in kvs.items() if kv is not None})
+        source = self._loaded()
+        values = {key: kv.value for key, kv in source._kvs.copy().items() if kv is not None}
+        return BytesDict(values, source._prefix)
 
     @public
     def nested(self, *, lists: str = "json") -> dict[str, Any]:
@@ -139,12 +147,16 @@ class MirrorView(Mapping[Data, bytes]):
 
         lists: how the keys hold lists, as at the import: "json", "numbered" or "padded".
 
-        Errors: ValueError if a key is also a folder, or if a key or its value is not UTF-8.
+        Errors: ValueError if a key is also a folder, if a key or its value is not UTF-8, or if all
+        keys are outside the prefix's folder, as app.port is for the prefix "app.".
         """
         if lists not in LIST_FORMS:
             raise ValueError(f"lists must be one of {', '.join(LIST_FORMS)}, not {lists!r}")
-        folder = self._source()._folder
-        pairs = sorted((key, value) for key, value in self.items() if key.startswith(folder))
+        folder = as_folder(self._source()._prefix)
+        items = self.items()
+        pairs = sorted((key, value) for key, value in items if key.startswith(folder))
+        if items and not pairs:
+            raise ValueError(f"none of the mirror's keys is in {folder!r}: only / starts a level")
         if faults := tree_faults(pairs, folder, text_fault):
             raise ValueError("\n".join(["these keys can't be nested", *faults]))
         return nest(pairs, folder, lists)
@@ -174,12 +186,12 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._revision = 0
         self._kvs: dict[bytes, KeyValue | None] = {}  # None marks a key that is being deleted
         self._count = 0
-        self._folder = as_folder(prefix)
+        self._prefix = as_bytes(prefix)
         self._readers: WeakSet[AsyncChanges] = WeakSet()
         self._link = watches.link
         self._watches = watches
         self._key, self._range_end = prefix_range(prefix)
-        self._name = as_bytes(prefix).decode(errors="replace")
+        self._name = self._prefix.decode(errors="replace")
         self._watch: AsyncWatch | None = None
         self._task: asyncio.Task[None] | None = None
         self._started = asyncio.Event()  # the first attempt to follow the store has ended

@@ -145,7 +145,15 @@ def test_addresses_as_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> No
         urls("")
 
 
+def test_the_native_port_without_its_scheme_gets_advice() -> None:
+    for address, is_advised in ("a.invalid:2382", True), ("tcp://a.invalid:2382", False):
+        with Client(address, timeout=0) as client, pytest.raises(kvnode.UnavailableError) as caught:
+            client.get("a")
+        assert ("needs tcp://" in str(caught.value)) == is_advised
+
+
 def test_endpoints() -> None:
+    assert parse_endpoints(["a:1,b:1", "c:1"]) == parse_endpoints("a:1,b:1,c:1")
     assert [one.url for one in parse_endpoints("tcp://a:1, tcp://[::1]:2,")] == [
         "tcp://a:1",
         "tcp://[::1]:2",

@@ -57,7 +57,7 @@ def run_application_tests(folder: Path, *arguments: str, status: int = 0) -> str
     (folder / "test_application.py").write_text(APPLICATION_TESTS)
     return output(
         folder,
-        *(sys.executable, "-m", "pytest", "-Werror", "-p", "kvnode.testing", *arguments),
+        *(sys.executable, "-bb", "-m", "pytest", "-Werror", "-p", "kvnode.testing", *arguments),
         status=status,
         PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
         TMPDIR=str(folder),
@@ -131,13 +131,14 @@ def test_the_fastapi_example_follows_valid_settings(node: Node) -> None:
             try:
                 first = wait_until(settings, retry_on=OSError)
                 assert first == {"port": 8080, "languages": ["en", "de"]}
-                client.put("/shop/web/port", "eighty")
+                client.publish({"/shop/web/port": "eighty", "/shop/web/other": "1"})
                 assert any("keeping the last valid" in line for line in service.stderr)
                 assert settings() == first
                 client.put("/shop/web/port", "9090")
                 wait_until(lambda: settings()["port"] == 9090)
             finally:
                 service.kill()
+            assert "keeping the last valid" not in service.stderr.read()  # once for each revision
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,9 @@ def test_the_prefix_is_a_folder() -> None:
     assert mirror.nested(lists="numbered") == {"a": ["x", "y"]}
     with pytest.raises(ValueError, match="lists must be"):
         mirror.nested(lists="yaml")
+    assert filled_mirror("app.", {}).nested() == {}
+    with pytest.raises(ValueError, match="only / starts a level"):
+        filled_mirror("app.", {"app.port": "1"}).nested()
 
 
 @pytest.mark.parametrize(

@@ -38,10 +38,7 @@ ANSWERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "KeepAliveResult": ({"ttl": 0}, {"ttl": 1}),
     "LeasesResult": ({"leases": []}, {"leases": ["one"]}),
     "Plan": ({"summary": pipeline.Summary()}, {"summary": pipeline.Summary(added=1)}),
-    "RangeResult": (
-        {"kvs": [], "count": 1},
-        {"kvs": ["one"]},
-    ),  # a filter leaves the count as it is
+    "RangeResult": ({"kvs": [], "count": 1}, {"kvs": ["one"]}),  # a filter keeps the count
     "Result": CHANGES,
     "Revision": CHANGES,
     "RolesResult": ({"roles": []}, {"roles": ["one"]}),
@@ -53,7 +50,7 @@ ANSWERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 """Types that answer a question: the fields of a false one, and of a true one."""
 WITHOUT_TRUTH = """
     AsyncElection AsyncLeadership AsyncLease AsyncLock AsyncRegistration Condition Election
-    KeyProperty Leadership Lease Lock Operation Registration
+    KeyProperty Leadership Lease Lock Operation Registration TxnBatchResult
 """
 """`if` could mean several things, or something that only the server knows."""
 ALWAYS_TRUE = """
@@ -220,6 +217,24 @@ def test_a_mapping_answers_text_as_a_dict_answers_bytes(name: str) -> None:
         mapping = MAPPINGS[name](filled_mirror("/", own))
         expected = ask(in_bytes(own), in_bytes(other))
         assert ask(mapping, other) == ask(mapping, in_bytes(other)) == expected, (own, other)
+
+
+@pytest.mark.parametrize("name", MAPPINGS)
+def test_a_key_without_the_prefix_gets_no_default(name: str) -> None:
+    mapping = MAPPINGS[name](filled_mirror("/shop/", {"/shop/port": "1"}))
+    lookups = mapping.get, mapping.__contains__, mapping.__getitem__, mapping.copy().pop
+    for look_up, key in product(lookups, ("port", b"shop/port", "/shop")):
+        with pytest.raises(ValueError, match="including the prefix"):
+            look_up(key)
+    assert mapping.get("/shop/", 7) == 7
+    assert mapping != {"port": "1"} and not mapping.keys() & {"port"}
+
+
+def test_a_copy_takes_keys_from_elsewhere() -> None:
+    shop = filled_mirror("/shop/", {}).copy()
+    assert (shop | filled_mirror("/shared/", {})).get("/shared/port", 7) == 7
+    shop["port"] = "1"
+    assert shop["port"] == b"1"
 
 
 def test_copies_are_independent() -> None:
