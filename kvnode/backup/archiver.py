@@ -162,6 +162,8 @@ class Archiver:
     # --- changes ----------------------------------------------------------------------------------
 
     async def _keep_following(self) -> None:
+        task = asyncio.current_task()
+        assert task
         backoff = Backoff(capture.TICK_SECONDS / 4, capture.TICK_SECONDS * 2.5)
         failures = 0
         for attempt in count():
@@ -175,6 +177,9 @@ class Archiver:
                 raise
             except (KvnodeError, OSError) as error:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
+            # An error of the capture's last write takes the place of its cancellation.
+            if task.cancelling():
+                raise asyncio.CancelledError
             _free_closed_clients()
             failures = failures + 1 if stored == self._stored_probe else 0
             if failures:

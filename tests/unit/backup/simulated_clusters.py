@@ -107,7 +107,8 @@ class Simulation(selectors.DefaultSelector):
 
     def stop(self, running: Running) -> None:
         running.task.cancel()
-        self.loop.run_until_complete(asyncio.wait([running.task]))
+        self.loop.run_until_complete(asyncio.wait([running.task], timeout=60))
+        assert running.task.done(), "the archiver does not stop"
         self.run(self.call_seconds_max)  # Its last call to the storage still arrives.
         assert running.task.cancelled(), running.task.result()
 

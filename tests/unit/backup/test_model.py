@@ -13,6 +13,7 @@ The one excuse is a copy that hides in a gap: see `World.excuse_gaps`.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import random
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvnode.backup import retention, snapshot_backup
+from kvnode.backup.capture import ChangeCapture
 from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
@@ -30,7 +32,7 @@ from kvnode.backup.files.changes import list_timelines
 from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.restore_point import choose
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CorruptionError, StoreReplacedError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.proto import kv_pb2
 from tests.unit.backup.simulated_clusters import (
@@ -522,6 +524,19 @@ def test_two_archivers_continue_an_archive_of_0_1_through_the_upgrade(
             world.time.run(3)
         world.settle(cluster)
         assert list_timelines(world.storage) == ["0001-c"] and len(world.reader.backups()) == 1
+
+
+def test_an_archiver_stops_although_its_last_write_is_contradicted(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def contradict(*_: Any, **__: Any) -> None:
+        await asyncio.sleep(3)
+        raise StoreReplacedError("a copy has archived this revision")
+
+    monkeypatch.setattr(ChangeCapture, "_append", contradict)
+    world.change(world.first)
+    world.time.run(2)
+    world.stop(world.first)
 
 
 def test_plain_backups_count_within_their_lineage(world: World) -> None:
