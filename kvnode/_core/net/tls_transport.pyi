@@ -1,10 +1,11 @@
 import asyncio
-from typing import Any
+from typing import Any, final
 
 RECORD_BYTES: int
 EXHAUSTED_READ_BYTES: int
 SLOW_READ_SECONDS: float
 
+@final
 class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def __init__(
         self,

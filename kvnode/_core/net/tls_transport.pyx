@@ -5,8 +5,8 @@ own TLS transport is not used, because it runs the handshake in the loop, and ha
 
 Invariants:
   1. A transport holds at most one read of its socket. It reads none while its protocol is paused.
-  2. `incoming` holds at most one read, and `outgoing` one record of data, because a MemoryBIO never
-     gives memory back.
+  2. One MemoryBIO holds at most one read, and the other one record of data, because they never
+     give memory back.
 """
 
 import asyncio

@@ -15,7 +15,7 @@ from kvnode.base.connections.certificate_errors import NOT_PEM
 CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 """The default suites of TLS 1.2. They are Python's, which a distribution may have changed. Level 2
 refuses weak keys and digests."""
-OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 34
+OP_NO_RX_CERTIFICATE_COMPRESSION = 1 << 33
 """An option of OpenSSL 3.2 that `ssl` has no name for. Older versions ignore it. A compressed chain
 could be larger than HANDSHAKE_BYTES_MAX."""
 OPTIONS = ssl.OP_NO_RENEGOTIATION | OP_NO_RX_CERTIFICATE_COMPRESSION

@@ -6,7 +6,7 @@ Invariants:
   1. OpenSSL alone verifies the other side's chain, and its verdict is final.
   2. A certificate counts only if this handshake has verified it, so not in a resumed session.
   3. A handshake never blocks the loop, and the handshakes of one address occupy one thread. OpenSSL
-     decodes every key in a chain before it verifies anything. That took 127 ms for a certificate of
+     decodes every key in a chain before it verifies anything. That took 200 ms for a certificate of
      500 bytes with a chosen elliptic curve.
 """
 

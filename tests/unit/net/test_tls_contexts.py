@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from contextlib import suppress
 from pathlib import Path
@@ -112,6 +113,13 @@ def test_the_server_chooses_the_suite_and_the_protocol(
     shake(TlsHandshake(theirs, "localhost"), server)
     assert server.tls.cipher()[0] == "ECDHE-ECDSA-AES128-SHA"
     assert server.tls.selected_alpn_protocol() == chosen
+
+
+def test_compressed_certificates_are_not_invited() -> None:
+    """Looks for extension 27 (RFC 8879). Only an OpenSSL with compression would send it."""
+    client = TlsHandshake(new_context(), "localhost")
+    client.step(b"")
+    assert not re.search(rb"\x00\x1b\x00(\x03\x02|\x05\x04|\x07\x06)\x00", client.output())
 
 
 def test_a_client_with_a_small_key_is_refused(ca: Authority) -> None:
