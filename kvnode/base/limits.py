@@ -106,6 +106,7 @@ LEARNERS_JOINING_MAX = 16  # learners awaiting automatic promotion
 RESTORED_COUNTER_MAX = 1 << 62  # a revision, index or term needs room to grow
 REVISION_BUMP = 1_000_000_000  # after lost writes; part of the log's format
 CLOCK_LEAP_MS = 86_400_000  # in an archive, a longer step of a clock is a leap
+MISSING_LEASE_SECONDS = 9_000_000_000  # the largest TTL, for a key whose lease etcd has lost
 ENDED_LEASE_SECONDS = 60  # a restored lease whose TTL the archiver did not learn
 SNAPSHOT_FILES_MAX = 2  # kept for lagging members
 

@@ -43,7 +43,7 @@ _UPDATE = 2
 _ADD_LEARNER = 3
 _MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
 
-_V2_REQUEST = MessageType(method=2, path=3, value=4)  # etcdserverpb.Request
+V2_REQUEST = MessageType(method=2, path=3, value=4)  # etcdserverpb.Request
 _CONF_CHANGE = MessageType(type=2, node_id=3, context=4)  # raftpb.ConfChange
 _SNAPSHOT_FILE = MessageType(crc=1, data=2)  # snappb.Snapshot
 _RAFT_SNAPSHOT = MessageType(data=1, metadata=2)  # raftpb.Snapshot
@@ -86,7 +86,7 @@ class EtcdMembership:
 
     def _publish(self, entry: EtcdEntry) -> None:
         """Applies a v2 request that names a member."""
-        fields = read_message(entry.data, _V2_REQUEST)
+        fields = read_message(entry.data, V2_REQUEST)
         if fields.string("method") != b"PUT":
             return
         path = _ATTRIBUTES.fullmatch(fields.string("path"))

@@ -13,15 +13,17 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from kvnode._core.auth.records import ROLE, USER
+from kvnode._core.auth.users import StoredUser
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import decode_fields
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASE_KEYS, TREE_META, ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
 from kvnode.base.versions import FORMAT_FIRST
+from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import check_record
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
@@ -162,8 +164,11 @@ def _groups(store: Store, request: EtcdRequest, index: int) -> list[dict[str, An
     if request.kind in _UNCHECKED:
         return [{"requests": wanted}]
     fields = read_message(request.header, _REQUEST_HEADER)
+    name = fields.string("username")
+    if request.kind == Kind.LEASE_REVOKE and _is_unchecked_revoke(store, request.body, name):
+        return [{"requests": wanted}]
     user = 0
-    if name := fields.string("username"):
+    if name:
         with ReadTxn(store) as txn:
             epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
             user = int.from_bytes((txn.get(TREE_AUTH, USER + name) or b"")[:4], "little")
@@ -182,3 +187,12 @@ def _groups(store: Store, request: EtcdRequest, index: int) -> list[dict[str, An
             "requests": wanted,
         }
     ]
+
+
+def _is_unchecked_revoke(store: Store, body: bytes, user: bytes) -> bool:
+    """etcd checks the login only for each key of the lease, and never for the role root."""
+    lease = read_message(body, protos.LeaseRevokeRequest).integer("ID").to_bytes(8, "big")
+    with ReadTxn(store) as txn:
+        has_keys = any(txn.items(TREE_LEASE_KEYS, lease, lease + b"\xff"))
+        record = txn.get(TREE_AUTH, USER + user) or b""
+    return not has_keys or b"root" in StoredUser(user, record).roles

@@ -21,7 +21,7 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.store_txn import TREE_LEASES, ReadTxn
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError, reason_of
-from kvnode.base.limits import MIB
+from kvnode.base.limits import MIB, MISSING_LEASE_SECONDS
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import RangeResult, StatusResult
@@ -44,6 +44,7 @@ _SLICE_WORK = 100_000  # 10 ms
 _PAUSE_SECONDS = 0.002  # lets the migrator take the replica's lock
 _WAIT_SECONDS = 0.02
 _ALL = b"\0"
+_LEASE_TTL = slice(8, 16)  # in a record of _core/lease/leases
 
 Fact = int | str
 """The ID of a lease, or a sentence about users or members."""
@@ -196,7 +197,8 @@ class Comparer:
         with self._replica.locked() as store, ReadTxn(store) as txn:
             check_names(store)
             own = {*_stored_facts(txn), *map(_member_fact, self._setup.table.members.values())}
-        return theirs - own, own - theirs
+            only_own = {fact for fact in own - theirs if not _is_added_lease(txn, fact)}
+        return theirs - own, only_own
 
     def _etcd_facts(self) -> Iterator[Fact]:
         client = self._client
@@ -224,6 +226,14 @@ def _stored_facts(txn: ReadTxn) -> Iterator[Fact]:
             for one in authpb.Role.FromString(record).keyPermission
         ]
         yield _role_fact(name.decode(), granted)
+
+
+def _is_added_lease(txn: ReadTxn, fact: Fact) -> bool:
+    """An old etcd can have keys whose lease is gone. The import adds one that never expires."""
+    if not isinstance(fact, int):
+        return False
+    record = txn.get(TREE_LEASES, fact.to_bytes(8, "big", signed=True)) or b""
+    return int.from_bytes(record[_LEASE_TTL], "little") == MISSING_LEASE_SECONDS
 
 
 def _auth_fact(enabled: bool, revision: int) -> str:

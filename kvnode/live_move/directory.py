@@ -118,6 +118,8 @@ class Progress:
     quota_bytes: int = 0
     comparisons: int = 0
     compared_revision: int = 0
+    comparison_error: str = ""
+    """Why the last comparison could not be made."""
     difference: str = ""
     limit_warnings: list[str] = field(default_factory=list)
 

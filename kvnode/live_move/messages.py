@@ -21,15 +21,23 @@ from kvnode.base.fence import MANUAL_FENCE, is_fence
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.client.operations.cluster import ALARM_ACTIONS
+from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.replay import AUTH_KINDS, maybe_request
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
 from kvnode.live_move.protocol import Abort, Change, Fence, Go, Informed, Lift, Vote
-from kvnode.state.quota import ALARM_CORRUPT
+from kvnode.state.quota import ALARM_CORRUPT, ALARM_NOSPACE
 
 VERSION = 1
 _REQUEST = MessageType(**protos.AlarmRequest.numbers, note=1000)
 _RAISE = ALARM_ACTIONS["ACTIVATE"]
 _CLEAR = ALARM_ACTIONS["DEACTIVATE"]
+_V2_WRITES = b"PUT", b"POST", b"DELETE"
+_V2_CLUSTER_FOLDER = b"/0/"  # etcd's own data: the members and the version
+_V2_KEYS_FOLDER = b"/1"
+
+
+class V2Write(Change):
+    """A write through the v2 API of etcd 3.5. No alarm stops it, and no snapshot has it."""
 
 
 @dataclass(frozen=True)
@@ -78,16 +86,30 @@ def maybe_message(entry: EtcdEntry) -> Fence | Lift | Change | Note | None:
         request = maybe_request(entry)
     except CallerError:
         return Change("a newer etcd wrote")
-    if request and request.kind in AUTH_KINDS:
+    if not request:
+        return _maybe_v2_write(entry)
+    if request.kind in AUTH_KINDS:
         return Change("users or roles changed")
-    if not request or request.kind != Kind.ALARM:
+    if request.kind != Kind.ALARM:
         return None
     alarm = read_message(request.body, _REQUEST)
     action, kind, member_id = map(alarm.integer, ("action", "alarm", "memberID"))
     if is_attempt(kind, member_id):
         changes: dict[int, Fence | Lift] = {_RAISE: Fence(member_id), _CLEAR: Lift(member_id)}
         return changes.get(action)
+    if kind == ALARM_NOSPACE and action == _RAISE:
+        # In etcd 3.5, this alarm takes the place of the fence, so deletes pass again.
+        return Change("etcd ran out of space")
     return _maybe_note(alarm.string("note")) if action == _CLEAR else None
+
+
+def _maybe_v2_write(entry: EtcdEntry) -> V2Write | None:
+    request = read_message(entry.data, V2_REQUEST)
+    path = request.string("path")
+    if request.string("method") not in _V2_WRITES or path.startswith(_V2_CLUSTER_FOLDER):
+        return None
+    key = path.removeprefix(_V2_KEYS_FOLDER)
+    return V2Write(f"a client wrote {key[:200]!r} through etcd's v2 API")
 
 
 def _maybe_note(text: bytes) -> Note | None:

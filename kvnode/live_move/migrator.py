@@ -6,7 +6,7 @@ Invariants:
   1. The replica stays just before a fence until that attempt is aborted. Then it applies the fence
      and all after it, so it refuses the writes that etcd has refused.
   2. Once the snapshot is imported, no step waits for a response of etcd.
-  3. The command that stops etcd never runs after the switch, when it might stop kvnode.
+  3. The command that stops etcd never runs beside a node, which it might stop too.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
+from functools import cached_property
 from pathlib import Path
 
 from kvnode import __version__
@@ -34,13 +35,13 @@ from kvnode.live_move.directory import (
     Setup,
     short_hash,
 )
-from kvnode.live_move.messages import Answer, RollCall
+from kvnode.live_move.messages import Answer, RollCall, V2Write
 from kvnode.live_move.move_log import DECISION_SECONDS, FENCED_POLL_SECONDS, MoveLog, Sender
 from kvnode.live_move.protocol import Abort, Informed, Lift, Phase, Stage, Step, Vote, next_step
 from kvnode.live_move.rehearsal import Rehearsal
 from kvnode.live_move.replica import Replica, require_room
 from kvnode.live_move.source import import_snapshot
-from kvnode.live_move.status import ANOTHER_DIRECTORY
+from kvnode.live_move.status import ANOTHER_DIRECTORY, late_obstacle
 
 POLL_SECONDS = 0.05
 INFORM_SECONDS = 1.0
@@ -64,18 +65,25 @@ class Options:
     quota_backend_bytes: int
     compare_every: float
 
+    @cached_property
+    def source_folders(self) -> tuple[Path, Path]:
+        """The folders of etcd's database and of its log. Errors: CallerError."""
+        return etcd_folders(self.source_data_dir, self.source_wal_dir)
+
 
 def follow(options: Options, client: Client, say: Say) -> None:
     """Runs a migrator until it has started kvnode. Errors: KvnodeError, OSError."""
     directory = MoveDirectory(options.data_dir)
     record = directory.maybe_read(Record)
     if not record or record.stage != Stage.STARTED:
-        snap, wal = etcd_folders(options.source_data_dir, options.source_wal_dir)
+        snap, wal = options.source_folders
         with directory.lock():
             if not directory.maybe_read(Setup):
                 say("Importing the snapshot")
                 import_snapshot(directory, options.snapshot, wal, client, options.wal_dir)
-            if directory.read(Record).stage not in (Stage.SWITCHED, Stage.STARTED):
+            if directory.read(Record).stage in (Stage.SWITCHED, Stage.STARTED):
+                _check_again(options, directory, say)
+            else:
                 with closing(Migrator(options, directory, client, say)) as migrator:
                     migrator.run()
             _start_kvnode(directory, snap, options.start_command)
@@ -86,6 +94,35 @@ def _run_command(command: str) -> int:
     if not command:
         raise CallerError("the move is decided: add --stop-command and --start-command")
     return subprocess.run(command, shell=True, stdin=subprocess.DEVNULL).returncode
+
+
+def _stop_etcd(options: Options, say: Say) -> None:
+    hit("stopping")
+    status = _run_command(options.stop_command)
+    hit("stop-command")
+    slow_at = time.monotonic() + SLOW_STOP_SECONDS
+    while is_running(*options.source_folders):
+        if time.monotonic() > slow_at:
+            if status:
+                raise CallerError(
+                    f"--stop-command failed with status {status}, and etcd still runs. The "
+                    "move is decided: correct the command, and start the migrator again"
+                )
+            say("Waiting for etcd to release its files")
+            slow_at += SLOW_STOP_SECONDS
+        time.sleep(FENCED_POLL_SECONDS)
+    say(f"Stopped etcd, but the command had status {status}" if status else "Stopped etcd")
+
+
+def _check_again(options: Options, directory: MoveDirectory, say: Say) -> None:
+    """Stops an etcd that has come back since the switch. One that has changed is left running."""
+    has_come_back = is_running(*options.source_folders) and not directory.has_node()
+    obstacle = late_obstacle(directory, is_stopped=not has_come_back)
+    if has_come_back and not obstacle:
+        _stop_etcd(options, say)
+        obstacle = late_obstacle(directory, is_stopped=True)
+    if obstacle:
+        raise CallerError(f"kvnode is not started, because {obstacle}")
 
 
 def _start_kvnode(directory: MoveDirectory, snap: Path, command: str) -> None:
@@ -111,10 +148,13 @@ class Migrator:
         self._say = say
         self._setup = setup = directory.read(Setup)
         self._record = directory.read(Record)
-        self._snap, self._wal = etcd_folders(options.source_data_dir, options.source_wal_dir)
+        self._snap, self._wal = options.source_folders
         is_same_log = self._wal.samefile(setup.source_wal)
         if not is_same_log or read_owner(self._wal) != (setup.cluster, setup.member):
-            raise CallerError(f"{directory.path} has followed another etcd member. {START_AGAIN}")
+            # Once this member has voted, kvnode may serve from the others' directories.
+            is_following = self._record.stage == Stage.FOLLOWING
+            advice = START_AGAIN if is_following else "Check --source-data-dir"
+            raise CallerError(f"{directory.path} has followed another etcd member. {advice}")
         self._replica = replica = Replica(directory, setup)
         self._log = MoveLog(setup, replica.machine.applied_index, replica.fences)
         self._rehearsal = Rehearsal(directory, replica, options.quota_backend_bytes, say)
@@ -160,6 +200,8 @@ class Migrator:
                 self._apply_up_to(entry)
             if isinstance(message, RollCall):
                 self._roll_call = message
+            elif isinstance(message, V2Write):
+                self._rehearsal.on_difference(message.what)
         self._sender.nudge(self._log)
         if self._record.stage != Stage.FOLLOWING or self._log.attempt.phase is not Phase.OPEN:
             return False
@@ -249,8 +291,8 @@ class Migrator:
             case Step.CHECK:
                 self._check()
             case Step.JOIN:
-                self._stop_etcd()
-                self._store(Stage.SWITCHED)
+                _stop_etcd(self._options, self._say)
+                self._store(Stage.SWITCHED, self._record.why_refused)
             case Step.END if self._record.stage == Stage.REFUSED:
                 raise CallerError(
                     f"kvnode is not started, because {self._record.why_refused}. To go on, see "
@@ -299,29 +341,7 @@ class Migrator:
         if self._log.attempt.informed != self._setup.member_ids and self._waited() < INFORM_SECONDS:
             self._sender.send(Informed(self._record.fence, self._setup.member))
             return
-        self._stop_etcd()
-        try:
-            harm = self._log.read_rest().harm_since(self._record.fence)
-        except (LogGapError, CorruptionError) as error:
-            harm = str(error)
+        _stop_etcd(self._options, self._say)
+        harm = self._log.read_harm(self._record.fence, is_stopped=True)
         if not is_running(self._snap, self._wal):  # or else the next turn stops it again
             self._store(Stage.REFUSED if harm else Stage.SWITCHED, harm)
-
-    def _stop_etcd(self) -> None:
-        hit("stopping")
-        status = _run_command(self._options.stop_command)
-        hit("stop-command")
-        slow_at = time.monotonic() + SLOW_STOP_SECONDS
-        while is_running(self._snap, self._wal):
-            if time.monotonic() > slow_at:
-                if status:
-                    raise CallerError(
-                        f"--stop-command failed with status {status}, and etcd still runs. The "
-                        "move is decided: correct the command, and start the migrator again"
-                    )
-                self._say("Waiting for etcd to release its files")
-                slow_at += SLOW_STOP_SECONDS
-            time.sleep(FENCED_POLL_SECONDS)
-        self._say(
-            f"Stopped etcd, but the command had status {status}" if status else "Stopped etcd"
-        )

@@ -12,10 +12,10 @@ from queue import SimpleQueue
 from threading import Thread
 
 from kvnode.base.codes import Kind
-from kvnode.base.errors import KvnodeError, reason_of
+from kvnode.base.errors import CorruptionError, KvnodeError, reason_of
 from kvnode.client.client import Client
 from kvnode.etcd_files.wal import EtcdEntry
-from kvnode.etcd_files.wal_tail import WalTail
+from kvnode.etcd_files.wal_tail import LogGapError, WalTail
 from kvnode.live_move.directory import Setup
 from kvnode.live_move.messages import Note, encode_message, has_effect, maybe_message
 from kvnode.live_move.protocol import Attempt, Lift, Phase
@@ -54,13 +54,19 @@ class MoveLog:
             if self.tail.at_end:
                 return messages
 
-    def read_rest(self) -> Attempt:
-        """Returns the state if all entries of a stopped etcd were committed, as they may be."""
-        self.read_all(is_stopped=True)
+    def read_harm(self, fence: int, is_stopped: bool) -> str:
+        """Reads to the end, and returns why kvnode must not start at this fence, or "".
+
+        Every entry counts, because it may be committed. So does a gap or damage.
+        """
+        try:
+            self.read_all(is_stopped)
+        except (LogGapError, CorruptionError) as error:
+            return str(error)
         attempt = self.attempt
         for entry in self.tail.waiting:
             attempt = attempt.after(entry.position, maybe_message(entry))
-        return attempt
+        return attempt.harm_since(fence)
 
     def awaited_index(self) -> int:
         """Returns the last entry with an effect whose commit is still unknown, or 0."""

@@ -29,9 +29,12 @@ def position(progress: Progress) -> str:
 
 def warnings(progress: Progress) -> list[str]:
     """Returns what may go wrong after a move, although it is allowed."""
-    if is_well_below_quota(progress.peak_bytes, progress.quota_bytes):
-        return progress.limit_warnings
-    return [*progress.limit_warnings, _small_quota(progress)]
+    found = list(progress.limit_warnings)
+    if not is_well_below_quota(progress.peak_bytes, progress.quota_bytes):
+        found.append(_small_quota(progress))
+    if progress.comparison_error:
+        found.append(f"the last comparison could not be made: {progress.comparison_error}")
+    return found
 
 
 def _small_quota(progress: Progress) -> str:
@@ -45,7 +48,10 @@ def _small_quota(progress: Progress) -> str:
 def report(progress: Progress) -> list[str]:
     """Returns the lines that sum up the rehearsal."""
     if progress.difference:
-        compared = f"kvnode differs from etcd, which forbids the move: {progress.difference}."
+        compared = (
+            f"kvnode differs from etcd, which forbids the move: {progress.difference}. "
+            "See docs/reference/live-move.md#if-they-differ."
+        )
     elif progress.comparisons:
         compared = (
             f"Keys, leases and users were equal in every comparison ({progress.comparisons} so "
@@ -102,8 +108,16 @@ class Rehearsal:
             self._say(f"Warning: {text}")
             self.save()
 
+    def on_difference(self, text: str) -> None:
+        """Stores a difference that the log itself shows."""
+        if not self._progress.difference:
+            self._progress.difference = text
+            self.save()
+            self._say(self.obstacle())
+
     def on_outcome(self, outcome: Outcome) -> None:
         progress = self._progress
+        progress.comparison_error = outcome.error
         if outcome.error:
             if outcome.error != self.last_outcome.error:
                 self._say(f"Could not compare with etcd: {outcome.error}")

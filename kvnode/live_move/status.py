@@ -1,6 +1,7 @@
 """Says from one machine's files which store has to serve, and what to do for that.
 
-It needs neither etcd nor a migrator. Callers: cli/commands/migrate, live_move/finisher.
+It needs neither etcd nor a migrator.
+Callers: cli/commands/migrate, live_move/finisher, live_move/migrator.
 """
 
 from __future__ import annotations
@@ -40,6 +41,23 @@ def open_log(directory: MoveDirectory) -> MoveLog:
     return MoveLog(directory.read(Setup), progress.index, progress.fences)
 
 
+def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
+    """Returns why a member that has switched must not start kvnode after all, or "".
+
+    A reboot or the operator may have brought etcd back since. Errors: KvnodeError, OSError.
+    """
+    record = directory.read(Record)
+    has_followed_majority = bool(record.why_refused)
+    if record.stage != Stage.SWITCHED or has_followed_majority or directory.has_node():
+        return ""
+    if harm := open_log(directory).read_harm(record.fence, is_stopped):
+        return (
+            f"etcd has run again, and may have newer data ({harm}). Stop all migrators, and see "
+            "docs/reference/live-move.md#if-etcd-comes-back"
+        )
+    return ""
+
+
 def add_evidence(directory: MoveDirectory, tokens: Sequence[str]) -> None:
     """Hands the evidence of other machines to the migrator. Errors: KvnodeError, OSError."""
     setup = directory.read(Setup)
@@ -70,7 +88,10 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     found = verdict(own, attempt, evidence)
     running = directory.has_migrator()
     advice = _advice(found, record, attempt, quote(str(directory.path)))
-    if log_error and own.stage is Stage.FOLLOWING:
+    if obstacle := late_obstacle(directory):
+        found = Verdict.UNDECIDED
+        advice = f"{obstacle}."
+    elif log_error and own.stage is Stage.FOLLOWING:
         advice = f"this member can't move: {log_error}. {START_AGAIN}."
     elif not running and own.stage is not Stage.STARTED:
         advice += " The migrator is not running."

@@ -82,7 +82,7 @@ from kvnode._core.txn.state_hash cimport fold_crc
 from kvnode._core.txn.writer cimport KeyWriter, writer_free, writer_init
 
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.limits import ENDED_LEASE_SECONDS
+from kvnode.base.limits import ENDED_LEASE_SECONDS, MISSING_LEASE_SECONDS
 
 cdef enum:
     SLICE_BYTES = 8 << 20
@@ -490,7 +490,7 @@ cdef class Importer:
 
     cdef int ensure_lease(self, int64_t id) except -2:
         """Stores the lease if it is missing, or if the changes have granted its ID again."""
-        cdef Lease lease = Lease(ttl=lease_ttl_max(), remaining=0)
+        cdef Lease lease = Lease(ttl=MISSING_LEASE_SECONDS, remaining=0)
         cdef Lease stored
         cdef int rc = lease_get(self.writer.ops, self.writer.txn, id, &stored)
         ttl = self.changes.leases.get(id)

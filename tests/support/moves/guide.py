@@ -110,6 +110,7 @@ class Operator:
         [revision] = re.findall(r"Fenced at revision (\d+)", fenced)
         self._copy("kvnode.db")
         self.on_each(*WAY_BACK["2. Restore it for etcd"])
+        assert f"revision {revision}\n" in self.on_one(*WAY_BACK["3. Replace kvnode"])
         self.on_each(*WAY_BACK[self._section])
         for machine in self.machines:
             machine.wait_for(SHELL + WAY_BACK["4. Lift the fence"][0], f": {revision}\n")

@@ -94,14 +94,18 @@ class Machine:
 
 
 class MovingCluster:
-    """Use it in `with`, which starts etcd and the writer, and saves the snapshot."""
+    """Use it in `with`, which starts etcd and the writer, and saves the snapshot.
 
-    def __init__(self, folder: Path, size: int = 3) -> None:
-        require("etcd")
+    `program` is the name of an etcd in tests/peers, and `flags` are added to its own.
+    """
+
+    def __init__(self, folder: Path, size: int = 3, program: str = "etcd", *flags: str) -> None:
+        path = require(program)
         self.folder = folder
         members = etcd_cluster(folder, size)
         self.machines = [Machine(folder, f"n{i}", etcd) for i, etcd in enumerate(members)]
         for etcd in members:
+            etcd.argv = [str(path), *etcd.argv[1:], *flags]
             etcd.argv.remove("--unsafe-no-fsync")
         self.etcd = Client([machine.url for machine in self.machines], 60)
         self.kvnode = Client([machine.node.endpoint for machine in self.machines], 60)

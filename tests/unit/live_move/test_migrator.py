@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -16,13 +16,15 @@ from kvnode.base.fence import MANUAL_FENCE
 from kvnode.base.limits import TXN_DEPTH_MAX
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import encode_fields
+from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.live_move import migrator, replica
+from kvnode.live_move.comparison import Outcome
 from kvnode.live_move.directory import Evidence, MoveDirectory, Progress, Record, Setup
 from kvnode.live_move.messages import Note, RollCall, encode_message
 from kvnode.live_move.protocol import Abort, Fence, Go, Lift, Stage, Standing, Vote
-from kvnode.live_move.rehearsal import warnings
+from kvnode.live_move.rehearsal import Rehearsal, warnings
 from kvnode.live_move.status import add_evidence, read_status
 from kvnode.net.members import Member
 from kvnode.server.bootstrap.data_directory import open_data_dir
@@ -35,6 +37,8 @@ from tests.support.files.etcd_logs import commit_record, entry_record, log_of, w
 ALARM = MANUAL_FENCE + 1
 PUT = encode_fields([(4, encode_put(b"key", b"value"))])
 ROLE_ADD = encode_fields([(1200, protos.AuthRoleAddRequest.encode(name="role"))])
+NO_SPACE = encode_fields([(10, protos.AlarmRequest.encode(action=1, memberID=1, alarm=1))])
+V2_PUT = V2_REQUEST.encode(method="PUT", path="/1/key")
 SNAPSHOT_INDEX, SNAPSHOT_REVISION = 5, 41
 
 
@@ -130,6 +134,34 @@ def test_a_node_can_start_only_after_a_committed_go(rig: Rig, tmp_path: Path) ->
     os.close(open_data_dir(rig.options.data_dir))
 
 
+@pytest.mark.parametrize("is_lifted", [False, True])
+def test_etcd_comes_back_before_kvnode_starts(rig: Rig, tmp_path: Path, is_lifted: bool) -> None:
+    rig.log(Go(rig.vote().fence))
+    assert rig.run() == ("switched", "kvnode")
+    (tmp_path / "stopped").unlink()
+    rig.log(Lift(ALARM) if is_lifted else b"", PUT)
+    with pytest.raises(CallerError, match="newer data") if is_lifted else nullcontext():
+        migrator.follow(rig.options, Mock(), print)
+    assert (tmp_path / "stopped").exists() != is_lifted
+    assert read_status(rig.directory).verdict == ("undecided" if is_lifted else "kvnode")
+
+
+def test_after_a_vote_no_error_says_to_delete_the_directories(rig: Rig, tmp_path: Path) -> None:
+    rig.vote()
+    rig.options = replace(rig.options, source_wal_dir=str(tmp_path))
+    with pytest.raises(CallerError, match=r"another etcd member\. Check"):
+        rig.run()
+
+
+def test_the_report_says_that_comparisons_fail(rig: Rig) -> None:
+    with closing(replica.Replica(rig.directory, rig.setup)) as copy:
+        rehearsal = Rehearsal(rig.directory, copy, 0, print)
+        for error in ("", "wrong password", ""):
+            rehearsal.on_outcome(Outcome(1, error=error))
+            rehearsal.save()
+            assert bool(warnings(rig.directory.read(Progress))) == bool(error)
+
+
 def test_writes_under_an_aborted_fence_stay_refused(rig: Rig) -> None:
     rig.log(PUT)
     fence = rig.vote().fence
@@ -145,7 +177,8 @@ def test_writes_under_an_aborted_fence_stay_refused(rig: Rig) -> None:
 
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize(
-    ("harm", "kind"), [(Lift(ALARM), 0), (ROLE_ADD, 0), (b"", ENTRY_CONF_CHANGE)]
+    ("harm", "kind"),
+    [(Lift(ALARM), 0), (ROLE_ADD, 0), (NO_SPACE, 0), (V2_PUT, 0), (b"", ENTRY_CONF_CHANGE)],
 )
 def test_after_harm_only_a_majority_allows_the_switch(
     rig: Rig, tmp_path: Path, harm: bytes | Lift, kind: int, commits: bool
