@@ -72,14 +72,17 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     progress = directory.read(Progress)
     attempt = Attempt(setup.member_ids)
     log_error = ""
-    if directory.read(Record).stage not in (Stage.SWITCHED, Stage.STARTED):
-        progress.lag_seconds += max(0, time.time() - progress.written_at - SAVE_SECONDS)
-        try:
+    obstacle = ""
+    try:
+        if directory.read(Record).stage in (Stage.SWITCHED, Stage.STARTED):
+            obstacle = late_obstacle(directory)
+        else:
+            progress.lag_seconds += max(0, time.time() - progress.written_at - SAVE_SECONDS)
             log = open_log(directory)
             log.read_all()
             attempt = log.attempt
-        except (LogGapError, CorruptionError, OSError) as error:
-            log_error = str(error)
+    except (LogGapError, CorruptionError, OSError) as error:
+        log_error = str(error)
     record = directory.read(Record)  # after the log, so it is as new as any vote in there
     own = record.standing(setup)
     if own.stage is Stage.FOLLOWING:
@@ -88,7 +91,7 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     found = verdict(own, attempt, evidence)
     running = directory.has_migrator()
     advice = _advice(found, record, attempt, quote(str(directory.path)))
-    if obstacle := late_obstacle(directory):
+    if obstacle:
         found = Verdict.UNDECIDED
         advice = f"{obstacle}."
     elif log_error and own.stage is Stage.FOLLOWING:

@@ -50,7 +50,7 @@ def test_a_store_that_was_left_changes_no_key_when_it_comes_back(tmp_path: Path)
             operator.on_one(block)
             operator.machines[0].wait_for(f"! {WRITE} 2>&1", "corrupt cluster")
 
-        start_kvnode = "systemctl stop etcd; sh start-kvnode"
+        start_kvnode = "sh start-kvnode"
         operator.rehearse()
         operator.finish()
         operator.clean_up()
