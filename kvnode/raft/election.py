@@ -179,7 +179,9 @@ def report_reached(r: RaftState, members: Sequence[MemberID]) -> bool:
         return True
     if tally(r.configuration.voters, dict.fromkeys([r.id, *members], True)) != VoteResult.WON:
         return False
-    _campaign_staggered(r, without=NO_MEMBER, after_ticks=RECONNECT_TICKS if r.term > 1 else 0)
+    # A new or imported member has neither voted in its term, nor received an entry of that term.
+    had_leader = r.term > 1 and (r.vote != NO_MEMBER or r.log.last_term == r.term)
+    _campaign_staggered(r, without=NO_MEMBER, after_ticks=RECONNECT_TICKS if had_leader else 0)
     return True
 
 
