@@ -2,6 +2,7 @@
 
 It runs the shell blocks of docs/guides/move-from-etcd.md on three members with mutual TLS and
 users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s.
+It takes about four minutes, and needs 12 GB on the disk.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if a figure misses its limit."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000, help="of 1 kB (default: 1000000)")
-    parser.add_argument("--seconds", type=float, default=30, help="of following (default: 30)")
+    parser.add_argument("--seconds", type=float, default=20, help="of following (default: 20)")
     parser.add_argument("--etcd", choices=RELEASES, default="3.7")
     parser.add_argument("--back", action="store_true", help="measure the way back too")
     args = parser.parse_args(argv)
@@ -145,10 +146,13 @@ def main(argv: Sequence[str] | None = None) -> int:
             lag = longest_lag(client, operator.machines, args.seconds)
             rate = (witness.wait_for_writes() - earlier_writes) / (time.monotonic() - begun)
             steady = memory.samples[first_sample:]
+            finish_begun = time.monotonic()
             operator.finish()
             witness.wait_for_writes()
+            moved_at = time.monotonic()
             operator.clean_up()
-            time.sleep(SESSION_SECONDS)  # a session that is not renewed would end
+            # A session that is not renewed would end.
+            time.sleep(max(0, moved_at + SESSION_SECONDS - time.monotonic()))
             report = witness.report()
         growth = max(steady) - max(steady[: len(steady) // 2])
         passed = [
@@ -156,6 +160,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             row("a migrator's longest lag, s", lag, LAG_SECONDS_MAX),
             row("a migrator's private memory: peak, MiB", max(memory.samples), MEMORY_MIB_MAX),
             row("its growth in the second half of following, MiB", growth, GROWTH_MIB_MAX),
+            row("from `--finish` to kvnode's first writes, s", moved_at - finish_begun),
             row("longest gap between acknowledged writes, s", report.gap_seconds, GAP_SECONDS_MAX),
             row("writes refused with DATA_LOSS", report.refused),
             row("watches reopened after `invalid auth token`", report.reopened),

@@ -62,6 +62,13 @@ def test_a_store_that_was_left_changes_no_key_when_it_comes_back(tmp_path: Path)
         check_fenced_after(start_kvnode)
 
 
+def test_the_operator_sees_why_a_migrator_has_failed(tmp_path: Path) -> None:
+    with running_etcd(tmp_path, count=1) as (_, operator):
+        operator.machines[0].run("mkdir -p /var/lib/kvnode/other")
+        with pytest.raises(AssertionError, match=r"a migrator has failed:\n.* is not empty"):
+            operator.rehearse()
+
+
 def test_the_witness_sees_what_a_way_back_without_the_fence_loses(tmp_path: Path) -> None:
     with running_etcd(tmp_path, count=1) as (site, operator):
         operator.rehearse()
