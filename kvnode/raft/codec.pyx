@@ -48,15 +48,20 @@ cdef size_t entries_size(entries) except? 0:
     return size
 
 
+cdef int put_entry_head(uint8_t *p, tuple entry) except -1:
+    kv_store_u64(p, entry[0])
+    kv_store_u64(p + 8, entry[1])
+    kv_store_u32(p + 16, entry[2])
+    kv_store_u32(p + 20, <uint32_t> len(entry[3]))
+    return 0
+
+
 cdef uint8_t *put_entries(uint8_t *p, entries) except NULL:
-    """Write entries in the format of messages and FEED frames. Return the end of the output."""
+    """Write entries with their heads. Return the end of the output."""
     cdef bytes data
     for entry in entries:
         data = (<tuple> entry)[3]
-        kv_store_u64(p, (<tuple> entry)[0])
-        kv_store_u64(p + 8, (<tuple> entry)[1])
-        kv_store_u32(p + 16, (<tuple> entry)[2])
-        kv_store_u32(p + 20, <uint32_t> len(data))
+        put_entry_head(p, <tuple> entry)
         p += ENTRY_HEAD_BYTES
         if len(data):
             memcpy(p, <const char *> data, <size_t> len(data))
@@ -64,11 +69,15 @@ cdef uint8_t *put_entries(uint8_t *p, entries) except NULL:
     return p
 
 
-def encode_entries(entries):
-    """Encode a sequence of (index, term, type, data)."""
-    cdef bytes out = PyBytes_FromStringAndSize(NULL, <Py_ssize_t> entries_size(entries))
-    put_entries(<uint8_t *> PyBytes_AS_STRING(out), entries)
-    return out
+def entry_parts(entries):
+    """Return the parts of a frame for entries (index, term, type, data), without copying data."""
+    cdef uint8_t head[ENTRY_HEAD_BYTES]
+    cdef list parts = []
+    for entry in entries:
+        put_entry_head(head, <tuple> entry)
+        parts.append(PyBytes_FromStringAndSize(<char *> head, ENTRY_HEAD_BYTES))
+        parts.append((<tuple> entry)[3])
+    return parts
 
 
 def encode_message(Message message not None):

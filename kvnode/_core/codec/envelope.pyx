@@ -63,7 +63,9 @@ The envelope has no checksums, because log records and transports have their own
 are validated by request_checks.inspect_request.
 """
 
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport UINT32_MAX, uint16_t
+from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_get_bytes, kv_put_bytes, kv_rd_init, kv_rd_left
 from kvnode._core.bytes.slices cimport empty_buf, slice_of, take_bytes
@@ -389,9 +391,9 @@ def is_batch(bytes data not None):
     return env_check_batch(data, len(data), &groups, &requests) == ENV_ITEM
 
 
-cdef void set_times(kv_buf *batch, uint64_t time_ms) noexcept nogil:
+cdef void set_times(uint8_t *batch, size_t size, uint64_t time_ms) noexcept nogil:
     """Sets the time of each group. The state machine refuses a batch with a malformed one."""
-    cdef kv_rd reader = kv_rd(batch.p, batch.p + batch.n, 0)
+    cdef kv_rd reader = kv_rd(batch, batch + size, 0)
     cdef uint32_t left
     cdef RequestGroup group
     env_read_head(&reader, &left)
@@ -406,27 +408,28 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):
     Only the batch headers are checked here.
     Errors: DecodeError, TypeError.
     """
-    cdef kv_buf buf = empty_buf()
+    cdef size_t size = ENV_HEAD_BYTES
     cdef kv_rd reader
     cdef uint32_t count
     cdef BatchHeader header = BatchHeader(format=format, zero1=0, zero2=0, groups=0)
     cdef bytes batch
     if len(batches) == 1 and not time_ms:
         return batches[0]
-    try:
-        append(&buf, &header, ENV_HEAD_BYTES)
-        for batch in batches:
-            kv_rd_init(&reader, <const uint8_t *>batch, len(batch))
-            status = env_read_head(&reader, &count)
-            if status != ENV_ITEM or count > UINT32_MAX - header.groups:
-                raise DecodeError("batch to merge: malformed")
-            header.groups += count
-            header.format = max(header.format, (<const uint8_t *>batch)[0])
-            append(&buf, reader.p, kv_rd_left(&reader))
-        if not buf.err:
-            (<BatchHeader *>buf.p)[0] = header
-            if time_ms:
-                set_times(&buf, time_ms)
-        return take_bytes(&buf)
-    finally:
-        kv_buf_free(&buf)
+    for batch in batches:
+        kv_rd_init(&reader, <const uint8_t *>batch, len(batch))
+        status = env_read_head(&reader, &count)
+        if status != ENV_ITEM or count > UINT32_MAX - header.groups:
+            raise DecodeError("batch to merge: malformed")
+        header.groups += count
+        header.format = max(header.format, (<const uint8_t *>batch)[0])
+        size += kv_rd_left(&reader)
+    cdef bytes merged = PyBytes_FromStringAndSize(NULL, size)
+    cdef uint8_t *out = <uint8_t *>PyBytes_AS_STRING(merged)
+    cdef size_t at = ENV_HEAD_BYTES
+    memcpy(out, &header, ENV_HEAD_BYTES)
+    for batch in batches:
+        memcpy(out + at, <const uint8_t *>batch + ENV_HEAD_BYTES, len(batch) - ENV_HEAD_BYTES)
+        at += len(batch) - ENV_HEAD_BYTES
+    if time_ms:
+        set_times(out, size, time_ms)
+    return merged

@@ -30,6 +30,9 @@ import os
 
 from kvnode._core.shared import meters, metrics
 
+cdef enum:
+    COPIED_PARTS = 3  # a route, a header and a small payload
+
 cdef Counter PEER_SENT_BYTES = metrics.PEER_SENT_BYTES
 cdef Counter PEER_SEND_FAILURES = metrics.PEER_SEND_FAILURES
 
@@ -99,7 +102,10 @@ cdef class SocketIO:
         return self.used
 
     cpdef list receive(self):
-        """Returns the parts of the next message, or None if the socket is empty."""
+        """Returns the parts of the next message, or None if the socket is empty.
+
+        Parts after the first COPIED_PARTS are `zmq.Frame`s, because the caller joins them anyway.
+        """
         cdef zmq_msg message
         cdef list parts = []
         self.z.init(&message)
@@ -108,6 +114,8 @@ cdef class SocketIO:
                 parts.append((<char *> self.z.data(&message))[:self.z.size(&message)])
                 if not self.z.more(&message):
                     return parts
+                if len(parts) == COPIED_PARTS:
+                    return parts + self.socket.recv_multipart(ZMQ_DONTWAIT_, copy=False)
             return None
         finally:
             self.z.close(&message)

@@ -35,6 +35,7 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import zmq
 
@@ -222,7 +223,7 @@ def _connect(
     return usable
 
 
-def _join(parts: list[bytes]) -> list[bytes]:
+def _join(parts: list[Any]) -> list[Any]:
     """Returns the header and payload of a frame in many parts. Malformed ones stay as they are."""
     sizes = [len(part) for part in parts[1:]]
     if set(sizes[1:]) != {PART_BYTES} or sum(sizes) > MESSAGE_BYTES_MAX:

@@ -4,7 +4,7 @@ cimport cython
 from libc.stdint cimport uint64_t
 
 cdef dict armed
-cdef object _FEED, _FEED_HEAD, encode_entries
+cdef object _FEED, _FEED_HEAD, entry_parts
 
 cdef class ApplierLink:
     cdef public object peer, pid, floor
@@ -27,4 +27,5 @@ cdef class ApplierLink:
     cpdef feed(self, log, uint64_t committed)
     @cython.locals(term=object)
     cdef _send_up_to(self, log, uint64_t end, uint64_t committed, entries)
+    @cython.locals(parts=list, size=Py_ssize_t)
     cdef _send_feed(self, entries, commit=*, term=*)

@@ -26,7 +26,7 @@ from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB, QUEUE_BYTES
 from kvnode.net.frames import QUARANTINED, Frame, ProcessHello
 from kvnode.net.link import Endpoint, Peer
-from kvnode.raft.codec import encode_entries
+from kvnode.raft.codec import entry_parts
 from kvnode.raft.types import Entry
 from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
@@ -174,11 +174,12 @@ class ApplierLink:
         assert self.peer is not None
         if armed and term:
             hit("commit-sending")
-        encoded = encode_entries(entries)
+        parts = entry_parts(entries)
         if entries:
-            self._unapplied.append((self.sent_index, len(encoded)))
-            self._unapplied_bytes += len(encoded)
-        self._server.send(self.peer, _FEED, _FEED_HEAD.pack(commit, term), encoded)
+            size = sum(map(len, parts))
+            self._unapplied.append((self.sent_index, size))
+            self._unapplied_bytes += size
+        self._server.send(self.peer, _FEED, _FEED_HEAD.pack(commit, term), *parts)
         if armed and term:
             hit("commit-sent")
 

@@ -42,7 +42,7 @@ from kvnode.net.link import GONE, Endpoint, LinkMessage, Peer
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.process_sockets import Router
-from kvnode.raft.codec import decode_message, encode_entries
+from kvnode.raft.codec import decode_message, entry_parts
 from kvnode.raft.errors import LogLostError, OverloadedError
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import APPEND, LEADER, PROPOSE, SNAPSHOT, ReadState, SoftState, data_bytes
@@ -275,7 +275,7 @@ class Consensus:
         first, last = fetch.first_index, fetch.last_index
         in_log = self.wal.first_index <= first <= last <= self.wal.last_index
         entries = self.wal.entries(first, last + 1, FETCH_BYTES) if in_log else []
-        self.server.send(peer, Frame.FETCHED, encode_entries(entries))
+        self.server.send(peer, Frame.FETCHED, *entry_parts(entries))
 
     def on_leader(self, leader: int) -> None:
         """Notify the gateways of a new leader, or of none. They resend their open proposals."""

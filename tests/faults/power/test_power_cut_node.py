@@ -30,7 +30,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
 from kvnode.base.failpoint import FOLDER_VARIABLE, VARIABLE
 from kvnode.client.client import Client
-from kvnode.raft.codec import encode_entries
+from kvnode.raft.codec import entry_parts
 from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.layout import current_generation, folder_of
 from kvnode.storage.store import open_for_write
@@ -278,7 +278,7 @@ class Bench:
             if at > index:
                 return
             for entries in wal_entries(self.data / "member" / "wal", at + 1, index):
-                machine.apply(encode_entries(entries), False)
+                machine.apply(b"".join(entry_parts(entries)), False)
             if machine.state_hash != digest:
                 raise Wrong(f"the state hash differs at index {index}")
             self.hashes += 1

@@ -7,6 +7,7 @@ import random
 import select
 import socket
 import time
+import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -99,6 +100,18 @@ def test_a_payload_in_parts_arrives_whole(pair: Pair, size: int) -> None:
     payload = random.Random(size).randbytes(size)
     send(pair[0], 2, payload)
     assert wait(pair[1])[0].payload == payload
+
+
+def test_a_payload_in_parts_is_copied_once_on_arrival(pair: Pair) -> None:
+    size = 32 * PART_BYTES
+    send(pair[0], 2, bytes(size))
+    tracemalloc.start()
+    try:
+        wait(pair[1])
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert size < peak < 1.5 * size
 
 
 def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(

@@ -14,7 +14,7 @@ import pytest
 
 from kvnode.base.codes import Code
 from kvnode.net.frames import SnapshotMade
-from kvnode.raft.codec import encode_entries
+from kvnode.raft.codec import entry_parts
 from kvnode.server.applier.defrag import Defragmenter, DefragPhase
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
@@ -120,7 +120,7 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
     )
     if step == "large entry":
         defrag.copy.entries_max = None
-        defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
+        defrag.on_fetched(b"".join(entry_parts([(6, 1, 0, b"")])))
     else:
         defrag.catch_up()
     done.assert_called_once_with(Code.NO_SPACE, b"full")
@@ -162,14 +162,14 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
         copy=copy,
     )
     for index in (5, 7):
-        defrag.on_fetched(encode_entries([(index, 1, 0, b"")]))
+        defrag.on_fetched(b"".join(entry_parts([(index, 1, 0, b"")])))
     copy.apply.assert_not_called()
-    defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
+    defrag.on_fetched(b"".join(entry_parts([(6, 1, 0, b"")])))
     assert defrag.phase is DefragPhase.CATCHING_UP and not done.called, (
         "the entry has to be repeated"
     )
     defrag.on_fetched(b"")  # the log was cut
-    defrag.on_fetched(encode_entries([(6, 1, 0, b"")]))
+    defrag.on_fetched(b"".join(entry_parts([(6, 1, 0, b"")])))
     assert done.call_args.args[0] == Code.UNAVAILABLE
     assert copy.apply.call_count == 1 and builder.abandon.called and not builder.switch.called
 

@@ -26,6 +26,7 @@ class Harness:
         self.pending = PendingEntries()
         self.applied: list[bytes] = []
         self.frames: list[tuple[int, int]] = []  # commit index and entry count of each frame
+        self.last_parts: tuple[bytes, ...] = ()
         self.retries: list[object] = []
         loop = SimpleNamespace(turn_within=self.later)
         self.link = ApplierLink(self, loop)  # type: ignore[arg-type]
@@ -47,6 +48,7 @@ class Harness:
 
     def send(self, _: object, kind: int, *parts: bytes) -> None:
         assert kind == Frame.FEED
+        self.last_parts = parts
         data = b"".join(parts)
         commit, term, entries = astuple(Feed.decode(data))
         assert term == (self.term(commit) if commit else 0)
@@ -194,3 +196,9 @@ def test_only_the_committed_log_is_applied(seed: int) -> None:
     harness.feed()
     harness.check()
     assert len(harness.applied) == len(harness.log)
+
+
+def test_an_entry_reaches_the_link_without_a_copy() -> None:
+    harness, data = Harness(), bytes(1000)
+    harness.append(1, 1, [data], small=False)
+    assert harness.last_parts[-1] is data
