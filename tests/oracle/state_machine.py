@@ -265,6 +265,8 @@ class StateMachine:
         else:
             assert isinstance(request, Poison)
             known = request.kind in [k.value for k in Kind] and request.kind < Kind.STATUS
+            if request.kind == Kind.LEASE_PURGE and mvcc.format < 3:
+                known = False
             raise Refused(Code.MALFORMED if known else Code.UNKNOWN_KIND)
         return sub(1, mvcc.head(mvcc.revision)), mvcc.outcome(request.kind, False)
 
