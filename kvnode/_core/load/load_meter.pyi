@@ -1,5 +1,5 @@
 from collections.abc import Callable
-from typing import Final
+from typing import Final, final
 
 from kvnode._core.load.key_sampler import KeySampler
 
@@ -8,6 +8,7 @@ def kind_of_rpc(path: str) -> int: ...
 class Row:
     totals: Final[dict[str, int]]
 
+@final
 class LoadMeter:
     keys: Final[KeySampler]
     def attach(
