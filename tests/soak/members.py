@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -14,10 +15,11 @@ from tests.soak.evidence import Evidence, Log
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import SETTLE_SECONDS, Cluster
-from tests.support.servers.node import Node
+from tests.support.servers.node import CLI, ROLES, Node
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
+ALL_ROLES = *ROLES, "relay"
 LINK = {"bytes_per_second": 20e6 / 8, "round_trip": 0.03}
 PASSWORD = "secret"
 RIGHTS = {
@@ -33,10 +35,18 @@ SMALL_LOG = {"KVNODE_WAL_SEGMENT_BYTES": "256KiB", "KVNODE_TEST_LOG_KEPT_BYTES":
 class Members(Cluster):
     """Starts the cluster, and leaves its end to `stack`.
 
-    `urls` has the slow endpoints of each protocol. `direct` has a client of root for each member.
+    `urls` has the endpoints of each protocol. `direct` has a client of root for each member, whose
+    link is never slow. `command` runs kvnode.
     """
 
-    def __init__(self, evidence: Evidence, stack: ExitStack) -> None:
+    def __init__(
+        self,
+        evidence: Evidence,
+        stack: ExitStack,
+        *flags: str,
+        command: Sequence[str] = CLI,
+        has_slow_links: bool = True,
+    ) -> None:
         keys = evidence.folder / "keys"
         keys.mkdir()
         self.authority = Authority(keys)
@@ -58,6 +68,7 @@ class Members(Cluster):
             f"--trusted-ca-file={self.authority.root.cert}",
             f"--zmq-key-file={keys}/server.curve",
             f"--zmq-allowed-keys-file={keys}/allowed",
+            *flags,
             env=SMALL_LOG,
             scheme="https",
         )
@@ -66,19 +77,24 @@ class Members(Cluster):
         )
         self._tls = self.certificate("nobody")  # so the password decides who the user is
 
-        def slow(target: int, port: int = 0) -> str:
+        def link_to(target: int, port: int = 0) -> str:
+            if not has_slow_links:
+                return f"127.0.0.1:{target}"
             return stack.enter_context(TcpProxy(target, port=port, **LINK)).address
 
         self.urls: dict[str, list[str]] = {"grpc": [], "native": []}
-        for node, peer_port in zip(self.nodes, free_ports(3), strict=True):
+        for node, hidden_port in zip(self.nodes, free_ports(3), strict=True):
+            node.argv[: len(CLI)] = command
+            advertised_port = int(node.peer_url.rpartition(":")[2])
+            peer_port = hidden_port if has_slow_links else advertised_port
             for flag, port in (
                 ("--listen-client-urls", node.port),
                 ("--listen-peer-urls", peer_port),
             ):
                 node.argv[node.argv.index(flag) + 1] = f"https://127.0.0.1:{port}"
-            slow(peer_port, int(node.peer_url.rpartition(":")[2]))
-            self.urls["grpc"].append(f"https://{slow(node.port)}")
-            self.urls["native"].append(f"tcp://{slow(node.zmq_port)}")
+            link_to(peer_port, advertised_port)
+            self.urls["grpc"].append(f"https://{link_to(node.port)}")
+            self.urls["native"].append(f"tcp://{link_to(node.zmq_port)}")
             node.name = node.data_dir.name
             node.tail = Log(evidence, node.name)
         stack.callback(self.kill)
@@ -120,6 +136,15 @@ class Members(Cluster):
             f"--user={user}:{PASSWORD}",
             *(f"--{name.replace('_', '-')}={value}" for name, value in fields.items() if value),
         ]
+
+    def pids(self) -> dict[str, int]:
+        """Returns the running processes by names such as "n0 applier"."""
+        found = {}
+        for node in self.nodes:
+            with suppress(AssertionError):  # it is down
+                roles = node.process_ids() | {"supervisor": node.pid}
+                found |= {f"{node.name} {role}": pid for role, pid in roles.items()}
+        return found
 
     def leader(self) -> Node:
         found = []

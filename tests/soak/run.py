@@ -10,7 +10,7 @@ import os
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 from kvnode.backup.files.archive import Archive
@@ -21,7 +21,7 @@ from tests.cluster.nemesis import suspended
 from tests.soak.evidence import Evidence, Log
 from tests.soak.kubernetes import PREFIXES, Api, Controller, Informer
 from tests.soak.levels import Sampler
-from tests.soak.members import Members
+from tests.soak.members import ALL_ROLES, Members
 from tests.soak.users import (
     Defragmenter,
     Journal,
@@ -33,7 +33,6 @@ from tests.soak.users import (
     state_line,
 )
 from tests.support.files.archives import ArchiverProcess, live, restored
-from tests.support.servers.node import ROLES
 from tests.support.servers.process import Server
 
 FAULTS = ("kill a member", "kill a process", "freeze a member", "freeze a process")
@@ -79,7 +78,7 @@ class Soak:
                 "the first import": lambda: self.pipeline.published,
             }
         )
-        self.rendered = Rendered(evidence, members)
+        self.rendered = Rendered(evidence, members, members.urls["native"])
         self.start_tool("kvnode render", self.rendered.process)
         self.archiver = ArchiverProcess(
             self.archive,
@@ -126,12 +125,7 @@ class Soak:
 
     def pids(self) -> dict[str, int]:
         """Returns the running processes by name."""
-        found = {tool.name: tool.pid for tool in self.tools if tool.running()}
-        for node in self.members.nodes:
-            with suppress(AssertionError):  # it is down
-                roles = node.process_ids() | {"supervisor": node.pid}
-                found |= {f"{node.name} {role}": pid for role, pid in roles.items()}
-        return found
+        return self.members.pids() | {tool.name: tool.pid for tool in self.tools if tool.running()}
 
     def faults(self) -> Iterator[tuple[str, bool]]:
         """Yields each kind of fault, with whether it hits the leader, in shuffled rounds."""
@@ -151,7 +145,7 @@ class Soak:
         nodes = mortal if kind.startswith("kill") else self.members.nodes
         choice = self.rng.choice([node for node in nodes if node is not leader])
         victims = mortal if kind == "kill two members" else [leader if at_leader else choice]
-        role = self.rng.choice((*ROLES, "relay")) if kind.endswith("process") else ""
+        role = self.rng.choice(ALL_ROLES) if kind.endswith("process") else ""
         seconds = 0 if kind == "kill a process" else self.rng.choice(FAULT_SECONDS)
         names = " and ".join(node.name + " (leader)" * (node is leader) for node in victims)
         self.evidence.say(f"{kind}: {names} {role}".strip() + f" for {seconds} s" * bool(seconds))

@@ -208,11 +208,11 @@ class Pipeline(User):
 class Rendered(User):
     """Reads the file that the process `render` keeps current. `text` is its last contents."""
 
-    def __init__(self, evidence: Evidence, members: Members) -> None:
+    def __init__(self, evidence: Evidence, members: Members, urls: Iterable[str]) -> None:
         super().__init__("rendered", evidence)
         template, self.file = evidence.folder / "template.j2", evidence.folder / "render" / "file"
         template.write_text(TEMPLATE)
-        self.file.parent.mkdir()
+        self.file.parent.mkdir(exist_ok=True)
         self.text = ""
         self.process = Server(
             [
@@ -224,7 +224,7 @@ class Rendered(User):
                 "--follow",
                 "--check=test -s {file}",
                 "--reload=true",
-                f"--endpoints={','.join(members.urls['native'])}",
+                f"--endpoints={','.join(urls)}",
                 *members.login_flags("native", "render"),
             ],
             lambda line: "has revision" in line,

@@ -79,9 +79,9 @@ class TcpProxy:
     """A context manager that listens on `host` and forwards to `target` on 127.0.0.1.
 
     `up` leads to the target and `down` comes back. `round_trip` is in seconds. A test may change
-    the rates and the target at any time. While `refuses` is true, new connections are closed at
-    once. `connections` counts all connections so far, including those. The target sees them come
-    from the address `source`.
+    the rates, the target and the source at any time. While `refuses` is true, new connections are
+    closed at once. `connections` counts all connections so far, including those. The target sees
+    them come from the address `source`.
     """
 
     def __init__(
@@ -98,7 +98,7 @@ class TcpProxy:
         self.connections = 0
         self.refuses = False
         self.target = target
-        self._source = source
+        self.source = source
         self._clients: dict[socket.socket, asyncio.Task[None]] = {}
         self._error: Exception | None = None
         self._listener = socket.create_server((host, port))
@@ -175,7 +175,7 @@ class TcpProxy:
                 return
             self._clients[near] = asyncio.current_task()
             try:
-                far.bind((self._source, 0))
+                far.bind((self.source, 0))
                 far.setblocking(False)
                 far.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
                 await self._loop.sock_connect(far, ("127.0.0.1", self.target))

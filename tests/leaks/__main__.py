@@ -1,0 +1,56 @@
+"""Repeats each event of the soak thousands of times, and fails if a process keeps growing.
+
+It prints the largest growth between the end of the first third and the end of the last.
+docs/design/leaks.md explains the columns.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+import signal
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+from tests.leaks import hurried
+from tests.leaks.events import EVENTS
+from tests.leaks.growth import HEADING, repeat
+from tests.leaks.installation import Installation, start_members
+from tests.soak.evidence import Evidence
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser("make leaks", description=__doc__)
+    parser.add_argument("events", nargs="*", metavar="EVENT", help=f"{', '.join(EVENTS)}  [all]")
+    parser.add_argument("--times", type=int, default=3000, help="for each event  [3000]")
+    parser.add_argument("--seconds", type=float, default=300, help="at most, for each event  [300]")
+    parser.add_argument("--details", action="store_true", help="print all levels of each process")
+    options = parser.parse_args()
+    if unknown := set(options.events) - EVENTS.keys():
+        parser.error(f"unknown events: {', '.join(unknown)}")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so the processes are ended
+    hurried.hurry_retries()
+    evidence = Evidence(Path(tempfile.mkdtemp(prefix="kvnode-leaks-")))
+    print(f"the logs are in {evidence.folder}", "", HEADING, sep="\n", flush=True)
+    with ExitStack() as stack:
+        members = start_members(evidence, stack)
+        for event in options.events or EVENTS:
+            with evidence.guard(event), Installation(evidence, members) as site:
+                growth = repeat(site, event, options.times, options.seconds)
+                print(growth.row(), flush=True)
+                if options.details:
+                    print(*growth.details(), sep="\n", flush=True)
+                for leak in growth.leaks():
+                    evidence.violation(leak)
+    if evidence.read("violations"):
+        print("\nFAILED")
+        return 1
+    shutil.rmtree(evidence.folder)
+    print("\npassed")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,115 @@
+"""Repeats an event in three equal rounds, measures each process after each, and finds what grows.
+
+The first round is for warming up. A buffer that grows once shows in one of the other two, but a
+leak shows in both.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from itertools import count, pairwise
+
+from tests.leaks import probe
+from tests.leaks.events import EVENTS, Step
+from tests.leaks.installation import OUTAGE_ERRORS, Installation
+from tests.leaks.probe import Usage
+from tests.soak.levels import of_process
+from tests.support.waiting import wait_until
+
+ROUNDS = 3
+SETTLE_SECONDS = 1.2  # tokens, leases and the periods of the tables end in this time
+ALLOWED = {
+    "private KiB": 512,
+    "heap KiB": 32,
+    "objects": 250,
+    "shared KiB": 2048,
+    "descriptors": 1,
+    "threads": 0,
+    "mappings": 4,
+}
+"""By how much each level may rise in every round."""
+SHOWN = "private KiB", "heap KiB", "objects"
+HEADING = f"| event | times | {' | '.join(SHOWN)} |\n" + "|---" * (2 + len(SHOWN)) + "|"
+
+
+@dataclass
+class Growth:
+    """`usages` has one item per round, for each process that has lived through all rounds."""
+
+    event: str
+    times_per_round: int
+    usages: dict[str, list[Usage]]
+
+    def levels(self, process: str, kind: str) -> list[int]:
+        return [usage.levels[kind] for usage in self.usages[process]]
+
+    def rise(self, process: str, kind: str) -> int:
+        first, *_, last = self.levels(process, kind)
+        return last - first
+
+    def leaks(self) -> Iterator[str]:
+        for process, (first, *_, last) in self.usages.items():
+            for kind, allowed in ALLOWED.items():
+                levels = self.levels(process, kind)
+                if all(after - before > allowed for before, after in pairwise(levels)):
+                    added = dict((Counter(last.types) - Counter(first.types)).most_common(5))
+                    yield f"{self.event}: {process} keeps growing: {kind} {levels}; new: {added}"
+
+    def row(self) -> str:
+        """Returns a row under HEADING. Each cell names the process that has grown most."""
+        cells = [self.event, f"{ROUNDS * self.times_per_round:,}"]
+        for kind in SHOWN:
+            process = max(self.usages, key=partial(self.rise, kind=kind))
+            cells.append(f"{self.rise(process, kind):+,} {process}")
+        return f"| {' | '.join(cells)} |"
+
+    def details(self) -> Iterator[str]:
+        for process, (first, *_) in sorted(self.usages.items()):
+            cells = (f"{kind} {self.levels(process, kind)}" for kind in first.levels)
+            yield f"  {process:14} {', '.join(cells)}"
+
+
+def _measure(site: Installation) -> dict[tuple[str, int], Usage]:
+    """Returns the usage of each process, by its name and ID."""
+    time.sleep(SETTLE_SECONDS)
+    found = {}
+    for name, pid in site.pids().items():
+        from_outside = of_process(pid)  # before the probe frees any garbage
+        levels, types = probe.ask(pid)
+        found[name, pid] = Usage(from_outside | levels, types)
+    return found
+
+
+def _cause_once(step: Step, numbers: Iterator[int]) -> None:
+    """A step is tried again if it fails, because a busy machine causes elections."""
+
+    def attempt() -> bool:
+        step(next(numbers))
+        return True
+
+    wait_until(attempt, "the event", 30, retry_on=OUTAGE_ERRORS)
+
+
+def repeat(site: Installation, event: str, times: int, seconds: float) -> Growth:
+    """Causes an event so many times, or as often as fits into about `seconds`."""
+    site.compact()
+    cause = partial(_cause_once, EVENTS[event](site), count(1))
+    for pid in site.pids().values():
+        probe.ask(pid)  # Its first answer takes memory too.
+    until = time.monotonic() + seconds / ROUNDS
+    times_per_round = 0
+    while times_per_round < times // ROUNDS and time.monotonic() < until:
+        cause()
+        times_per_round += 1
+    rounds = [_measure(site)]
+    while len(rounds) < ROUNDS:
+        for _ in range(times_per_round):
+            cause()
+        rounds.append(_measure(site))
+    survivors = [process for process in rounds[0] if process in rounds[-1]]
+    usages = {name: [one[name, pid] for one in rounds] for name, pid in survivors}
+    return Growth(event, times_per_round, usages)

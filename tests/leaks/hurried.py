@@ -1,0 +1,81 @@
+"""Runs the kvnode command with a probe, and with short waits. It changes no limit on a size.
+
+`SEEDED_LEAK` in the environment gives a node two leaks, to show that they are found.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from typing import Any
+
+from kvnode.base.backoff import Backoff
+from tests.leaks import probe
+from tests.support.servers import patched_node
+
+COMMAND = sys.executable, "-m", "tests.leaks.hurried"
+SEEDED_LEAK = "KVNODE_TEST_SEEDED_LEAK"
+
+
+def hurry_node() -> None:
+    from kvnode.server.applier import defrag
+    from kvnode.server.consensus.catch_up import outgoing_snapshots
+    from kvnode.server.gateway import member
+    from kvnode.server.gateway.load import surveys
+    from kvnode.server.gateway.requests import request_log
+
+    shorten(defrag, POLL_SECONDS=0.005)
+    shorten(outgoing_snapshots, KEEP_SECONDS=0.2, MAKE_SECONDS=0.2)
+    shorten(member, LOAD_PERIOD_SECONDS=0.5)
+    shorten(surveys, PAUSE_SECONDS=0, ANSWER_SECONDS=0.5)
+    shorten(request_log, PERIOD_FLUSHES=1)
+
+
+def hurry_archiver() -> None:
+    from kvnode.backup import archiver, capture, retention
+    from kvnode.backup.files import merged_files
+
+    shorten(capture, TICK_SECONDS=0.005)
+    shorten(retention, GRACE_MS=0)
+    for module in archiver, merged_files:
+        shorten(module, HOUR_MS=50)
+
+
+def hurry_retries() -> None:
+    shorten(Backoff, pause=lambda self, step, jitter: self.limit(step) / 200)
+
+
+def shorten(owner: object, **values: object) -> None:
+    for name, value in values.items():
+        assert hasattr(owner, name), f"{owner} has no {name} any more"
+        setattr(owner, name, value)
+
+
+def seed_leaks() -> None:
+    """Makes each login leave one Python object behind, and 200 bytes that only malloc knows."""
+    from kvnode.server.gateway.auth.authenticator import Authenticator
+
+    log_in = Authenticator.log_in
+    malloc = ctypes.CDLL(None).malloc
+    kept = []
+
+    def leak(*arguments: Any) -> None:
+        kept.append(set())
+        malloc(200)
+        log_in(*arguments)
+
+    Authenticator.log_in = leak
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "serve":
+        hurry_node()
+    else:
+        hurry_retries()
+    if sys.argv[1] == "backup":
+        hurry_archiver()
+    if os.environ.get(SEEDED_LEAK):
+        seed_leaks()
+    probe.install()
+    patched_node.run()
