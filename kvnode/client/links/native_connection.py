@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import signal
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -202,7 +203,13 @@ def _destroy(socket: zmq.Socket[bytes], linger_ms: int) -> None:
     """Closes the socket, its monitor and its context."""
     with socket.get_monitor_socket():
         socket.disable_monitor()
-    socket.context.destroy(linger_ms)
+    # If a signal interrupts this, pyzmq abandons the context with a thread and five descriptors.
+    former_mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    try:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        socket.context.destroy(linger_ms)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, former_mask)
 
 
 def _readable(socket: zmq.Socket[bytes]) -> int:
