@@ -165,12 +165,20 @@ class RaftLog:
         assert index == self.last_index + 1, "L1: gap"
         if term != self.last_term:
             assert term > self.last_term, "L1: terms never decrease"
+            self._forget_compacted_runs()
             self._run_starts.append(index)
             self._run_terms.append(term)
             self.last_term = term
         self.tail.append(entry)
         self.tail_bytes += len(data)
         self.last_index = index
+
+    def _forget_compacted_runs(self) -> None:
+        """Keep only the runs from the one that has the last compacted entry."""
+        count = bisect_right(self._run_starts, self.storage.first_index - 1) - 1
+        if count > 0:
+            del self._run_starts[:count]
+            del self._run_terms[:count]
 
     def append_from(self, entries: Sequence[Entry]) -> None:
         """Append the leader's entries on a follower. The preceding entry must already match.
