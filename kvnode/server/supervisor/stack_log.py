@@ -10,6 +10,7 @@ stacks, so one signal shows the whole node.
 
 from __future__ import annotations
 
+import gc
 import json
 import logging
 import os
@@ -81,6 +82,8 @@ class StackLog:
             for _ in range(DUMPS_PER_TURN):
                 dump = self._receiver.recv(stack_dumps.DUMP_BYTES_MAX, socket.MSG_DONTWAIT)
                 _log_dump(dump.decode(errors="replace"), function_at)
+        # pyelftools leaves reference cycles, which the next fork would freeze for good.
+        gc.collect()
 
 
 def _log_dump(dump: str, function_at: Callable[[str, int], str]) -> None:
