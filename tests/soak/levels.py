@@ -27,12 +27,13 @@ ALLOWED = {
 }
 """The factor and the amount by which each level may rise."""
 THREAD_KIB = 3072
-"""The private memory that one more thread may add. A pool starts a thread when it first needs it,
-which may be late in the run. malloc then makes another arena, and keeps free memory in it."""
+"""The private memory that one more thread may add to a gateway. A pool may start it late in the
+run. It takes the arena in which malloc keeps the last snapshot's buffers, so the next gets another.
+"""
 NOT_JUDGED = ("archive", "kube-apiserver")  # one keeps all history, and the other isn't ours
 KILLED_OFTEN = ("n1 ", "n2 ")
 """The processes of these members live for about a minute. Their private memory shows how far they
-have warmed up, so it is not judged. n0 runs the same code, and is never killed."""
+have warmed up, so it is compared with the most that their role took in the first half."""
 JUDGED_SECONDS_MIN = 1200  # tokens pile up for the first 300 s
 
 
@@ -107,14 +108,25 @@ def judge(samples: Sequence[Line]) -> tuple[list[str], list[str]]:
         for kind, medians in medians_of.items():
             table[-1] += f"{' '.join(map(str, medians)):>{width(kind)}}"
             factor, amount = ALLOWED[kind]
+            warm = medians[1]
             if kind == "private KiB":
                 if name.startswith(KILLED_OFTEN):
-                    continue
-                threads = medians_of["threads"]
-                amount += THREAD_KIB * max(0, threads[3] - threads[1])
-            if is_judged and name not in NOT_JUDGED and medians[3] > medians[1] * factor + amount:
+                    warm = private_peak(samples, role=name.split()[1], until=seconds / 2)
+                if "gateway" in name:
+                    threads = medians_of["threads"]
+                    amount += THREAD_KIB * max(0, threads[3] - threads[1])
+            if is_judged and name not in NOT_JUDGED and medians[3] > warm * factor + amount:
                 rising.append(f"{name} does not level off: {kind} {medians}")
     return table, rising
+
+
+def private_peak(samples: Sequence[Line], role: str, until: float) -> int:
+    """Returns the most private memory that a role took on any member, up to a time."""
+    return max(
+        sample["levels"]["private KiB"]
+        for sample in samples
+        if sample["name"].endswith(role) and sample["seconds"] <= until
+    )
 
 
 def width(kind: str) -> int:

@@ -39,6 +39,8 @@ FAULTS = ("kill a member", "kill a process", "freeze a member", "freeze a proces
 FAULT_SECONDS = 0.5, 3, 3, 8, 15  # around the timeouts of elections, clients and requests
 WAIT_SECONDS_MAX = 180
 OLD_RESTORES = 3
+SHORT_HOURS = {"KVNODE_TEST_ARCHIVE_HOUR_MS": "300000"}
+"""The archiver reaches its full size at its first whole merge, so that is part of warming up."""
 
 
 def wait_all(conditions: Mapping[str, Callable[[], object]]) -> str:
@@ -86,6 +88,7 @@ class Soak:
             "--every=40s",
             *members.login_flags("grpc", "root"),
         )
+        self.archiver.env |= SHORT_HOURS
         self.start_tool("kvnode backup", self.archiver)
 
         writers = [

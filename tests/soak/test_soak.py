@@ -91,32 +91,45 @@ def test_a_short_soak_passes_and_forged_evidence_does_not(tmp_path: Path) -> Non
         assert any(text.startswith(expected) for text in violations(forged)), expected
 
 
+def samples(name: str, level: Callable[[int], int], new_thread_at: int = 0) -> list[Line]:
+    return [
+        {
+            "seconds": second,
+            "name": name,
+            "levels": {"private KiB": level(second), "threads": 5 if second < new_thread_at else 6},
+        }
+        for second in range(0, 3600, 10)
+    ]
+
+
+def rising(lines: list[Line]) -> list[str]:
+    return levels.judge(lines)[1]
+
+
+def one_step(second: int) -> int:
+    return 30_000 if second < 2500 else 33_000
+
+
 def test_a_leak_is_found_and_warming_up_is_not() -> None:
-    def rising(level: Callable[[int], int], new_thread_at: int = 0, node: str = "n0") -> list[str]:
-        return levels.judge(
-            [
-                {
-                    "seconds": second,
-                    "name": f"{node} applier",
-                    "levels": {
-                        "private KiB": level(second),
-                        "threads": 5 if second < new_thread_at else 6,
-                    },
-                }
-                for second in range(0, 3600, 10)
-            ]
-        )[1]
+    def warming_up(second: int) -> int:
+        return 30_000 + 20 * min(second, 900) + 20 * (second % 100)
 
-    assert rising(lambda second: 30_000 + 2 * second)
-    assert not rising(lambda second: 30_000 + 20 * min(second, 900) + 20 * (second % 100))
+    assert rising(samples("n0 applier", lambda second: 30_000 + 2 * second))
+    assert not rising(samples("n0 applier", warming_up))
 
-    def one_step(second: int) -> int:
-        return 30_000 if second < 2500 else 33_000
 
-    assert rising(one_step)
-    assert not rising(one_step, node="n2")
-    assert not rising(one_step, new_thread_at=2500)
-    assert rising(lambda second: one_step(second) + 2 * second, new_thread_at=2500)
+def test_a_new_thread_excuses_one_step_of_a_gateway() -> None:
+    assert not rising(samples("n0 gateway-0", one_step, new_thread_at=2500))
+    assert rising(samples("n0 gateway-0", one_step))
+    assert rising(samples("n0 gateway-0", lambda second: one_step(second) + 2 * second, 2500))
+    assert rising(samples("kvnode backup", one_step, new_thread_at=2500))
+
+
+def test_a_killed_member_may_warm_up_as_far_as_the_others() -> None:
+    killed = samples("n2 applier", one_step)
+    assert not rising(killed + samples("n0 applier", lambda _: 33_000))
+    assert rising(killed + samples("n0 applier", lambda _: 30_000))
+    assert rising(killed + samples("n0 relay", lambda _: 33_000))
 
 
 def test_levels_count_descriptors_and_files(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | variable | what it changes |
 |---|---|
 | KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
+| KVNODE_TEST_ARCHIVE_HOUR_MS | the period whose files the archiver merges |
 | KVNODE_TEST_BUSY_FILE=PATH | the applier computes within one turn while this file exists |
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
 | KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
@@ -59,6 +60,13 @@ def apply_bug(text: str) -> None:
         return batch, size
 
     PendingEntries.take = take  # type: ignore[method-assign]
+
+
+def archive_hour_ms(text: str) -> None:
+    from kvnode.backup import archiver
+    from kvnode.backup.files import merged_files
+
+    archiver.HOUR_MS = merged_files.HOUR_MS = int(text)  # type: ignore[attr-defined]
 
 
 def busy_file(path: str) -> None:
@@ -222,6 +230,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
     f"KVNODE_TEST_{change.__name__.upper()}": change
     for change in (
         apply_bug,
+        archive_hour_ms,
         connection_bug,
         early_cut,
         export_bytes_per_second,
