@@ -20,13 +20,14 @@
 # make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
+# make leaks         repeats each event of the soak 3,000 times, and compares the memory: ARGS=--help
 # make coverage      runs the tests, and lists the lines of Python that no process executed
 # make wheel         builds a source package and a wheel in dist/
 # make docs          builds the documentation as a site with search, in build/site
 # make docs-serve    serves that site on http://127.0.0.1:8000, and rebuilds it after each edit
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-cleaning sim sim-many sim-bugs fuzz soak coverage docs docs-serve lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -108,6 +109,9 @@ sim-bugs: setup
 
 fuzz: setup
 	@$(PY) -m tests.fuzz.cluster --seconds $(or $(SECONDS),600) --seed $(or $(SEED),0) $(ARGS)
+
+leaks: setup
+	@$(PY) -m tests.leaks $(ARGS)
 
 soak: setup
 	@$(PY) -m tests.soak --seconds $(or $(SECONDS),3600) --seed $(or $(SEED),0) $(ARGS)

@@ -7,6 +7,7 @@ docs/design/leaks.md explains the columns.
 from __future__ import annotations
 
 import argparse
+import logging
 import shutil
 import signal
 import sys
@@ -31,6 +32,7 @@ def main() -> int:
     if unknown := set(options.events) - EVENTS.keys():
         parser.error(f"unknown events: {', '.join(unknown)}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so the processes are ended
+    logging.disable(logging.WARNING)  # The clients would report each outage.
     hurried.hurry_retries()
     evidence = Evidence(Path(tempfile.mkdtemp(prefix="kvnode-leaks-")))
     print(f"the logs are in {evidence.folder}", "", HEADING, sep="\n", flush=True)

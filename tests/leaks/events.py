@@ -5,10 +5,13 @@ A step gets a new number each time. It returns only when it has seen the event h
 
 from __future__ import annotations
 
+import ssl
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
+from http.client import HTTPSConnection
+from pathlib import Path
 
 from kvnode import put, version
 from kvnode.backup.files.changes import MERGED, folder_of
@@ -27,13 +30,18 @@ from tests.leaks.installation import (
 )
 from tests.soak.members import ALL_ROLES, PASSWORD
 from tests.support.faults.tcp_proxy import TcpProxy
+from tests.support.files.archives import ArchiverProcess
+from tests.support.servers.authority import client_context
 from tests.support.servers.process import alive
 from tests.support.waiting import wait_until
 
+STEP_SECONDS_MAX = 30
+FINGERPRINTS_KEPT = 1 << 17  # the archiver keeps 8 bytes for each of so many revisions
+BATCH_KEYS = 4096
 LOG_CUT_SECONDS = 0.5  # a flush, and its report to consensus
 
 Step = Callable[[int], object]
-poll = partial(wait_until, pause=0.002)
+poll = partial(wait_until, seconds=STEP_SECONDS_MAX, pause=0.002)
 
 # --- clients --------------------------------------------------------------------------------------
 
@@ -67,7 +75,7 @@ def login(site: Installation) -> Step:
 
 
 def reconnection(protocol: str, site: Installation) -> Step:
-    """A client with a new address and name logs in, watches and writes. Every second is cut off."""
+    """A client with a new address and name logs in, watches and writes. Half are cut off."""
     proxy = site.proxy(protocol)
 
     def step(number: int) -> None:
@@ -79,6 +87,25 @@ def reconnection(protocol: str, site: Installation) -> Step:
             if number % 2:
                 proxy.refuses = True
                 proxy.cut()
+        if number % 10 == 0:
+            site.root.end_sessions("writer")  # Otherwise the appliers keep the last 4,096.
+
+    return step
+
+
+def health_check(site: Installation) -> Step:
+    """A new connection with TLS 1.2 asks for /health. Every tenth asks for /metrics instead."""
+    authority = site.members.authority
+    own = authority.issue("monitor")
+    context = client_context(authority.root.cert)
+    context.load_cert_chain(own.cert, own.key)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+
+    def step(number: int) -> None:
+        http = HTTPSConnection(site.first.address, timeout=TIMEOUT_SECONDS, context=context)
+        with closing(http):
+            http.request("GET", "/health" if number % 10 else "/metrics")
+            assert http.getresponse().read()
 
     return step
 
@@ -148,6 +175,11 @@ def render_reconnection(site: Installation) -> Step:
     return step
 
 
+def wait_archived(archiver: ArchiverProcess) -> None:
+    since = time.monotonic()
+    wait_until(lambda: time.monotonic() - since > archiver.lag(), "the archive", STEP_SECONDS_MAX)
+
+
 def archiver_reconnection(site: Installation) -> Step:
     """The archiver loses its connections, and continues. Its metrics show when."""
     proxy = site.proxy("grpc")
@@ -155,25 +187,40 @@ def archiver_reconnection(site: Installation) -> Step:
 
     def step(_: int) -> None:
         proxy.cut()
-        cut_at = time.monotonic()
         site.root.put("r/key")
-        wait_until(lambda: time.monotonic() - cut_at > archiver.lag(), "the archiver continues")
+        wait_archived(archiver)
 
     return step
 
 
-def new_archive_file(pattern: str, every: str, site: Installation) -> Step:
-    """Keys are written until the archiver has stored another file whose path matches."""
-    site.start_archiver(every)
+def merge(site: Installation) -> Step:
+    """Keys are written until the archiver has merged an hour. It also prunes its archive."""
+    archiver = site.start_archiver("1s")
+    with site.connect("native") as client:
+        for _ in range(FINGERPRINTS_KEPT // BATCH_KEYS):
+            client.put_batch([("r/key", "")] * BATCH_KEYS)
+    wait_archived(archiver)
+    site.compact()
+
+    def merged() -> set[Path]:
+        site.root.put("r/key")
+        return set(site.archive.glob(f"{folder_of('*', MERGED)}/*.{MERGED}"))
 
     def step(_: int) -> None:
-        before = set(site.archive.glob(pattern))
+        before = merged()
+        wait_until(lambda: merged() - before, "a merged file", STEP_SECONDS_MAX, pause=0.005)
 
-        def write_and_look() -> bool:
-            site.root.put("r/key")
-            return not before.issuperset(site.archive.glob(pattern))
+    return step
 
-        poll(write_and_look, f"a new {pattern}")
+
+def backup(site: Installation) -> Step:
+    """The archiver stores a snapshot, which the gateway exports."""
+    site.start_archiver("1ms")
+
+    def step(_: int) -> None:
+        before = set(site.archive.glob("*.json"))
+        site.root.put("r/key")
+        poll(lambda: set(site.archive.glob("*.json")) - before, "a manifest")
 
     return step
 
@@ -278,7 +325,7 @@ def catch_up(site: Installation) -> Step:
 
     def step(_: int) -> None:
         before = generation()
-        wait_until(lambda: lag_behind() != before, "a snapshot")
+        poll(lambda: lag_behind() != before, "a snapshot")
 
     return step
 
@@ -288,13 +335,14 @@ EVENTS: dict[str, Callable[[Installation], Step]] = {
     "expiry": expiry,
     "login": login,
     **{f"{protocol}-reconnection": partial(reconnection, protocol) for protocol in PROTOCOLS},
+    "health-check": health_check,
     "refusal": refusal,
     "top": top,
     "rendering": rendering,
     "render-reconnection": render_reconnection,
     "archiver-reconnection": archiver_reconnection,
-    "merge": partial(new_archive_file, f"{folder_of('*', MERGED)}/*.{MERGED}", "1s"),
-    "backup": partial(new_archive_file, "*.json", "1ms"),
+    "merge": merge,
+    "backup": backup,
     "compaction": compaction,
     "defragmentation": defragmentation,
     "handover": handover,

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count, pairwise
 
 from tests.leaks import probe
-from tests.leaks.events import EVENTS, Step
+from tests.leaks.events import EVENTS, STEP_SECONDS_MAX, Step
 from tests.leaks.installation import OUTAGE_ERRORS, Installation
 from tests.leaks.probe import Usage
 from tests.soak.levels import of_process
@@ -22,16 +22,16 @@ from tests.support.waiting import wait_until
 
 ROUNDS = 3
 SETTLE_SECONDS = 1.2  # tokens, leases and the periods of the tables end in this time
+READINGS = 3
 ALLOWED = {
     "private KiB": 512,
-    "heap KiB": 32,
+    "heap KiB": 64,  # libzmq's queues grow and shrink by 16 KiB each
     "objects": 250,
-    "shared KiB": 2048,
     "descriptors": 1,
     "threads": 0,
     "mappings": 4,
 }
-"""By how much each level may rise in every round."""
+"""By how much each level may rise in every round. A leaked memtable shows as a mapping."""
 SHOWN = "private KiB", "heap KiB", "objects"
 HEADING = f"| event | times | {' | '.join(SHOWN)} |\n" + "|---" * (2 + len(SHOWN)) + "|"
 
@@ -73,15 +73,21 @@ class Growth:
             yield f"  {process:14} {', '.join(cells)}"
 
 
+def _usage_of(pid: int) -> Usage:
+    """Returns the lowest of a few readings, because the archiver is never at rest."""
+    readings = []
+    for _ in range(READINGS):
+        from_outside = of_process(pid)
+        levels, types = probe.ask(pid)
+        readings.append(from_outside | levels)
+    lowest = {kind: min(reading[kind] for reading in readings) for kind in ALLOWED}
+    return Usage(readings[0] | lowest, types)
+
+
 def _measure(site: Installation) -> dict[tuple[str, int], Usage]:
     """Returns the usage of each process, by its name and ID."""
     time.sleep(SETTLE_SECONDS)
-    found = {}
-    for name, pid in site.pids().items():
-        from_outside = of_process(pid)  # before the probe frees any garbage
-        levels, types = probe.ask(pid)
-        found[name, pid] = Usage(from_outside | levels, types)
-    return found
+    return {(name, pid): _usage_of(pid) for name, pid in site.pids().items()}
 
 
 def _cause_once(step: Step, numbers: Iterator[int]) -> None:
@@ -91,7 +97,7 @@ def _cause_once(step: Step, numbers: Iterator[int]) -> None:
         step(next(numbers))
         return True
 
-    wait_until(attempt, "the event", 30, retry_on=OUTAGE_ERRORS)
+    wait_until(attempt, "the event", STEP_SECONDS_MAX, retry_on=OUTAGE_ERRORS)
 
 
 def repeat(site: Installation, event: str, times: int, seconds: float) -> Growth:

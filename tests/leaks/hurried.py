@@ -1,4 +1,4 @@
-"""Runs the kvnode command with a probe, and with short waits. It changes no limit on a size.
+"""Runs the kvnode command with a probe, and with short waits.
 
 `SEEDED_LEAK` in the environment gives a node two leaks, to show that they are found.
 """
@@ -14,7 +14,9 @@ from kvnode.base.backoff import Backoff
 from tests.leaks import probe
 from tests.support.servers import patched_node
 
-COMMAND = sys.executable, "-m", "tests.leaks.hurried"
+_NO_THREAD_CACHE = "GLIBC_TUNABLES=glibc.malloc.tcache_count=0"
+"""Each thread's cache slowly fills with up to 240 KiB of free blocks, which count as in use."""
+COMMAND = "env", _NO_THREAD_CACHE, sys.executable, "-m", "tests.leaks.hurried"
 SEEDED_LEAK = "KVNODE_TEST_SEEDED_LEAK"
 
 
@@ -23,23 +25,22 @@ def hurry_node() -> None:
     from kvnode.server.consensus.catch_up import outgoing_snapshots
     from kvnode.server.gateway import member
     from kvnode.server.gateway.load import surveys
-    from kvnode.server.gateway.requests import request_log
+    from kvnode.server.gateway.requests import request_log, slow_log
 
     shorten(defrag, POLL_SECONDS=0.005)
-    shorten(outgoing_snapshots, KEEP_SECONDS=0.2, MAKE_SECONDS=0.2)
+    shorten(outgoing_snapshots, KEEP_SECONDS=0.2, MAKE_SECONDS=0.2, SILENT_SECONDS=0.1)
     shorten(member, LOAD_PERIOD_SECONDS=0.5)
     shorten(surveys, PAUSE_SECONDS=0, ANSWER_SECONDS=0.5)
     shorten(request_log, PERIOD_FLUSHES=1)
+    shorten(slow_log, SPANS_MAX=16)  # This ring fills with time, and not with events.
 
 
 def hurry_archiver() -> None:
-    from kvnode.backup import archiver, capture, retention
-    from kvnode.backup.files import merged_files
+    from kvnode.backup import capture, retention
 
-    shorten(capture, TICK_SECONDS=0.005)
+    shorten(capture, TICK_SECONDS=0.005, CALL_SECONDS=1)
     shorten(retention, GRACE_MS=0)
-    for module in archiver, merged_files:
-        shorten(module, HOUR_MS=50)
+    patched_node.archive_hour_ms("40")
 
 
 def hurry_retries() -> None:
@@ -53,7 +54,7 @@ def shorten(owner: object, **values: object) -> None:
 
 
 def seed_leaks() -> None:
-    """Makes each login leave one Python object behind, and 200 bytes that only malloc knows."""
+    """Makes each login leave one Python object behind, and 500 bytes that only malloc knows."""
     from kvnode.server.gateway.auth.authenticator import Authenticator
 
     log_in = Authenticator.log_in
@@ -62,7 +63,7 @@ def seed_leaks() -> None:
 
     def leak(*arguments: Any) -> None:
         kept.append(set())
-        malloc(200)
+        malloc(500)
         log_in(*arguments)
 
     Authenticator.log_in = leak

@@ -18,7 +18,7 @@ from tests.soak.members import Members
 from tests.soak.users import APP, Rendered, configuration
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.files.archives import ArchiverProcess
-from tests.support.servers.node import Node
+from tests.support.servers.node import CLI, Node
 from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
 
@@ -96,8 +96,8 @@ class Installation(ExitStack):
         self.root.compact(self.root.put("r/key").revision, physical=True)
 
     def wait_serving(self, node: Node) -> None:
-        """Waits until a member has served a write."""
-        write = partial(self.members.direct[node].put, "r/key", timeout=RETRY_SECONDS)
+        """Waits until a member has served a write. A hundred of these replace the whole log."""
+        write = partial(self.members.direct[node].put, "r/key", bytes(4096), timeout=RETRY_SECONDS)
         wait_until(lambda: write().revision, "a write", retry_on=OUTAGE_ERRORS)
 
     def start_render(self, proxy: TcpProxy | None = None) -> Path:
@@ -116,7 +116,7 @@ class Installation(ExitStack):
         return archiver
 
     def _start(self, name: str, tool: Server) -> None:
-        tool.argv[: len(hurried.COMMAND)] = hurried.COMMAND
+        tool.argv[: len(CLI)] = hurried.COMMAND
         tool.name = name
         tool.tail = Log(self.evidence, name)
         self.callback(tool.kill)

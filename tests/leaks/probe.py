@@ -10,12 +10,13 @@ import ctypes
 import gc
 import json
 import os
-import signal
 import socket
 import sys
 import threading
 from collections import Counter
 from typing import NamedTuple
+
+from kvnode.base.system.thread_signals import leave_signals_to_main_thread
 
 ANSWER_SECONDS_MAX = 60
 _MALLINFO_FIELDS = "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost"
@@ -40,7 +41,7 @@ def _heap_kib() -> int:
     return (info.uordblks + info.hblkhd) >> 10
 
 
-def _own_usage() -> Usage:
+def own_usage() -> Usage:
     with_garbage = _heap_kib()
     gc.collect()
     sys._clear_type_cache()  # It keeps up to 4,096 names alive.
@@ -58,10 +59,10 @@ def _address(pid: int) -> str:
 
 
 def _serve(listener: socket.socket) -> None:
-    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    leave_signals_to_main_thread()
     while True:
         with listener.accept()[0] as peer:
-            peer.sendall(json.dumps(_own_usage()).encode())
+            peer.sendall(json.dumps(own_usage()).encode())
 
 
 def _start_thread() -> None:

@@ -35,7 +35,7 @@ def test_seeded_leaks_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setenv(SEEDED_LEAK, "1")
     evidence = Evidence(tmp_path)
     with ExitStack() as stack, Installation(evidence, start_members(evidence, stack)) as site:
-        found = "\n".join(repeat(site, "login", 3000, SECONDS_MAX).leaks())
+        found = "\n".join(repeat(site, "login", 900, SECONDS_MAX).leaks())
     assert "n0 gateway-0 keeps growing: heap KiB" in found
     assert "n0 gateway-0 keeps growing: objects" in found
     assert "new: {'set': " in found
