@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.leaks import hurried
 from tests.leaks.events import EVENTS
-from tests.leaks.growth import HEADING, repeat
+from tests.leaks.growth import HEADING, ROUNDS, repeat
 from tests.leaks.installation import Installation, start_members
 from tests.soak.evidence import Evidence
 
@@ -26,11 +26,13 @@ def main() -> int:
     parser = argparse.ArgumentParser("make leaks", description=__doc__)
     parser.add_argument("events", nargs="*", metavar="EVENT", help=f"{', '.join(EVENTS)}  [all]")
     parser.add_argument("--times", type=int, default=3000, help="for each event  [3000]")
-    parser.add_argument("--seconds", type=float, default=300, help="at most, for each event  [300]")
+    parser.add_argument("--seconds", type=float, default=300, help="or for about so long  [300]")
     parser.add_argument("--details", action="store_true", help="print all levels of each process")
     options = parser.parse_args()
     if unknown := set(options.events) - EVENTS.keys():
         parser.error(f"unknown events: {', '.join(unknown)}")
+    if options.times < ROUNDS or options.seconds <= 0:
+        parser.error(f"--times must be at least {ROUNDS}, and --seconds above 0")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so the processes are ended
     logging.disable(logging.WARNING)  # The clients would report each outage.
     hurried.hurry_retries()

@@ -25,13 +25,16 @@ SETTLE_SECONDS = 1.2  # tokens, leases and the periods of the tables end in this
 READINGS = 3
 ALLOWED = {
     "private KiB": 512,
-    "heap KiB": 64,  # libzmq's queues grow and shrink by 16 KiB each
+    "heap KiB": 64,
     "objects": 250,
     "descriptors": 1,
     "threads": 0,
     "mappings": 4,
 }
 """By how much each level may rise in every round. A leaked memtable shows as a mapping."""
+LEAVE_SESSIONS = "killed-gateway", "killed-members"
+SESSION_KIB = 1
+"""The appliers keep the sessions of the last 4,096 gateways, which is more than a run kills."""
 SHOWN = "private KiB", "heap KiB", "objects"
 HEADING = f"| event | times | {' | '.join(SHOWN)} |\n" + "|---" * (2 + len(SHOWN)) + "|"
 
@@ -51,9 +54,15 @@ class Growth:
         first, *_, last = self.levels(process, kind)
         return last - first
 
+    def allowed(self, process: str, kind: str) -> int:
+        if self.event in LEAVE_SESSIONS and process.endswith("applier") and kind.endswith("KiB"):
+            return ALLOWED[kind] + SESSION_KIB * self.times_per_round
+        return ALLOWED[kind]
+
     def leaks(self) -> Iterator[str]:
         for process, (first, *_, last) in self.usages.items():
-            for kind, allowed in ALLOWED.items():
+            for kind in ALLOWED:
+                allowed = self.allowed(process, kind)
                 levels = self.levels(process, kind)
                 if all(after - before > allowed for before, after in pairwise(levels)):
                     added = dict((Counter(last.types) - Counter(first.types)).most_common(5))

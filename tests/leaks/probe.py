@@ -20,6 +20,7 @@ from kvnode.base.system.thread_signals import leave_signals_to_main_thread
 
 ANSWER_SECONDS_MAX = 60
 _MALLINFO_FIELDS = "arena ordblks smblks hblks hblkhd usmblks fsmblks uordblks fordblks keepcost"
+_libc = ctypes.CDLL(None)
 
 
 class Usage(NamedTuple):
@@ -32,12 +33,9 @@ class _Mallinfo(ctypes.Structure):
     _fields_ = [(name, ctypes.c_size_t) for name in _MALLINFO_FIELDS.split()]
 
 
-_mallinfo = ctypes.CDLL(None).mallinfo2
-_mallinfo.restype = _Mallinfo
-
-
 def _heap_kib() -> int:
-    info = _mallinfo()
+    _libc.mallinfo2.restype = _Mallinfo
+    info = _libc.mallinfo2()
     return (info.uordblks + info.hblkhd) >> 10
 
 
