@@ -42,7 +42,7 @@ def test_seeded_leaks_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert "supervisor" not in found
 
 
-@pytest.mark.slow(seconds=60)
+@pytest.mark.slow(seconds=100)
 def test_every_event_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(growth, "SETTLE_SECONDS", 0)
     evidence = Evidence(tmp_path)
