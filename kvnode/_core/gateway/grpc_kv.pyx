@@ -31,6 +31,8 @@ from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, call_
 from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
 from kvnode._core.shared.codes cimport *
 
+from kvnode._core.http2.calls import status_of
+from kvnode._core.shared.refusals import report_if_limit
 from kvnode.base.codes import Code
 from kvnode.base.errors import AppliedError
 
@@ -88,6 +90,10 @@ cdef class GrpcResponseWriter(ResponseWriter):
     ) except -1:
         if code == CODE_APPLIED:
             return self.calls.finish(call_of(ref), applied_status, applied_text(ref.id, p, n))
+        if code == CODE_TOO_MUCH_WORK and n:  # etcd lacks this error, so its text may have a detail
+            report_if_limit(code)
+            status, text = status_of(code)
+            return self.calls.finish(call_of(ref), status, text + b": " + p[:n])
         if code == CODE_OK and self.alive(ref):
             kv_put_bytes(self.calls.begin_message(call_of(ref)), p, n)
             self.calls.end_message(call_of(ref))

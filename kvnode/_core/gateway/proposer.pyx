@@ -122,7 +122,7 @@ from kvnode.base.limits import (
     PUBLISH_MESSAGE_BYTES_MAX,
     RESPONSE_BYTES_MAX,
 )
-from kvnode.base.versions import FORMAT_LEASE_OWNERS
+from kvnode.base.versions import FORMAT_FREE_PASSES, FORMAT_LEASE_OWNERS
 
 
 cdef enum:
@@ -136,6 +136,7 @@ cdef enum:
 
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
 cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
+cdef bytes UPGRADE_ADVICE = b"format 3 allows more, after `kvnode upgrade finish`"
 
 
 cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
@@ -765,6 +766,9 @@ cdef class Proposer:
         while res_next(&results, &left, &result) == ENV_ITEM and i < slot.count:
             self.maybe_note_end(slot, i, result.code, result.body.n, now_ns)
             code = refusal if refused else result.code
+            if code == CODE_TOO_MUCH_WORK and result.kind == KIND_TXN:
+                if self.format < FORMAT_FREE_PASSES:
+                    result.body = slice_of(UPGRADE_ADVICE)
             self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
             i += 1
             if not slot.counted_as_failed:
@@ -783,7 +787,7 @@ cdef class Proposer:
         """Ends a write and sends its response."""
         self.accounts.end_write(ref, n)
         cdef bint too_large = <int64_t> n > self.response_max or self.accounts.above_share(n)
-        if too_large and ref.account != NODE_ACCOUNT:
+        if too_large and code == CODE_OK and ref.account != NODE_ACCOUNT:
             # The write was executed, but its response is too large to hold.
             report_dropped_response()
             return self.writers.of(ref).respond(ref, CODE_APPLIED, state, p, summary_bytes(p, n))

@@ -9,11 +9,11 @@ from functools import partial
 from typing import Any
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, Flag, positional, switch
 from kvnode.cli.global_flags import client_command, connect, output, request
-from kvnode.cli.output.stdio import write_line
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.passwords import ask_password
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end, prefix_range
@@ -284,11 +284,27 @@ def role_grant_permission(args: Args) -> None:
     if kind.upper() not in ("READ", "WRITE", "READWRITE"):
         raise Fault(f"invalid permission type: {kind}", EXIT_ARGS, "read, write or readwrite")
     span = keys_of(args, *keys)
-    request(
-        args,
-        lambda client: client.role_grant_permission(name, kind.upper(), *span),
-        f"Role {name} updated",
-    )
+    out = output(args, unsupported=["table"])
+    with connect(args) as client:
+        out.show(client.role_grant_permission(name, kind.upper(), *span), f"Role {name} updated")
+        if kind.upper() != "READWRITE":
+            _warn_of_kept_permission(client, name, kind.upper(), span)
+
+
+def _warn_of_kept_permission(
+    client: Client, role: str, granted: str, span: tuple[bytes, bytes]
+) -> None:
+    """On etcd and in format 2, a grant may not replace the old permission for its range."""
+    try:
+        permissions = client.role_get(role).permissions
+    except KvnodeError:
+        return  # the grant itself has succeeded
+    if kept := {one.type for one in permissions if (one.key, one.range_end) == span} - {granted}:
+        report(
+            f"Warning: role {role} still has {' and '.join(sorted(kept)).lower()} on these keys",
+            "revoke the permission, and grant it again. That is needed on etcd, and on a cluster "
+            "from 0.1 until `kvnode upgrade finish`",
+        )
 
 
 @client_command("ROLE KEY [END]", *RANGE)

@@ -11,6 +11,7 @@ import pytest
 from kvnode._core.http2.calls import status_of
 from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.shared.counters import SHORTAGE, SharedCounters
+from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_STAMPS
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -474,3 +475,18 @@ def test_a_delete_on_a_full_disk_loses_only_its_message(tmp_path: Path, shortage
     )
     member.run()
     assert refill.status == (Grpc.RESOURCE_EXHAUSTED if shortage else 0)
+
+
+def test_a_transaction_that_needs_format_3_says_so() -> None:
+    member = filled(1000, value_bytes=1)
+    member.machine = Machine(member.store, MEMBER, CLUSTER, work_max=10_000)
+
+    def refusal(passes: int) -> str:
+        read = {"request_range": {"key": b"k", "range_end": b"l"}}
+        txn = rpcpb.TxnRequest(success=[*[read] * passes, {"request_put": {"key": b"a"}}])
+        return member.call("KV/Txn", txn.SerializeToString()).text
+
+    assert "kvnode upgrade finish" in refusal(passes=3)
+    member.front.write_format(3)
+    assert not refusal(passes=3)
+    assert refusal(passes=4) == Code.TOO_MUCH_WORK.status[1]
