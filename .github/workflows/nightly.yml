@@ -23,6 +23,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          fetch-depth: 0  # a test builds the last release
       - uses: ./.github/actions/set-up
       - name: slow tests
         run: >-

@@ -13,6 +13,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import grpc
 
@@ -150,25 +151,26 @@ def trial(
 ) -> Iterator[Trial]:
     """Starts a cluster under load and yields the trial. Then checks it, stops it and runs fsck."""
     cluster = make()
-    load = None
     try:
         cluster.start()
-        load = Load(
-            [node.address for node in cluster.nodes],
-            [node.endpoint for node in cluster.nodes],
-            clients,
-            timeout=timeout,
-            pinned=pinned,
-        ).start()
+        with under_load(name, cluster, count=clients, timeout=timeout, pinned=pinned) as made:
+            yield made
+        cluster.stop()
+    finally:
+        cluster.kill()
+    cluster.fsck()
+
+
+@contextlib.contextmanager
+def under_load(name: str, cluster: Cluster, **options: Any) -> Iterator[Trial]:
+    """Yields the trial of a running cluster, and then checks it. `options` are those of `Load`."""
+    hosts = [node.address for node in cluster.nodes]
+    load = Load(hosts, [node.endpoint for node in cluster.nodes], **options).start()
+    try:
         made = Trial(name, cluster, load)
         made.wait_ops()
         yield made
         made.judge()
-        load = None
-        cluster.stop()
     finally:
-        if load is not None:
-            for thread in (*load.threads, *load.event_readers):
-                thread.ending.set()
-        cluster.kill()
-    cluster.fsck()
+        for thread in (*load.threads, *load.event_readers):
+            thread.ending.set()

@@ -14,7 +14,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from kvnode import Client, __version__, put, version
+from kvnode import Client, __version__
 from kvnode.base.versions import FORMAT
 from kvnode.storage.layout import folder_of
 from tests.cluster.nemesis import Trial, trial
@@ -26,7 +26,7 @@ from tests.support.files import live_database
 from tests.support.files.wal_entries import wal_entries
 from tests.support.paths import ROOT
 from tests.support.servers import cluster
-from tests.support.servers.catch_up import KEPT_BYTES, first_index, generation, short_log_cluster
+from tests.support.servers.catch_up import cut_logs, generation, short_log_cluster
 from tests.support.servers.cluster import Cluster
 from tests.support.servers.node import CLI, Node
 from tests.support.waiting import wait_until
@@ -89,23 +89,13 @@ def replace(made: Trial, node: Node, build: Build, lagging: bool = False) -> Non
 def restart(made: Trial, node: Node, lagging: bool) -> None:
     before = generation(node)
     if lagging:
-        cut_logs(made, [other for other in made.cluster.nodes if other is not node])
+        others = [other for other in made.cluster.nodes if other is not node]
+        with Client(others[0].endpoint, timeout=60) as client:
+            cut_logs(made.cluster, others, client)
     node.start()
     if lagging:
         wait_until(lambda: generation(node) > before)
     made.wait_ops(30)
-
-
-def cut_logs(made: Trial, nodes: list[Node]) -> None:
-    """Pushes all entries out of these logs. It creates no revision, which the load would miss."""
-    last = max(made.cluster.status(node).raftIndex for node in nodes)
-    with Client(nodes[0].endpoint, timeout=60) as client:
-
-        def is_cut() -> bool:
-            client.txn(version("absent") > 0, then=[put("absent", bytes(KEPT_BYTES // 8))])
-            return all(first_index(node) > last + 1 for node in nodes)
-
-        wait_until(is_cut)
 
 
 def defragment(node: Node) -> None:

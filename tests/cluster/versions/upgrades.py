@@ -53,16 +53,16 @@ def files(folder: Path) -> dict[Path, tuple[int, bytes]]:
     }
 
 
-def refused(node: Node) -> None:
+def refused(node: Node, message: str = TOO_NEW) -> None:
     """Starts a node, which must exit and name both formats."""
     node.begin()
     assert node.wait_end() != 0
     said = "\n".join(node.tail)
-    assert TOO_NEW in said and "Traceback" not in said, said
+    assert message in said and "Traceback" not in said, said
 
 
-def refused_untouched(node: Node) -> None:
+def refused_untouched(node: Node, message: str = TOO_NEW) -> None:
     """Like `refused`. The node must not change a file."""
     before = files(node.data_dir)
-    refused(node)
+    refused(node, message)
     assert files(node.data_dir) == before

@@ -14,6 +14,8 @@ import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+import grpc
+
 from tests.support.clients.watch_stream import Ended, WatchStream, dial
 
 QUIET_SECONDS = 2.0
@@ -31,9 +33,17 @@ class Event(NamedTuple):
 class EventReader(threading.Thread):
     """Watches `prefix` from `revision` on, starting at member `first`."""
 
-    def __init__(self, hosts: Sequence[str], first: int, prefix: bytes, revision: int) -> None:
+    def __init__(
+        self,
+        hosts: Sequence[str],
+        first: int,
+        prefix: bytes,
+        revision: int,
+        tls: grpc.ChannelCredentials | None = None,
+    ) -> None:
         super().__init__(name=f"event_reader-{first}", daemon=True)
         self.hosts = hosts
+        self.tls = tls
         self.at = first
         self.prefix = prefix
         self.next = revision
@@ -53,7 +63,7 @@ class EventReader(threading.Thread):
     def follow(self, host: str) -> None:
         """Reads one stream until it ends or goes silent."""
         self.streams += 1
-        with dial(host) as channel:
+        with dial(host, tls=self.tls) as channel:
             stream = WatchStream(channel)
             end = self.prefix[:-1] + bytes((self.prefix[-1] + 1,))
             stream.create(key=self.prefix, range_end=end, start_revision=self.next)

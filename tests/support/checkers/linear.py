@@ -51,6 +51,7 @@ from kvnode.client.results import decode
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.checkers.events import EventReader, wrong_events
 from tests.support.clients.outcomes import start_all, wait_all
+from tests.support.clients.watch_stream import open_channel
 from tests.support.servers.etcd import find
 from tests.support.waiting import wait_until
 
@@ -112,8 +113,14 @@ class GrpcCaller:
 
     shows_range = True
 
-    def __init__(self, hosts: Sequence[str], first: int, timeout: float) -> None:
-        self.channels = [grpc.insecure_channel(host, OPTIONS) for host in hosts]
+    def __init__(
+        self,
+        hosts: Sequence[str],
+        first: int,
+        timeout: float,
+        tls: grpc.ChannelCredentials | None = None,
+    ) -> None:
+        self.channels = [open_channel(host, tls, OPTIONS) for host in hosts]
         self.at = first
         self.timeout = timeout
 
@@ -350,7 +357,8 @@ class Recorder(threading.Thread):
 class Load:
     """Runs `count` recorders per protocol and one event reader per member.
 
-    `pinned` adds one gRPC client per member that never fails over.
+    `pinned` adds one gRPC client per member that never fails over. The gRPC clients use `tls`, and
+    the native ones the `user` and `password` in `login`.
     """
 
     def __init__(
@@ -361,22 +369,27 @@ class Load:
         seed: int = 1,
         timeout: float = 12,
         pinned: bool = False,
+        tls: grpc.ChannelCredentials | None = None,
+        **login: Any,
     ) -> None:
         self.endpoints = list(endpoints)
-        with Client(self.endpoints, timeout=30) as client:
+        self.login = login
+        with Client(self.endpoints, timeout=30, **login) as client:
             found = client.range(b"r/", prefix=True)
         assert not found.kvs, "the history's keys must not exist yet"
         self.history = History(found.header.revision)
         self.timeout = timeout
         callers: list[GrpcCaller | NativeCaller] = []
         for number in range(count):
-            callers.append(GrpcCaller(hosts, number % len(hosts), timeout))
-            callers.append(NativeCaller(self.endpoints, (number + 1) % len(hosts), timeout))
+            callers.append(GrpcCaller(hosts, number % len(hosts), timeout, tls))
+            callers.append(
+                NativeCaller(self.endpoints, (number + 1) % len(hosts), timeout, **login)
+            )
         self.pinned_from = len(callers)
         if pinned:
-            callers += [GrpcCaller([host], 0, timeout) for host in hosts]
+            callers += [GrpcCaller([host], 0, timeout, tls) for host in hosts]
         first = found.header.revision + 1
-        self.event_readers = [EventReader(hosts, at, b"r/", first) for at in range(len(hosts))]
+        self.event_readers = [EventReader(hosts, at, b"r/", first, tls) for at in range(len(hosts))]
         self.threads = [
             # gRPC clients have even numbers. See `outage`.
             Recorder(at if at < self.pinned_from else 2 * at, caller, self.history, seed)
@@ -426,7 +439,7 @@ class Load:
             stale=len(stale),
             notes=[f"stale: {o}" for o in stale[:3]],
         )
-        with Client(self.endpoints, timeout=60) as client:
+        with Client(self.endpoints, timeout=60, **self.login) as client:
             now = client.range(b"r/").header.revision
             asked = start_all(
                 client,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import queue
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import grpc
@@ -23,8 +23,18 @@ Ended = grpc.RpcError
 """Raised by `WatchStream.get` once the stream has ended. It has code() and details()."""
 
 
-def dial(endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
-    return grpc.insecure_channel(endpoint, [*OPTIONS, *options])
+def open_channel(
+    endpoint: str, tls: grpc.ChannelCredentials | None, options: Sequence[tuple[str, int]] = ()
+) -> grpc.Channel:
+    if tls:
+        return grpc.secure_channel(endpoint, tls, options)
+    return grpc.insecure_channel(endpoint, options)
+
+
+def dial(
+    endpoint: str, *options: tuple[str, int], tls: grpc.ChannelCredentials | None = None
+) -> grpc.Channel:
+    return open_channel(endpoint, tls, [*OPTIONS, *options])
 
 
 class Kv:

@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvnode.client.client import Client
+from kvnode import Client, put, version
 from kvnode.storage.layout import RECEIVED, current_generation
 from kvnode.storage.log.state import parse_name
 from tests.support.servers.cluster import Cluster
@@ -36,6 +36,17 @@ def fill(node: Node, count: int = 600, name: bytes = b"fill") -> None:
             items = [(b"%s/%06d" % (name, at + i), VALUE) for i in range(20)]
             client.put_batch(items)
     wait_until(lambda: first_index(node) > before + 1)
+
+
+def cut_logs(cluster: Cluster, nodes: Sequence[Node], client: Client) -> None:
+    """Pushes all entries out of these logs. It creates no revision, which a `Load` would miss."""
+    last = max(cluster.status(node).raftIndex for node in nodes)
+
+    def is_cut() -> bool:
+        client.txn(version("absent") > 0, then=[put("absent", bytes(KEPT_BYTES // 8))])
+        return all(first_index(node) > last + 1 for node in nodes)
+
+    wait_until(is_cut)
 
 
 def first_index(node: Node) -> int:

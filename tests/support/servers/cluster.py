@@ -17,6 +17,7 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.net.members import decode_members
 from kvnode.net.peers.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
+from tests.support.clients.watch_stream import open_channel
 from tests.support.faults.netns import default_hosts
 from tests.support.files.live_database import SHARED, applied, read_database
 from tests.support.servers.etcd import Etcd
@@ -39,6 +40,8 @@ class Cluster:
     `hosts` gives the address and command prefix of members in network namespaces. `folders`
     overrides data directories by member number. `scheme` is the scheme of the peer URLs.
     """
+
+    tls: grpc.ChannelCredentials | None = None  # for `status`, if the client ports have TLS
 
     def __init__(
         self,
@@ -112,7 +115,7 @@ class Cluster:
 
     def status(self, node: Node) -> rpcpb.StatusResponse:
         """Returns a member's Status response."""
-        with grpc.insecure_channel(node.address) as channel:
+        with open_channel(node.address, self.tls) as channel:
             call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
             raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
         found = rpcpb.StatusResponse()

@@ -1,0 +1,70 @@
+"""Runs the nodes and the commands of this checkout, or of release 0.1."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+import pytest
+
+from bench.harness.other_build import checkout
+from kvnode import __version__
+from tests.support.clients.commands import Done
+from tests.support.paths import ROOT
+from tests.support.plugins.skips import need_programs
+from tests.support.servers.node import CLI
+from tests.support.servers.process import Server
+
+RELEASE_COMMIT = "b6fca7f8"
+SomeServer = TypeVar("SomeServer", bound=Server)
+
+
+@dataclass
+class Build:
+    """A built checkout. `cli` is its own launcher, which reads the variables KVNODE_TEST_*."""
+
+    version: str
+    folder: Path
+    cli: list[str]
+
+    @property
+    def env(self) -> dict[str, str]:
+        return {"PYTHONPATH": str(self.folder), "PYTHONSAFEPATH": "1"}
+
+    def adopt(self, server: SomeServer) -> SomeServer:
+        """Makes a stopped node or command run this build from its next start on."""
+        server.argv[: len(CLI)] = self.cli
+        server.env |= self.env
+        return server
+
+    def run(self, script: str) -> Done:
+        """Runs a shell script in which `kvnode` is this build. It ends at the first failure."""
+        done = subprocess.run(
+            ["sh", "-ec", f'kvnode() {{ {shlex.join(self.cli)} "$@"; }}\n{script}'],
+            env=os.environ | self.env,
+            capture_output=True,
+        )
+        return Done(done.returncode, done.stdout, done.stderr.decode())
+
+    def output(self, script: str) -> str:
+        """Like `run`, for a script that must succeed. Returns both of its outputs."""
+        done = self.run(script)
+        assert done.status == 0, f"{self.version}: {script}\n{done.out.decode()}{done.err}"
+        return done.out.decode() + done.err
+
+
+NEW = Build(__version__, ROOT, CLI)
+
+
+def last_release() -> Build:
+    """Builds the release, which takes minutes the first time. Without its commit, it skips."""
+    need_programs("git")
+    if subprocess.run(["git", "cat-file", "-e", RELEASE_COMMIT], cwd=ROOT).returncode:
+        pytest.skip("needs Git's whole history")
+    folder = checkout(RELEASE_COMMIT)
+    cli = [str(folder / ".venv/bin/python"), "-m", "tests.support.patched_node"]
+    return Build("0.1.0", folder, cli)

@@ -1,0 +1,70 @@
+"""Three members with short logs, mutual TLS on both ports, and users."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import grpc
+
+from kvnode import Client
+from tests.support.servers import catch_up
+from tests.support.servers.authority import Authority
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import Node
+
+PASSWORD = "secret"
+USERS = "root", "app"
+
+
+class SecureCluster(Cluster):
+    """Each of USERS has a certificate for gRPC, and a password for the native port."""
+
+    def __init__(self, folder: Path) -> None:
+        self.authority = Authority(folder, "clients")
+        self.certificates = {user: self.authority.issue(user) for user in USERS}
+        server = self.authority.server()
+        flags = [
+            *catch_up.FLAGS,
+            *Authority(folder, "peers").peer_flags(),
+            f"--cert-file={server.cert}",
+            f"--key-file={server.key}",
+            f"--trusted-ca-file={self.authority.root.cert}",
+            "--client-cert-auth",
+            "--bcrypt-cost=4",
+        ]
+        env = {"KVNODE_TEST_LOG_KEPT_BYTES": str(catch_up.KEPT_BYTES)}
+        super().__init__(folder, 3, *flags, env=env, scheme="https")
+        self.tls = self.tls_of("root")
+        for node in self.nodes:
+            node.argv[node.argv.index(f"http://{node.address}")] = self.urls(node)
+
+    def add_users(self) -> None:
+        with Client(self.endpoints, timeout=60) as client:
+            for user in USERS:
+                client.user_add(user, PASSWORD)
+                client.role_add(user)
+                client.user_grant_role(user, user)
+            client.role_grant_permission("app", "READWRITE", "r/", prefix=True)
+            client.auth_enable()
+
+    def urls(self, *nodes: Node) -> str:
+        """Returns the URLs for gRPC of these members, or else of all."""
+        return ",".join(f"https://{node.address}" for node in nodes or self.nodes)
+
+    def tls_of(self, user: str) -> grpc.ChannelCredentials:
+        own = self.certificates[user]
+        files = self.authority.root.cert, own.key, own.cert
+        return grpc.ssl_channel_credentials(*map(Path.read_bytes, files))
+
+    def root_client(self, node: Node) -> Client:
+        return Client(node.endpoint, timeout=60, user="root", password=PASSWORD)
+
+    def root_variables(self) -> dict[str, str]:
+        """Returns the variables with which commands reach the first member as root."""
+        return {
+            "KVNODE_ENDPOINTS": self.urls(self.nodes[0]),
+            "KVNODE_CACERT": str(self.authority.root.cert),
+            "KVNODE_CERT": str(self.certificates["root"].cert),
+            "KVNODE_KEY": str(self.certificates["root"].key),
+            "KVNODE_COMMAND_TIMEOUT": "60s",
+        }

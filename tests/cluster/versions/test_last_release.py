@@ -1,0 +1,283 @@
+"""This version beside a real build of release 0.1: its members, its archiver and its commands."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import re
+import subprocess
+from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from kvnode._core.state.machine import Machine
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.lineages import Lineages
+from kvnode.base.codes import Kind
+from kvnode.base.limits import REQUEST_WORK_MAX
+from kvnode.cli.fault import EXIT_FEATURE
+from kvnode.proto import rpc_pb2 as rpcpb
+from tests.cluster.nemesis import Trial, under_load
+from tests.cluster.versions import apply_entries
+from tests.cluster.versions.builds import NEW, Build, last_release
+from tests.cluster.versions.secure_cluster import PASSWORD, SecureCluster
+from tests.cluster.versions.upgrades import refused_untouched
+from tests.ext.memory_store import MemStore
+from tests.oracle.requests import Group, Poison
+from tests.support.checkers.pages import shell_blocks
+from tests.support.files.archives import ArchiverProcess, wait_archived
+from tests.support.in_memory.state_machine import LogMaker, encode_entry
+from tests.support.paths import ROOT
+from tests.support.servers.catch_up import cut_logs, generation
+from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import Server
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow(seconds=280)  # the first test builds the release
+
+GUIDE = shell_blocks((ROOT / "docs/guides/upgrade.md").read_text())
+PREPARE = GUIDE["1. Save a snapshot, and check that all members are healthy"][0]
+STATUS = GUIDE["3. Try the new version for as long as you like"][0]
+FINISH = GUIDE["4. Finish"][0]
+TOO_NEW = "has format 3, this kvnode reads formats up to 2"
+LOWER_A_GRANT = "kvnode role grant-permission app read g --prefix"
+PURGE = "kvnode lease purge user root"
+
+
+@pytest.fixture(scope="module")
+def old() -> Build:
+    return last_release()
+
+
+# --- the guide ------------------------------------------------------------------------------------
+
+
+class Upgrade:
+    """A cluster under checked load, with an archiver of each version on one archive."""
+
+    def __init__(self, cluster: SecureCluster, trial: Trial, old: Build) -> None:
+        self.cluster = cluster
+        self.trial = trial
+        self.old = old
+        self.old_archiver = old.adopt(ArchiverProcess("archive", cluster.urls()))
+        self.new_archiver = NEW.adopt(ArchiverProcess("archive", cluster.urls()))
+
+    def replace(self, node: Node, build: Build, lagging: bool = False) -> None:
+        """Restarts a member with this build. A `lagging` one needs the leader's snapshot."""
+        self.trial.faults += 1
+        node.stop()
+        before = generation(node)
+        assert not [line for line in node.tail if re.search("quarantine|Traceback", line)]
+        if lagging:
+            others = [other for other in self.cluster.nodes if other is not node]
+            with self.cluster.root_client(others[0]) as root:
+                cut_logs(self.cluster, others, root)
+        build.adopt(node).start()
+        if lagging:
+            wait_until(lambda: generation(node) > before, "the snapshot is installed")
+        self.trial.wait_ops(30)
+
+    def check_under_leader(self, leader: Node) -> None:
+        """Sends what format 3 executes differently through each member, and compares them."""
+        with self.cluster.root_client(self.cluster.leader()) as root:
+            root.move_leader(self.cluster.status(leader).header.member_id)
+        self.trial.wait_ops(30)
+        with ExitStack() as stack:
+            roots = [stack.enter_context(self.cluster.root_client(n)) for n in self.cluster.nodes]
+            for root in roots:
+                assert root.time_to_live(root.grant(3600).id).granted_ttl == 3600
+                root.role_grant_permission("app", "READ", "g")
+                root.role_grant_permission("app", "READWRITE", "g", prefix=True)
+                assert not root.store_identity().store_id
+            revision = min(root.range("r/").header.revision for root in roots)
+            assert len({root.hash_kv(revision).hash for root in roots}) == 1
+            assert len({len(root.role_get("app").permissions) for root in roots}) == 1
+
+    def check_versions(self, *builds: Build) -> None:
+        wanted = sorted(build.version for build in builds)
+        wait_until(lambda: sorted(re.findall(r"\d+\.\d+\.\d+", self.old.output(STATUS))) == wanted)
+
+    def check_archive(self, *builds: Build) -> None:
+        """The archive has no gap and no second lineage, and these builds restore it."""
+        archive = Archive(Folder("archive"))
+        with self.cluster.root_client(self.cluster.nodes[0]) as root:
+            wait_archived(archive, root)
+        (lineage,) = Lineages(archive).unexpired()
+        assert len(lineage.periods) == 1
+        for build in builds:
+            build.output("kvnode backup verify --archive archive --against $KVNODE_ENDPOINTS")
+
+    def go_forward(self) -> None:
+        a, b, c = self.cluster.nodes
+        self.replace(a, NEW, lagging=True)
+        self.check_under_leader(a)
+        self.check_under_leader(b)
+        assert "member n2 " in NEW.run(FINISH).err
+        assert NEW.output("kvnode top").count("it runs kvnode 0.1") == 2
+        self.new_archiver.start()
+        self.replace(b, NEW)
+        self.check_versions(NEW, NEW, self.old)
+        self.check_under_leader(c)
+        self.check_under_leader(a)
+        assert "reads formats up to 2, not 3" in self.old.run(FINISH).err
+        self.replace(c, NEW)
+        self.old_archiver.stop()
+
+    def try_new_features(self) -> None:
+        refused = NEW.run(PURGE)
+        assert refused.status == EXIT_FEATURE and "kvnode upgrade finish" in refused.err
+        assert "kvnode upgrade finish" in NEW.output(LOWER_A_GRANT)
+        NEW.output("kvnode defrag --cluster; kvnode snapshot save trying.db")
+        self.old.output("kvnode snapshot restore trying.db --data-dir trying")
+        self.check_archive(self.old, NEW)
+
+    def go_back(self) -> None:
+        a, b, c = self.cluster.nodes
+        self.replace(a, self.old, lagging=True)
+        b.kill()  # the old version must replay the new one's log
+        self.replace(b, self.old)
+        self.replace(c, self.old)
+        self.new_archiver.stop()
+        self.old_archiver.start()
+        self.check_versions(self.old, self.old, self.old)
+        self.check_archive(self.old)
+
+    def finish(self) -> None:
+        """Forgets the old archiver until after the finish."""
+        for node in self.cluster.nodes:
+            self.replace(node, NEW)
+        assert "Format 3 is in force" in self.old.output(FINISH)
+        assert "Warning" not in NEW.output(LOWER_A_GRANT)
+        self.old_archiver.wait_line(TOO_NEW)  # it takes a snapshot when a role changes
+        self.old_archiver.stop()
+        self.new_archiver.start()
+        self.old.output("kvnode lease grant 3600")
+        self.replace(self.cluster.nodes[0], NEW, lagging=True)
+        assert "Leases revoked: 1\n" in NEW.output(PURGE)
+        self.check_archive(NEW)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, old: Build) -> Iterator[SecureCluster]:
+    """A running cluster of the release."""
+    made = SecureCluster(tmp_path)
+    for node in made.nodes:
+        node.tail = deque()  # keeps the whole log
+    try:
+        made.start([old.adopt(node) for node in made.nodes])
+        made.add_users()
+        yield made
+    finally:
+        made.kill()
+
+
+def test_forward_back_forward_and_finish(
+    cluster: SecureCluster, old: Build, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    login = f"--endpoints={cluster.endpoints}", f"--user=app:{PASSWORD}", "--command-timeout=60s"
+    old_watch = old.adopt(Server([*CLI, *login, "watch", "r/", "--prefix"], bool))
+    monkeypatch.chdir(cluster.folder)
+    for name, value in cluster.root_variables().items():
+        monkeypatch.setenv(name, value)
+    app = {"tls": cluster.tls_of("app"), "user": "app", "password": PASSWORD}
+    with under_load("release", cluster, timeout=60, **app) as trial, ExitStack() as stack:
+        upgrade = Upgrade(cluster, trial, old)
+        stack.enter_context(old_watch)
+        stack.enter_context(upgrade.old_archiver)
+        stack.callback(upgrade.new_archiver.stop)
+        old.output(PREPARE)
+        upgrade.go_forward()
+        upgrade.try_new_features()
+        upgrade.go_back()
+        upgrade.finish()
+        old_watch.tail.clear()
+        old_watch.wait_line("PUT")
+    cluster.stop()
+    cluster.fsck()
+    refused_untouched(old.adopt(cluster.nodes[0]), TOO_NEW)
+    old.output("kvnode snapshot restore before.db --data-dir back")
+
+
+# --- commands -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("scheme", ["http", "tcp"])
+def test_the_commands_of_both_versions(
+    tmp_path: Path, old: Build, scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = old.adopt(Node(tmp_path / "data"))
+    monkeypatch.chdir(tmp_path)
+    url = node.endpoint if scheme == "tcp" else f"http://{node.address}"
+    monkeypatch.setenv("KVNODE_ENDPOINTS", url)
+    monkeypatch.setenv("KVNODE_COMMAND_TIMEOUT", "60s")
+    Path("source.json").write_text('{"port": "80"}')
+
+    def publish(build: Build, prefix: str) -> str:
+        """Returns the command that undoes it."""
+        printed = build.output(f"kvnode import source.json --prefix {prefix} -m why")
+        assert "why" in build.output(f"kvnode status; kvnode history --prefix {prefix}")
+        return re.findall("To undo: (.*)", printed)[0]
+
+    with node:
+        old.output(publish(NEW, "a/"))
+        NEW.output("kvnode put t v --ttl 600; kvnode ls; kvnode backup --archive backups")
+        assert NEW.run("kvnode top").status == NEW.run(PURGE).status == EXIT_FEATURE
+        undo = publish(old, "b/")
+        old.run("kvnode diff source.json --prefix c/ --save old.plan")
+        old.output("kvnode backup --archive backups")
+    with NEW.adopt(node):
+        NEW.output(f"{FINISH}{undo}; kvnode import --plan old.plan")
+        NEW.output(publish(old, "d/"))
+        assert "digest" in old.run(publish(NEW, "e/")).err
+        assert TOO_NEW in old.run("kvnode backup --archive backups").err
+        NEW.output("kvnode backup --archive backups")
+    restore = "kvnode backup restore --archive backups --data-dir restored"
+    assert TOO_NEW in old.run(restore).err
+    NEW.output(restore)
+
+
+# --- entries --------------------------------------------------------------------------------------
+
+
+def random_grant(rng: random.Random) -> Poison:
+    permission = {
+        "permType": rng.randrange(3),
+        "key": rng.choice([b"a", b"b"]),
+        "range_end": rng.choice([b"", b"c", b"\0"]),
+    }
+    request = rpcpb.AuthRoleGrantPermissionRequest(name="r", perm=permission)
+    return Poison(Kind.ROLE_GRANT_PERMISSION, request.SerializeToString())
+
+
+def random_log(seed: int, work_max: int) -> Iterator[str]:
+    maker = LogMaker(seed, big=False)
+    machine = Machine(MemStore(), 1, 1, work_max=work_max)
+    role = Poison(Kind.ROLE_ADD, rpcpb.AuthRoleAddRequest(name="r").SerializeToString())
+    groups = [*maker.opening(), Group([role])]
+    for index in range(1, 200):
+        entry = encode_entry(index, 1, groups, format=2)
+        yield entry.hex()
+        machine.apply(entry)
+        maker.saw(machine)
+        groups = [Group([random_grant(maker.random)])] if maker.flip(0.05) else maker.entry()
+
+
+def test_random_entries_of_format_2_store_the_same_bytes(old: Build) -> None:
+    """The small budgets make the result depend on each operation's cost."""
+    budgets = [*range(50, 4000, 100), *[REQUEST_WORK_MAX] * 10]
+    logs = [(budget, list(random_log(seed, budget))) for seed, budget in enumerate(budgets)]
+    then, now = (
+        subprocess.check_output(
+            [build.cli[0], apply_entries.__file__],
+            input=json.dumps(logs),
+            env=os.environ | build.env,
+            text=True,
+        ).splitlines()
+        for build in (old, NEW)
+    )
+    assert then and now == then
