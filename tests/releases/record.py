@@ -164,6 +164,9 @@ def administer(node: Node, round: str) -> None:
         root.do(Kind.ROLE_ADD, name=round)
         for permission in {"permType": "READWRITE", **prefix(round)}, {"key": b"anonymous"}:
             root.do(Kind.ROLE_GRANT_PERMISSION, name=round, perm=permission)
+        for access in "READWRITE", "READ":  # the second grant replaces the first
+            permission = {"permType": access, "key": b"anonymous", "range_end": b"b"}
+            root.do(Kind.ROLE_GRANT_PERMISSION, name=round, perm=permission)
         root.do(Kind.USER_ADD, name=round, password="changed")
         root.do(Kind.USER_CHANGE_PASSWORD, name=round, password=PASSWORD)
         root.do(Kind.USER_GRANT_ROLE, user=round, role=round)
@@ -236,6 +239,7 @@ def contents(expiries: dict[str, int], time_ms: int) -> Iterator[Step]:
     yield hello("root")
     yield ask(Kind.RANGE, **ALL, stamps=True)
     yield ask(Kind.HASH_KV)
+    yield ask(Kind.OWNED_LEASES, user="flushed")  # an archive has only its snapshot's owners
     yield ask(Kind.REVISION_AT, time_ms=time_ms)
     for revision in 4, 5, 70:  # compacted, and the oldest that is left
         yield ask(Kind.RANGE, key=b"anonymous", revision=revision, stamps=True)
@@ -268,8 +272,6 @@ def upgrade() -> Iterator[Step]:
     yield hello("root")
     yield ask(Kind.UPGRADE_STATUS, linearizable=True)
     yield any_body(ask(Kind.UPGRADE_FINISH))
-    yield ask(Kind.OWNED_LEASES, user="flushed")
-    yield ask(Kind.LEASE_PURGE, ID=LEASES["flushed"], user="flushed")
 
 
 def protocol(session: int) -> Iterator[Step]:
@@ -303,6 +305,12 @@ def protocol(session: int) -> Iterator[Step]:
     yield stream(Kind.RANGE_STREAM, 8, 1, key=b"e")
     yield ask(Kind.DELETE_RANGE, key=b"a", range_end=b"f", prev_kv=True)
     yield ask(Kind.LEASE_GRANT, ID=300, TTL=1_000_000)
+    yield ask(Kind.OWNED_LEASES, address="127.0.0.1")
+    yield ask(Kind.LEASE_PURGE, ID=LEASES["flushed"], user="flushed")  # it has a key, so it stays
+    yield ask(Kind.LEASE_PURGE, ID=300, user="root")
+    yield ask(Kind.REVISION_AT, now=True)  # it has the store ID
+    yield any_body(ask(Kind.LOAD_LIMIT, user="nobody", rate=1, duration_ms=1000))
+    yield any_body(ask(Kind.LOAD_REPORT, depth=2))
     for lease in LEASES.values():
         yield ask(Kind.LEASE_KEEP_ALIVE, ID=lease)
         yield ask(Kind.LEASE_REVOKE, ID=lease)

@@ -72,6 +72,7 @@ VOLATILE = frozenset(
         "kvnodepb.Member.zmqURLs",
         "kvnodepb.MemberVersion.version",
         "kvnodepb.MemberVersion.newest_format",
+        "kvnodepb.RevisionAtResponse.now_ms",
     }
 )
 """These fields depend on the version, the machine, the moment, or a restore."""
@@ -103,7 +104,8 @@ def checksum_of(folder: Path) -> str:
 def peer_payloads() -> list[type[Payload]]:
     """Returns the payloads that travel between members."""
     own = [one for one in Payload.__subclasses__() if one.__module__ == peer_frames.__name__]
-    return [*own, frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer]
+    forwarded = frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer
+    return [*own, *forwarded, frames.Survey, frames.SurveyAnswer]
 
 
 def numbers() -> Iterator[str]:

@@ -21,10 +21,11 @@ from unittest.mock import patch
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_META
-from kvnode.backup.files import archive, changes, merged_files
+from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS, TREE_META
+from kvnode.backup.files import archive, changes, merged_files, records
 from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Kind
+from kvnode.base.connections.authors import CERTIFICATE, grantor_of
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import ENTRY
 from kvnode.net.members import Member, StoreID, encode_members
@@ -51,7 +52,9 @@ from kvnode.storage.quarantine import write_quarantine
 from kvnode.storage.snapshot import file_format
 from kvnode.storage.store import open_for_write
 from tests.ext.memory_store import MemStore
+from tests.oracle.requests import Group, LeaseGrant, Put, Range, Txn
 from tests.releases.stored import peer_payloads
+from tests.support.in_memory.state_machine import encode_entry, run
 
 RARE_KINDS = {Kind.AUTH_ENABLE, Kind.AUTH_DISABLE, Kind.AUTOMATIC_ALARM}
 """The recorded log lacks these kinds, so a sample has them."""
@@ -81,6 +84,7 @@ def samples(scratch: Path, plan: Path) -> dict[str, dict[str, Any]]:
         *_peer_frames(),
         *_member_changes(),
         *_rare_entries(),
+        *_format_3_entries(),
         *_log_and_snapshot(),
         *_small_files(scratch / "data"),
         *_archive(scratch / "archive"),
@@ -184,6 +188,24 @@ def _rare_entries() -> Iterator[Sample]:
             yield Sample(f"after the entry: {name.decode()}", value)
 
 
+def _format_3_entries() -> Iterator[Sample]:
+    """Yields the effects that the recorded log lacks: it has no certificate, and few keys."""
+    store = MemStore()
+    machine = Machine(store, 1, 1, work_max=10_000)
+    author = grantor_of(CERTIFICATE + b"name", ("::1", 1))
+    keys = [Put(b"k%d" % number, b"") for number in range(1000)]
+    groups = [Group([LeaseGrant(7, 60)], author=author), Group([*keys])]
+    machine.apply(encode_entry(1, 1, groups, format=3))
+    yield Sample("author of a grant", author, format=3)
+    with store.begin_read() as txn:
+        rows = [key + value for key, value in txn.items(TREE_LEASE_OWNERS)]
+    yield Sample("owner of that grant", b"".join(rows), format=3)
+    for passes in 3, 4:
+        request = Txn((), (*[Range(b"k", b"l")] * passes, Put(b"a", b"")), ())
+        code, _ = run(machine, request, format=3)
+        yield Sample(f"code after {passes} passes", b"%d" % code, format=3)
+
+
 def _log_and_snapshot() -> Iterator[Sample]:
     segment = log_state.Segment.in_folder("wal", number=1, first=2, salt=3)
     state = log_state.LogState(
@@ -280,6 +302,12 @@ def _archive(folder: Path) -> Iterator[Sample]:
     )
     yield Sample("merged file", data, changes.FORMAT)
     yield Sample("merged file's name", merged.name.encode(), changes.FORMAT)
+    for name, record in {
+        "origin": records.Origin("L1-c", "0001-c", "d"),
+        "retirement": records.Retirement("L1-c", 2, 3),
+        "tie": records.Tie("0001-c", 2, 3),
+    }.items():
+        yield Sample(f"archive record: {name}", record.path.encode(), archive.FORMAT)
 
 
 def _plan(saved: Path, copy: Path) -> Sample:

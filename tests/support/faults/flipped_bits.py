@@ -20,7 +20,6 @@ from pathlib import Path
 
 from kvnode._core.state.fsck import CRASH_SIGNALS
 from kvnode._core.storage.lmdb_store import TREE_NAMES
-from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS
 from kvnode.base.errors import DiskError
 from kvnode.storage import layout
 from kvnode.storage.scrub import Scrubber, verify
@@ -74,7 +73,6 @@ def regions(state: Path) -> dict[str, list[range]]:
             one for key, value in entries for one in around(key + (value or b""), CRC_BYTES)
         ]
         for name, entries in zip(TREE_NAMES, read_trees(state), strict=True)
-        if entries
     }
     return found | {
         "meta pages": [range(at, at + 152) for at in pages[:2]],
@@ -131,8 +129,7 @@ def search(state: Path, seed: int, count: int) -> bool:
     """Returns whether nothing was missed."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     rng, path, intact = random.Random(seed), database_path(state), read_trees(state)
-    empty = {tree for tree, entries in enumerate(intact) if not entries}
-    assert empty <= {TREE_LEASE_OWNERS}, "every tree that release 0.1 has needs entries"
+    assert all(intact), "every tree needs entries"
     assert verify(state).ok and not scrubber_finds(state)
     good = {Outcome.HARMLESS, Outcome.FOUND, Outcome.CRASHES, Outcome.REFUSED}
     outcomes: Counter[Outcome] = Counter()
