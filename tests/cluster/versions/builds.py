@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import pytest
 
-from bench.harness.other_build import checkout
+from bench.harness.other_build import PYTHON, checkout
 from kvnode import __version__
 from tests.support.clients.commands import Done
 from tests.support.paths import ROOT
@@ -66,5 +66,5 @@ def last_release() -> Build:
     if subprocess.run(["git", "cat-file", "-e", RELEASE_COMMIT], cwd=ROOT).returncode:
         pytest.skip("needs Git's whole history")
     folder = checkout(RELEASE_COMMIT)
-    cli = [str(folder / ".venv/bin/python"), "-m", "tests.support.patched_node"]
+    cli = [str(folder / PYTHON), "-m", "tests.support.patched_node"]
     return Build("0.1.0", folder, cli)

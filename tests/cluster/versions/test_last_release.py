@@ -184,7 +184,7 @@ def test_forward_back_forward_and_finish(
     monkeypatch.chdir(cluster.folder)
     for name, value in cluster.root_variables().items():
         monkeypatch.setenv(name, value)
-    app = {"tls": cluster.tls_of("app"), "user": "app", "password": PASSWORD}
+    app = {"tls": cluster.app_credentials, "user": "app", "password": PASSWORD}
     with under_load("release", cluster, timeout=60, **app) as trial, ExitStack() as stack:
         upgrade = Upgrade(cluster, trial, old)
         stack.enter_context(old_watch)

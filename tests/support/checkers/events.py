@@ -14,8 +14,7 @@ import time
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-import grpc
-
+from kvnode.client.credentials import Credentials
 from tests.support.clients.watch_stream import Ended, WatchStream, dial
 
 QUIET_SECONDS = 2.0
@@ -39,7 +38,7 @@ class EventReader(threading.Thread):
         first: int,
         prefix: bytes,
         revision: int,
-        tls: grpc.ChannelCredentials | None = None,
+        tls: Credentials | None = None,
     ) -> None:
         super().__init__(name=f"event_reader-{first}", daemon=True)
         self.hosts = hosts

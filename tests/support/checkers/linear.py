@@ -38,6 +38,7 @@ import grpc
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
 from kvnode.client.client import Client
+from kvnode.client.credentials import Credentials
 from kvnode.client.messages import (
     compare,
     delete_range_request,
@@ -118,7 +119,7 @@ class GrpcCaller:
         hosts: Sequence[str],
         first: int,
         timeout: float,
-        tls: grpc.ChannelCredentials | None = None,
+        tls: Credentials | None = None,
     ) -> None:
         self.channels = [open_channel(host, tls, OPTIONS) for host in hosts]
         self.at = first
@@ -369,7 +370,7 @@ class Load:
         seed: int = 1,
         timeout: float = 12,
         pinned: bool = False,
-        tls: grpc.ChannelCredentials | None = None,
+        tls: Credentials | None = None,
         **login: Any,
     ) -> None:
         self.endpoints = list(endpoints)

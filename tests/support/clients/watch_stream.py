@@ -5,10 +5,12 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 import grpc
 
+from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2
 
 OPTIONS = [
@@ -24,16 +26,15 @@ Ended = grpc.RpcError
 
 
 def open_channel(
-    endpoint: str, tls: grpc.ChannelCredentials | None, options: Sequence[tuple[str, int]] = ()
+    endpoint: str, tls: Credentials | None, options: Sequence[tuple[str, int]] = ()
 ) -> grpc.Channel:
-    if tls:
-        return grpc.secure_channel(endpoint, tls, options)
-    return grpc.insecure_channel(endpoint, options)
+    if not (tls and tls.imply_tls):
+        return grpc.insecure_channel(endpoint, options)
+    files = [Path(file).read_bytes() for file in (tls.cacert, tls.key, tls.cert)]
+    return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(*files), options)
 
 
-def dial(
-    endpoint: str, *options: tuple[str, int], tls: grpc.ChannelCredentials | None = None
-) -> grpc.Channel:
+def dial(endpoint: str, *options: tuple[str, int], tls: Credentials | None = None) -> grpc.Channel:
     return open_channel(endpoint, tls, [*OPTIONS, *options])
 
 

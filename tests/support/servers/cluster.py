@@ -14,12 +14,14 @@ from pathlib import Path
 import grpc
 
 from kvnode._core.storage.store_txn import TREE_META
+from kvnode.client.credentials import Credentials
 from kvnode.net.members import decode_members
 from kvnode.net.peers.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.clients.watch_stream import open_channel
 from tests.support.faults.netns import default_hosts
 from tests.support.files.live_database import SHARED, applied, read_database
+from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
@@ -41,7 +43,8 @@ class Cluster:
     overrides data directories by member number. `scheme` is the scheme of the peer URLs.
     """
 
-    tls: grpc.ChannelCredentials | None = None  # for `status`, if the client ports have TLS
+    credentials = Credentials()
+    """What a client needs to connect."""
 
     def __init__(
         self,
@@ -85,12 +88,31 @@ class Cluster:
         at = len(self.nodes)
         host = self.hosts[at][0] if at < len(self.hosts) else "127.0.0.1"
         url = f"{self.scheme}://{host}:{port}"
-        members = [
-            f"{node.argv[node.argv.index('--name') + 1]}={node.peer_url}" for node in self.nodes
-        ]
+        members = [f"{node.flag('--name')}={node.peer_url}" for node in self.nodes]
         node = self._node(name, url, ",".join([*members, f"{name}={url}"]), "existing")
         self.nodes.append(node)
         return node
+
+    def use_mutual_tls(self, authority: Authority) -> None:
+        """Secures the client and peer ports of the initial members, before their start.
+
+        `authority` signs for the clients. The peers get another one, in the same folder.
+        """
+        server = authority.member("server")  # etcd's JSON gateway also uses it as a client
+        flags = [
+            f"--cert-file={server.cert}",
+            f"--key-file={server.key}",
+            "--client-cert-auth",
+            f"--trusted-ca-file={authority.root.cert}",
+            *Authority(authority.folder, "peers").peer_flags(),
+        ]
+        for node in self.nodes:
+            node.peer_url = node.peer_url.replace("http://", "https://")
+            node.argv = [word.replace("http://", "https://") for word in node.argv] + flags
+            if isinstance(node, Node):
+                node.argv.append("--zmq-insecure")
+        root = authority.issue("root")
+        self.credentials = Credentials(str(authority.root.cert), str(root.cert), str(root.key))
 
     @property
     def endpoints(self) -> str:
@@ -115,7 +137,7 @@ class Cluster:
 
     def status(self, node: Node) -> rpcpb.StatusResponse:
         """Returns a member's Status response."""
-        with open_channel(node.address, self.tls) as channel:
+        with open_channel(node.address, self.credentials) as channel:
             call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
             raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
         found = rpcpb.StatusResponse()
@@ -174,6 +196,7 @@ class EtcdCluster(Cluster):
     """A cluster of etcd members that can be started, killed and queried like a Cluster."""
 
     def __init__(self, folder: Path, count: int = 3, *flags: str, scheme: str = "http") -> None:
+        self.folder = folder
         urls = {f"n{i}": f"{scheme}://127.0.0.1:{port}" for i, port in enumerate(free_ports(count))}
         members = ",".join(f"{name}={url}" for name, url in urls.items())
         self.nodes = [  # type: ignore[assignment]
