@@ -102,7 +102,8 @@ def test_the_checks_notice_a_lost_event(monkeypatch: Patch, loses: str) -> None:
         monkeypatch.setattr(Watcher, "on_response", drop)
     else:
         monkeypatch.setattr(Watcher, "request", resume_late)
-    with pytest.raises(SafetyError, match=r"watcher \d"):
+    # A watcher that loses the last events sees no gap, but it never catches up.
+    with pytest.raises(SafetyError, match=r"watcher \d|clients \[\], watchers at"):
         for seed in range(SEEDS_MAX):
             Simulation(seed, **bugs.aim(8, "kill", founders=1)).run()
 

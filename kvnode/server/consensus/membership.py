@@ -150,6 +150,8 @@ class Membership:
             self.fence_and_exit(
                 older_copy_text(own.id, self.context.incarnation, own.incarnation), EXIT_FATAL
             )
+        if not self.table.format:  # the gateways wait for the first change, which chooses it
+            self.publish(self.loop.now)
 
     def connect(self) -> None:
         """Update the peer sockets to match the table.

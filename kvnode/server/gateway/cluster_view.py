@@ -25,6 +25,7 @@ class ClusterView:
         self.consensus_has_reported = False
         """The current consensus process has sent its first LEADER frame."""
         self.format = FORMAT_FIRST  # the format in force
+        self.has_format = False  # the cluster has chosen it
         self.is_learner = False
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""
@@ -58,7 +59,8 @@ class ClusterView:
         """Handle a MEMBERS frame from consensus."""
         members = Members.decode(payload)
         table = decode_table(members.table)
-        self.format = table.format or FORMAT_FIRST
+        self.format = max(self.format, table.format)  # a restarted consensus may not know it yet
+        self.has_format = bool(table.format)
         self.has_peers = len(table.members) > 1
         own = next((row for row in table.members if row.id == self.member), None)
         self.is_learner = own is not None and own.learner

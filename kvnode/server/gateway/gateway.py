@@ -227,7 +227,6 @@ class Gateway:
         """Resend what the previous consensus may have lost. The next turn resends READ_INDEX."""
         self.paths.proposals.send_again()
         self.paths.leases.send_again()
-        self.readiness.on_consensus_up()
 
     def on_consensus_down(self) -> None:
         self.paths.reads.on_consensus_down()
@@ -248,7 +247,7 @@ class Gateway:
             self.cluster.on_members(payload)
             paths.proposer.write_format(self.cluster.format)
             paths.availability.update()
-            self.readiness.maybe_ready()
+            self.readiness.on_members()
         elif kind == Frame.MEMBER_CHANGED:
             paths.admin.on_member_changed(MemberChanged.decode(payload))
         elif kind in LEASE_RESPONSES:

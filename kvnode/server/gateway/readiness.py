@@ -27,7 +27,8 @@ LOG_AGAIN_SECONDS = 30.0
 class StartupPhase(Enum):
     """A gateway passes these in order."""
 
-    CONNECTING = auto()
+    AWAITING_FORMAT = auto()
+    """A new or restored cluster would execute requests by the rules of the first format."""
     OPENING_SESSION = auto()
     JOINING = auto()
     """Clients are served, but this member does not have its final role yet."""
@@ -43,11 +44,13 @@ class Readiness:
     cluster: ClusterView
     paths: RequestPaths
     on_ready: Callable[[], None]
-    phase: StartupPhase = StartupPhase.CONNECTING
+    phase: StartupPhase = StartupPhase.AWAITING_FORMAT
 
-    def on_consensus_up(self) -> None:
-        if self.phase is StartupPhase.CONNECTING:
+    def on_members(self) -> None:
+        """Continue the start, now that `cluster` has a new member table."""
+        if self.phase is StartupPhase.AWAITING_FORMAT and self.cluster.has_format:
             self.open_session()
+        self.maybe_ready()
 
     def open_session(self) -> None:
         """Register this incarnation's session through the log."""

@@ -43,7 +43,9 @@ class Leader:
             start, self.loop, self.node, Mock(), Mock(), self.links, self.guard, Mock(), self.end
         )
         rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
-        self.membership.table = MemberTable.of(rows)._replace(removed=frozenset({REMOVED}))
+        self.membership.table = MemberTable.of(rows)._replace(
+            removed=frozenset({REMOVED}), format=2
+        )
         self.membership.on_role()
         self.report_applied()
 

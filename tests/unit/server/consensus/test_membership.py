@@ -68,7 +68,7 @@ def test_a_recovered_member_connects_only_when_it_knows_whom_it_has_removed() ->
     membership = restarted(3)
     membership.connect()
     membership.members.set_members.assert_not_called()
-    table = MemberTable.of([Member(3, "", ())])._replace(removed=frozenset(IDS[:2]))
+    table = MemberTable.of([Member(3, "", ())])._replace(removed=frozenset(IDS[:2]), format=2)
     membership.on_table(Members(7, table.encode()).encode())
     membership.members.set_members.assert_called_once_with({3: ()}, listen=True)
 
