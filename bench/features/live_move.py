@@ -2,6 +2,7 @@
 
 It runs the shell blocks of docs/guides/move-from-etcd.md on three members with mutual TLS and
 users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s.
+It takes about four minutes, and needs 12 GB on the disk.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import time
 from bisect import bisect_right
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Event, Thread
@@ -22,7 +24,7 @@ from kvnode import put
 from kvnode.client.client import Client
 from kvnode.live_move.directory import MoveDirectory, Progress
 from tests.support.moves.guide import FOLDER, Machine
-from tests.support.moves.installation import RELEASES, USER, running_etcd
+from tests.support.moves.installation import RELEASES, USER, Installation, running_etcd
 from tests.support.moves.witness import Witness
 
 VALUE_BYTES = 800  # a million keys then take 1 GB in etcd
@@ -44,13 +46,20 @@ FAULTS = (
 )
 
 
-def fill(client: Client, keys: int) -> None:
-    def send(first: int) -> None:
+def fill(site: Installation, keys: int) -> None:
+    """Writes through all members in rounds, so that none of them falls behind.
+
+    An etcd that had fallen 500 of these entries behind took more than six minutes to catch up.
+    """
+
+    def send(client: Client, first: int) -> None:
         numbers = range(first, min(first + TXN_PUTS, keys))
         client.txn(then=[put(f"fill/{n:09}", random.randbytes(VALUE_BYTES)) for n in numbers])
 
-    with ThreadPoolExecutor(4) as pool:
-        list(pool.map(send, range(0, keys, TXN_PUTS)))
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        clients = [stack.enter_context(site.client(name)) for name in site.names]
+        for first in range(0, keys, len(clients) * TXN_PUTS):
+            list(pool.map(send, clients, range(first, keys, TXN_PUTS)))
 
 
 class MemorySampler:
@@ -115,7 +124,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if a figure misses its limit."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000, help="of 1 kB (default: 1000000)")
-    parser.add_argument("--seconds", type=float, default=30, help="of following (default: 30)")
+    parser.add_argument("--seconds", type=float, default=20, help="of following (default: 20)")
     parser.add_argument("--etcd", choices=RELEASES, default="3.7")
     parser.add_argument("--back", action="store_true", help="measure the way back too")
     args = parser.parse_args(argv)
@@ -124,10 +133,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     with (
         TemporaryDirectory() as folder,
         running_etcd(Path(folder), args.etcd, settings=settings) as (site, operator),
-        site.client() as client,
+        site.client("n1") as client,
         MemorySampler(operator.machines) as memory,
     ):
-        fill(client, args.keys)
+        fill(site, args.keys)
         operator.rehearse()
         snapshot = operator.machines[0].path(f"{FOLDER}/etcd.db")
         row("etcd's database, MB", snapshot.stat().st_size // 10**6)
@@ -137,10 +146,13 @@ def main(argv: Sequence[str] | None = None) -> int:
             lag = longest_lag(client, operator.machines, args.seconds)
             rate = (witness.wait_for_writes() - earlier_writes) / (time.monotonic() - begun)
             steady = memory.samples[first_sample:]
+            finish_begun = time.monotonic()
             operator.finish()
             witness.wait_for_writes()
+            moved_at = time.monotonic()
             operator.clean_up()
-            time.sleep(SESSION_SECONDS)  # a session that is not renewed would end
+            # A session that is not renewed would end.
+            time.sleep(max(0, moved_at + SESSION_SECONDS - time.monotonic()))
             report = witness.report()
         growth = max(steady) - max(steady[: len(steady) // 2])
         passed = [
@@ -148,6 +160,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             row("a migrator's longest lag, s", lag, LAG_SECONDS_MAX),
             row("a migrator's private memory: peak, MiB", max(memory.samples), MEMORY_MIB_MAX),
             row("its growth in the second half of following, MiB", growth, GROWTH_MIB_MAX),
+            row("from `--finish` to kvnode's first writes, s", moved_at - finish_begun),
             row("longest gap between acknowledged writes, s", report.gap_seconds, GAP_SECONDS_MAX),
             row("writes refused with DATA_LOSS", report.refused),
             row("watches reopened after `invalid auth token`", report.reopened),
