@@ -17,8 +17,9 @@ from kvnode import __version__
 from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
 from kvnode.base.errors import CorruptionError
+from kvnode.base.versions import FORMAT_FIRST
 from kvnode.server.bootstrap.damage import repair_small_files, small_file_findings
-from kvnode.server.bootstrap.data_directory import record_format, recorded_format
+from kvnode.server.bootstrap.data_directory import recorded_format
 from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.files import write_checked
 from kvnode.storage.disk.real_disk import RealDisk
@@ -116,12 +117,10 @@ def test_every_bit_and_length_of_a_small_file(layout: NodeLayout, name: str) -> 
 
 
 def test_a_start_repairs_the_small_files_that_it_can(layout: NodeLayout) -> None:
-    first = recorded_format(layout)
-    record_format(layout, first + 1)
     write_checked(Path(layout.member, "known-starts"), "1 2")
     for name in "format", "known-starts", "state/CURRENT":
         flip(Path(layout.member, name), 0, 2)
-    assert recorded_format(layout) == first
+    assert recorded_format(layout) == FORMAT_FIRST
     repair_small_files(layout)
     assert not kvnode("verify", layout.data).status
 
