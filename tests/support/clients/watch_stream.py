@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import queue
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 import grpc
 
+from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2
 
 OPTIONS = [
@@ -23,8 +25,17 @@ Ended = grpc.RpcError
 """Raised by `WatchStream.get` once the stream has ended. It has code() and details()."""
 
 
-def dial(endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
-    return grpc.insecure_channel(endpoint, [*OPTIONS, *options])
+def open_channel(
+    endpoint: str, tls: Credentials | None, options: Sequence[tuple[str, int]] = ()
+) -> grpc.Channel:
+    if not (tls and tls.imply_tls):
+        return grpc.insecure_channel(endpoint, options)
+    files = [Path(file).read_bytes() for file in (tls.cacert, tls.key, tls.cert)]
+    return grpc.secure_channel(endpoint, grpc.ssl_channel_credentials(*files), options)
+
+
+def dial(endpoint: str, *options: tuple[str, int], tls: Credentials | None = None) -> grpc.Channel:
+    return open_channel(endpoint, tls, [*OPTIONS, *options])
 
 
 class Kv:

@@ -18,6 +18,7 @@ from kvnode.client.credentials import Credentials
 from kvnode.net.members import decode_members
 from kvnode.net.peers.peer_frames import starts_of
 from kvnode.proto import rpc_pb2 as rpcpb
+from tests.support.clients.watch_stream import open_channel
 from tests.support.faults.netns import default_hosts
 from tests.support.files.live_database import SHARED, applied, read_database
 from tests.support.servers.authority import Authority
@@ -136,19 +137,12 @@ class Cluster:
 
     def status(self, node: Node) -> rpcpb.StatusResponse:
         """Returns a member's Status response."""
-        with self._channel(node) as channel:
+        with open_channel(node.address, self.credentials) as channel:
             call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
             raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
         found = rpcpb.StatusResponse()
         found.ParseFromString(raw)
         return found
-
-    def _channel(self, node: Node) -> grpc.Channel:
-        if not self.credentials.imply_tls:
-            return grpc.insecure_channel(node.address)
-        files = self.credentials.cacert, self.credentials.key, self.credentials.cert
-        tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
-        return grpc.secure_channel(node.address, tls)
 
     def leader(self) -> Node:
         """Waits for a leader and returns it. Raises AssertionError on timeout."""
