@@ -9,12 +9,12 @@ from kvnode.server.loop import Loop
 
 def test_requests_for_a_turn_are_coalesced() -> None:
     loop, turns = Loop(), []
-    for _ in range(3):
-        loop.turn_within(0.0)
+    for ms in range(50):
+        loop.turn_within(ms / 1000)
     loop.at_end(lambda: turns.append(loop.now))
-    loop.after(0.05, loop.stop)
+    loop.at_end(lambda: loop.after(0.05, loop.stop))
     loop.run()
-    assert len(turns) == 1
+    assert len(turns) < 10  # one, and one for each signal that interrupts the wait
 
 
 def test_stopping_the_loop_skips_the_rest_of_the_turn() -> None:

@@ -62,7 +62,7 @@ def test_multipart_message_boundaries_are_preserved(pair: Pair) -> None:
     sent = [[b"a"], [b"b", b"", b"c"], [b""], [b"d", b"e"]]
     for parts in sent:
         dealer.send_multipart(parts)
-    assert [parts[1:] for parts in receive(router, io(router), 4)] == sent
+    assert [list(map(bytes, parts[1:])) for parts in receive(router, io(router), 4)] == sent
 
 
 def test_receive_returns_one_message_at_a_time(pair: Pair) -> None:
