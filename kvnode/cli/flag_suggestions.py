@@ -80,6 +80,9 @@ _OTHER_FORMS = (
     ("ls", "l la long", "`kvnode blame --prefix PREFIX` lists keys with their last change"),
     ("ls", _POINT_IN_TIME, "`kvnode get --prefix PREFIX --keys-only --at WHEN` lists old keys"),
     ("cert renew", "users members", "give the names as arguments: `kvnode cert renew n1 alice`"),
+    ("lease purge", "address ip", "leave out the dashes: `kvnode lease purge address 10.0.3.7`"),
+    ("limit set", "address ip", "leave out the dashes: `kvnode limit set address 10.0.3.7`"),
+    ("limit lift", "address ip", "leave out the dashes: `kvnode limit lift address 10.0.3.7`"),
     ("del", "dry-run", "`kvnode get --prefix PREFIX --keys-only` lists what it would delete"),
     ("blame", "archive", "`kvnode history KEY --archive PLACE` reads an archive"),
 )
