@@ -1,7 +1,7 @@
 """Runs the extensions' tests under AddressSanitizer and UndefinedBehaviorSanitizer.
 
-Each test builds a part of the extensions with KVNODE_SANITIZE=1 in a copy of the tree, and runs a
-part of the unit and fuzz tests of `_core` in it. Together they run every test against every
+A fixture builds a part of the extensions with KVNODE_SANITIZE=1 in a copy of the tree. Each test
+runs a part of the unit and fuzz tests of `_core` in it. Together they run every test against every
 sanitized extension. Any sanitizer report is a failure.
 """
 
@@ -33,7 +33,7 @@ TESTS = [
 ]
 TEST_PARTS, EXTENSION_PARTS = 4, 5
 # The copy keeps the plain extensions and the generated C, but not the compiler's own results.
-# It also leaves out build/clients, where `make test-clients` keeps other languages' programs.
+# It also leaves out what `make test-clients` and `make test-arm64` keep in build/.
 SKIPPED = (
     "extensions",
     "lib.*",
@@ -45,38 +45,46 @@ SKIPPED = (
     ".*_cache",
     "__pycache__",
     "clients",
+    "arm64",
 )
+SETTINGS = {
+    "KVNODE_SANITIZE": "1",
+    "PYTHONMALLOC": "malloc",
+    "ASAN_OPTIONS": "detect_leaks=0:halt_on_error=1:abort_on_error=1",
+    "UBSAN_OPTIONS": "halt_on_error=1:print_stacktrace=1",
+}
 
 
 def _library(name: str) -> str:
     found = subprocess.run(
         ["gcc", f"-print-file-name={name}"], capture_output=True, text=True, check=True
     ).stdout.strip()
-    return os.path.realpath(found) if os.path.isabs(found) else ""
-
-
-@pytest.mark.slow(seconds=180)
-@pytest.mark.parametrize("tests", range(TEST_PARTS))
-@pytest.mark.parametrize("extensions", range(EXTENSION_PARTS))
-def test_core_under_sanitizers(tmp_path: Path, extensions: int, tests: int) -> None:
-    asan, ubsan = _library("libasan.so"), _library("libubsan.so")
-    if not asan or not ubsan:
+    if not os.path.isabs(found):
         pytest.skip("gcc has no sanitizer libraries here")
-    copy = tmp_path / "tree"
+    return os.path.realpath(found)
+
+
+@pytest.fixture(scope="module")
+def libraries() -> str:
+    """The value of LD_PRELOAD."""
+    return f"{_library('libasan.so')} {_library('libubsan.so')}"
+
+
+@pytest.fixture(scope="module", params=range(EXTENSION_PARTS))
+def tree(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A copy of the repository in which one part of the extensions is sanitized."""
+    copy = tmp_path_factory.mktemp("sanitized") / "tree"
     shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(*SKIPPED))
     sources = sorted(copy.glob("kvnode/**/*.pyx")) + sorted(copy.glob("tests/ext/*.pyx"))
     sources += [copy / path.relative_to(ROOT) for path in typed_modules.sources()]
     # Neighbours stay together, because they pass each other buffers on the stack.
     size = math.ceil(len(sources) / EXTENSION_PARTS)
-    sources = sources[extensions * size :][:size]
+    sources = sources[request.param * size :][:size]
     environment = {
         **os.environ,
-        "KVNODE_SANITIZE": "1",
+        **SETTINGS,
         "KVNODE_EXT": ",".join(source.stem for source in sources),
         "PYTHONPATH": str(copy),
-        "PYTHONMALLOC": "malloc",
-        "ASAN_OPTIONS": "detect_leaks=0:halt_on_error=1:abort_on_error=1",
-        "UBSAN_OPTIONS": "halt_on_error=1:print_stacktrace=1",
     }
     subprocess.run(
         [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "-j", "2"],
@@ -87,10 +95,16 @@ def test_core_under_sanitizers(tmp_path: Path, extensions: int, tests: int) -> N
     )
     for source in sources:
         assert b"__asan_init" in source.with_suffix(EXTENSION_SUFFIXES[0]).read_bytes(), source
+    return copy
+
+
+@pytest.mark.slow(seconds=180)
+@pytest.mark.parametrize("tests", range(TEST_PARTS))
+def test_core_under_sanitizers(libraries: str, tree: Path, tests: int) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-x", "-m", "not slow", *TESTS[tests::TEST_PARTS]],
-        cwd=copy,
-        env={**environment, "LD_PRELOAD": f"{asan} {ubsan}"},
+        cwd=tree,
+        env=os.environ | SETTINGS | {"PYTHONPATH": str(tree), "LD_PRELOAD": libraries},
         capture_output=True,
         text=True,
     )
