@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import ssl
+from functools import cached_property
 from typing import Any, NoReturn
 
 from kvnode.base.connections.certificate_errors import NOT_PEM
@@ -22,31 +23,38 @@ OPTIONS = ssl.OP_NO_RENEGOTIATION | OP_NO_RX_CERTIFICATE_COMPRESSION
 _CODE_AND_PLACE = re.compile(r"^\[.*?\] | \(_ssl\.c:\d+\)$")
 
 
-class _ServerContext(ssl.SSLContext):
-    """If it requires certificates, a new connection finds no earlier session to resume.
+class ServerContext(ssl.SSLContext):
+    """If it requires certificates, no connection finds or keeps the session of another.
 
     `ssl` can't switch off OpenSSL's cache of TLS 1.2 sessions, which would keep the chains of
     20,480 clients. But a connection uses the cache of the context that created it, even after it
-    has changed to another. So a context without certificates creates the connections, and is
-    replaced once it holds a session. It is freed with the last of them. TLS 1.3 never fills it.
+    has changed to another. So each connection is created by a context of its own, which takes up
+    to 17 KiB. Those of `wrap_tls13` share one, because TLS 1.3 never fills the cache.
     """
-
-    _creator: ssl.SSLContext | None = None
 
     def wrap_bio(self, *args: Any, **options: Any) -> ssl.SSLObject:
         if self.verify_mode == ssl.CERT_NONE:
             return super().wrap_bio(*args, **options)
-        creator = self._creator  # another thread may replace it
-        if creator is None or creator.session_stats()["number"]:
-            creator = self._creator = self._new_creator()
-        tls = creator.wrap_bio(*args, **options)
+        return self._adopt(self._new_creator(self.minimum_version).wrap_bio(*args, **options))
+
+    def wrap_tls13(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> ssl.SSLObject | None:
+        """Returns a connection that refuses TLS 1.2, or None if that would save no memory."""
+        if self.verify_mode == ssl.CERT_NONE or self.maximum_version == ssl.TLSVersion.TLSv1_2:
+            return None
+        return self._adopt(self._tls13_creator.wrap_bio(incoming, outgoing, server_side=True))
+
+    def _adopt(self, tls: ssl.SSLObject) -> ssl.SSLObject:
         tls.context = self  # foreign: ssl takes the certificate, CAs, suites and ALPN from it
         return tls
 
-    def _new_creator(self) -> ssl.SSLContext:
+    @cached_property
+    def _tls13_creator(self) -> ssl.SSLContext:
+        return self._new_creator(ssl.TLSVersion.TLSv1_3)
+
+    def _new_creator(self, minimum_version: ssl.TLSVersion) -> ssl.SSLContext:
         """Returns a context with the settings that a connection copies when it is created."""
         creator = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        creator.minimum_version = self.minimum_version
+        creator.minimum_version = minimum_version
         creator.maximum_version = self.maximum_version
         creator.verify_mode = self.verify_mode
         creator.verify_flags = self.verify_flags
@@ -59,7 +67,7 @@ def new_context(cert: str = "", key: str = "", is_server: bool = False) -> ssl.S
     """Returns a context for TLS 1.2 or newer that verifies nothing yet. It presents the chain in
     the PEM file `cert`, if given. Errors: OSError, ValueError."""
     context = (
-        _ServerContext(ssl.PROTOCOL_TLS_SERVER)
+        ServerContext(ssl.PROTOCOL_TLS_SERVER)
         if is_server
         else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     )

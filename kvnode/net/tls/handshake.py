@@ -31,7 +31,7 @@ from kvnode.base.connections.peer_certificate import Certificate
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
 from kvnode.net.tls.certificate_names import UNREADABLE, names_of
-from kvnode.net.tls.contexts import reason_of
+from kvnode.net.tls.contexts import ServerContext, reason_of
 
 HANDSHAKE_SECONDS = 10.0
 QUEUE_SECONDS = 60.0
@@ -128,6 +128,8 @@ class TlsHandshake:
         self.incoming = ssl.MemoryBIO()
         self.outgoing = ssl.MemoryBIO()
         self.allowance_bytes = HANDSHAKE_BYTES_MAX
+        self.hello: bytes | None = None
+        """The bytes received so far, while the server may have to start again for TLS 1.2."""
         self.sent: list[x509.Certificate] = []
         """The certificates that the other side has sent, its own first."""
         self.path: list[x509.Certificate] = []
@@ -136,8 +138,12 @@ class TlsHandshake:
 
     @cached_property
     def tls(self) -> ssl.SSLObject:
-        """OpenSSL's connection. A server creates it only when the hello arrives. By then, any
-        session that the client offers is an earlier one, which net/tls/contexts hides."""
+        """OpenSSL's connection. A server creates it only when the hello arrives."""
+        if isinstance(self.context, ServerContext) and (
+            tls := self.context.wrap_tls13(self.incoming, self.outgoing)
+        ):
+            self.hello = b""
+            return tls
         return self.context.wrap_bio(
             self.incoming,
             self.outgoing,
@@ -161,9 +167,8 @@ class TlsHandshake:
         allowed = data[: self.allowance_bytes]
         rest = data[self.allowance_bytes :]
         self.allowance_bytes -= len(allowed)
-        self.incoming.write(allowed)
         try:
-            self.tls.do_handshake()
+            self._feed(allowed)
         except ssl.SSLWantReadError:
             if self.allowance_bytes:
                 return False
@@ -182,10 +187,29 @@ class TlsHandshake:
         self.incoming.write(rest)
         return True
 
+    def _feed(self, data: bytes) -> None:
+        """Passes bytes to OpenSSL. Raises SSLWantReadError until the handshake is finished."""
+        self.incoming.write(data)
+        try:
+            self.tls.do_handshake()
+        except ssl.SSLWantReadError:
+            if self.hello is not None:
+                self.hello = None if self.outgoing.pending else self.hello + data
+            raise
+        except ssl.SSLError as error:
+            if self.hello is None or reason_of(error) != "unsupported protocol":
+                raise
+            hello = self.hello + data
+            self.hello = None
+            self.incoming = ssl.MemoryBIO()
+            self.outgoing = ssl.MemoryBIO()  # without the alert
+            self.tls = self.context.wrap_bio(self.incoming, self.outgoing, server_side=True)
+            self._feed(hello)
+
     def _read_certificates(self) -> None:
         if self.tls.getpeercert(binary_form=True) is None:
             return
-        if self.tls.session_reused:  # it has sent a part of its hello before it had the session
+        if self.tls.session_reused:  # net/tls/contexts should have made that impossible
             raise CertificateError("it resumed a session instead of sending its certificate")
         sent, verified = _chains_of(self.tls)
         try:

@@ -6,6 +6,7 @@ import re
 import ssl
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -66,15 +67,44 @@ def test_a_session_cannot_be_resumed(ca: Authority, version: ssl.TLSVersion) -> 
     assert ours.session_stats()["number"] == 0
 
 
-def test_a_hello_that_began_before_its_session_is_refused(ca: Authority) -> None:
+def test_a_hello_that_began_before_its_session_does_not_resume(ca: Authority) -> None:
     ours = server_context(ca)
     first, second = TlsHandshake(ours), TlsHandshake(ours)
     second.step(b"\x16")
     client = resuming_client(client_context(ca, TLS12), first)
     client.step(b"")
     second.step(client.output()[1:])
-    with pytest.raises(CertificateError, match="resumed a session"):
-        shake(client, second)
+    shake(client, second)
+    assert second.path and not second.tls.session_reused
+
+
+def test_no_connection_keeps_the_session_of_another(
+    ca: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A connection keeps the cache of the context that created it, and a session holds a chain."""
+    creators = {}
+    wrap_bio = ssl.SSLContext.wrap_bio
+
+    def record(creator: ssl.SSLContext, *args: Any, **options: Any) -> ssl.SSLObject:
+        tls = wrap_bio(creator, *args, **options)
+        creators[tls] = creator
+        return tls
+
+    monkeypatch.setattr(ssl.SSLContext, "wrap_bio", record)
+    ours = server_context(ca)
+    pairs = [
+        (TlsHandshake(client_context(ca, version), "localhost"), TlsHandshake(ours))
+        for version in (TLS13, TLS13, TLS12, TLS12)
+    ]
+    for client, server in pairs:
+        client.step(b"")
+        for byte in client.output():
+            server.step(bytes([byte]))
+    for client, server in pairs:
+        shake(client, server)
+    kept = [creators[server.tls] for _, server in pairs]
+    assert [one.session_stats()["number"] for one in kept] == [0, 0, 1, 1]
+    assert kept[0] is kept[1]
 
 
 @pytest.mark.parametrize("version", [TLS12, TLS13])
