@@ -55,6 +55,9 @@ func init() {
 		t.refused(err, rpctypes.ErrAuthFailed)
 	}))
 	add("users-watch-and-lease", secured(func(t *T, root, ann *clientv3.Client) {
+		// A stream logs in again. Another member of etcd may not know that token yet, and then
+		// cancels the watch.
+		ann.SetEndpoints(t.Endpoints()[0])
 		watch := ann.Watch(t, t.prefix, clientv3.WithPrefix())
 		lease := must(ann.Grant(t, 60))
 		alive := must(ann.KeepAlive(t, lease.ID))
