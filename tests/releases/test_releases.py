@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import tarfile
 import tomllib
 from pathlib import Path
 
@@ -35,6 +34,7 @@ from tests.releases.stored import (
     replay,
 )
 from tests.releases.written import samples
+from tests.support.files.tarballs import unpack
 from tests.support.paths import DATA, ROOT
 
 FROZEN = {
@@ -53,9 +53,7 @@ class Release:
         self.lines = (folder / "numbers.txt").read_text().splitlines()
         self.expected = json.loads((folder / "expected.json").read_text())
         self.written = json.loads((folder / "written.json").read_text())
-        with tarfile.open(folder / "files.tar.xz") as packed:
-            packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
-            packed.extractall(files)
+        unpack(folder / "files.tar.xz", files)
 
     def check(self, data_dir: Path, *conversations: str) -> None:
         """Starts a node, which must answer as that release did."""

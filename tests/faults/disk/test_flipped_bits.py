@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -27,6 +26,7 @@ from kvnode.storage.log.recover import scan_log
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.cluster.versions.upgrades import kvnode
 from tests.support.faults.flipped_bits import database_path, flip, regions
+from tests.support.files.tarballs import unpack
 from tests.support.paths import DATA, ROOT
 from tests.support.servers.node import CLI
 
@@ -34,9 +34,7 @@ from tests.support.servers.node import CLI
 @pytest.fixture
 def layout(tmp_path: Path) -> Iterator[NodeLayout]:
     """This release's recorded directory, which has every kind of data."""
-    with tarfile.open(DATA / __version__.rpartition(".")[0] / "files.tar.xz") as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since 3.11.4
-        packed.extractall(tmp_path)
+    unpack(DATA / __version__.rpartition(".")[0] / "files.tar.xz", tmp_path)
     layout = NodeLayout(str(tmp_path / "data"), "")
     with closing(layout.memtables):
         yield layout

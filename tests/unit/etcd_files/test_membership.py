@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -13,13 +12,13 @@ from kvnode.base.errors import CallerError
 from kvnode.cli.main import run
 from kvnode.etcd_files.buckets import read_members
 from kvnode.etcd_files.data_directory import best_of
+from tests.support.files.tarballs import unpack
 from tests.unit.etcd_files.record_etcd_3_5 import ARCHIVE
 
 
 @pytest.fixture(params=["log", "snapshots"])
 def folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(ARCHIVE, tmp_path)
     return Path(tmp_path, request.param)
 
 
