@@ -390,6 +390,7 @@ cdef class NativeRequests:
         elif header.opcode == OP_HELLO and connections.accounts.exhausted:
             connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         elif header.opcode == OP_HELLO:
+            count_work(WORK_PYTHON)
             connections.add_event(("hello", conn.number, conn.generation, p[:n]))
         elif conn.phase != ACCEPTED:
             connections.fail(conn, CODE_MALFORMED, b"the first message must be HELLO")

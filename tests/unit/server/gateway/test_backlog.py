@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS
+from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
@@ -77,6 +78,16 @@ def test_a_client_may_use_its_credit(gateway: Gateway, applier: Applier, client:
     finish(gateway, applier)
     assert gateway.ports.native.conns.connections == 1
     assert client.answer(100).code == client.answer(10).code == Code.OK
+
+
+def test_a_flood_of_hellos_gets_a_share_of_each_turn(gateway: Gateway, client: Binding) -> None:
+    """Python answers each HELLO. So a share must end after 1,000 at most."""
+    port = gateway.ports.native
+    before = work_done()
+    client.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
+    assert port.socket.poll(20_000)
+    assert port.messages.drain(monotonic_us()) == 1
+    assert work_done() - before >= QUEUE_SHARE / 1000
 
 
 def test_a_backlog_is_bounded(gateway: Gateway, applier: Applier, client: Binding) -> None:
