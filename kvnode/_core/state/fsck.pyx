@@ -9,6 +9,7 @@ The checks:
     message decodes and has the record's revision. A tombstone holds nothing but its key.
  2. The key's entry in TREE_KEYS points to a later record, or to this one with matching fields.
  3. A predecessor above the compact revision exists, has the same key, and is one version earlier.
+    The version that is visible at the compact revision has kept its place within its revision.
  4. Every record of depth 0 is in TREE_HIST, and every entry there points to such a record.
  5. Every entry in TREE_KEYS and TREE_TAILS points to a matching record of its key. A live key
     with a lease is listed in TREE_LEASE_KEYS.
@@ -216,6 +217,36 @@ cdef int check_prev(
             report(slice, at, b"depth does not follow the previous record's")
 
 
+cdef int check_prev_place(
+    CheckedSlice slice, kv_slice at, const Record *record, kv_slice key
+) except -1 nogil:
+    """Checks a predecessor at or below the compact revision.
+
+    It may be a tombstone that was freed, since an import accepts any versions. But then the key's
+    earlier records were freed too. If one remains in that revision, its `sub` is damaged.
+    """
+    cdef Record other
+    cdef kv_slice other_key
+    cdef uint8_t space[REC_KEY_BYTES]
+    cdef uint64_t main
+    cdef uint32_t sub, chunk
+    if read_head(slice.ops, slice.txn, record.prev_main, record.prev_sub, &other) != REC_NONE:
+        return 0
+    cdef kv_slice start = record_key(space, record.prev_main, sub=0, chunk=0)
+    cdef TreeScan scan = scan_open(slice.ops, slice.txn, TREE_REVS, start)
+    while scan_next(&scan):
+        if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK or main != record.prev_main:
+            break
+        if (
+            chunk == 0
+            and decode_record(scan.value, main, sub, &other) == REC_OK
+            and key_of_kv(other.kv, &other_key) == REC_OK
+            and kv_slice_cmp(other_key, key) == 0
+        ):
+            report(slice, at, b"previous record of the key has moved")
+    scan_close(&scan)
+
+
 cdef int check_in_hist(
     CheckedSlice slice, kv_slice at, const Record *record, kv_slice key
 ) except -1 nogil:
@@ -257,6 +288,8 @@ cdef int check_record(CheckedSlice slice, kv_slice at, Record *record) except -1
         report(slice, at, b"record's author or message is missing or damaged (CRC)")
     if record.prev_main > slice.compact:
         check_prev(slice, at, record, kv.key)
+    elif record.prev_main and record.main > slice.compact and kv.version != 1:
+        check_prev_place(slice, at, record, kv.key)
     if record.depth == 0:
         check_in_hist(slice, at, record, kv.key)
 

@@ -166,6 +166,16 @@ cdef int open_more(
     return 0
 
 
+cdef inline bint misses_a_tree(MDB_txn *txn, int trees) noexcept nogil:
+    """Returns whether the database has more than the `trees` that are open."""
+    cdef MDB_stat stat
+    return (
+        trees < TREE_COUNT
+        and mdb_stat(txn, MAIN_DBI, &stat) == 0
+        and stat.ms_entries > <size_t>trees
+    )
+
+
 cdef int open_existing(LmdbEnv *env) noexcept nogil:
     """Opens the trees that the database has now, for the transactions that begin later."""
     cdef MDB_txn *txn
@@ -174,6 +184,8 @@ cdef int open_existing(LmdbEnv *env) noexcept nogil:
     cdef int rc = mdb_txn_begin(env.mdb, NULL, MDB_RDONLY, &txn)
     if rc == 0:
         rc = open_more(env, txn, &trees, TREE_COUNT, flags=0)
+        if rc == MDB_NOTFOUND and trees >= FIRST_TREES and misses_a_tree(txn, trees):
+            rc = MDB_CORRUPTED  # trees are added in order, so the next one's name is damaged
         if rc in (0, MDB_NOTFOUND):
             rc = mdb_txn_commit(txn)
         else:
@@ -182,16 +194,6 @@ cdef int open_existing(LmdbEnv *env) noexcept nogil:
         env.trees = trees
     pthread_mutex_unlock(&env.lock)
     return rc
-
-
-cdef inline bint misses_a_tree(LmdbTxn *txn) noexcept nogil:
-    """Returns whether a writer has added a tree that this transaction can't use."""
-    cdef MDB_stat stat
-    return (
-        txn.trees < TREE_COUNT
-        and mdb_stat(txn.mdb, MAIN_DBI, &stat) == 0
-        and stat.ms_entries > <size_t>txn.trees
-    )
 
 
 # ---- checksums ---------------------------------------------------------------------------------
@@ -322,13 +324,10 @@ cdef int renew(LmdbEnv *env, LmdbTxn *txn, int trees) noexcept nogil:
         rc = mdb_txn_renew(txn.mdb)
     else:
         rc = mdb_txn_begin(env.mdb, NULL, MDB_RDONLY, &txn.mdb)
-    if rc or not misses_a_tree(txn):
+    if rc or not misses_a_tree(txn.mdb, trees):
         return rc
     mdb_txn_reset(txn.mdb)
-    rc = open_existing(env)
-    if rc == 0 and env.trees == trees:
-        return mdb_txn_renew(txn.mdb)  # the other trees are not kvnode's
-    return rc or renew(env, txn, env.trees)
+    return open_existing(env) or renew(env, txn, env.trees)
 
 
 cdef int adopt_map(LmdbEnv *env) noexcept nogil:

@@ -14,7 +14,13 @@ import pytest
 
 from kvnode import __version__
 from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode._core.storage.store_txn import (
+    TREE_AUTH,
+    TREE_META,
+    TREE_REVS,
+    TREE_SESSIONS,
+    StoreError,
+)
 from kvnode.base.errors import CorruptionError
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.server.bootstrap.damage import repair_small_files, small_file_findings
@@ -23,9 +29,10 @@ from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.files import write_checked
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.log.recover import scan_log
+from kvnode.storage.scrub import verify
 from kvnode.storage.store import flushed_index, open_for_write
 from tests.cluster.versions.upgrades import kvnode
-from tests.support.faults.flipped_bits import database_path, flip, regions
+from tests.support.faults.flipped_bits import database_path, flip, read_trees, regions
 from tests.support.files.tarballs import unpack
 from tests.support.paths import DATA, ROOT
 from tests.support.servers.node import CLI
@@ -73,6 +80,25 @@ def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: NodeLayout) ->
         flip(path, name.end() + 19, 0)  # 16 million more leaves
     with pytest.raises(CorruptionError, match="more pages"):
         open_for_write(layout.state)
+
+
+def test_a_later_tree_with_a_damaged_name_is_not_taken_for_empty(layout: NodeLayout) -> None:
+    path = database_path(Path(layout.state))
+    for name in re.finditer(b"lease_owners", path.read_bytes()):
+        flip(path, name.end() - 1, 0)
+    with pytest.raises(CorruptionError, match="open trees"):
+        open_for_write(layout.state)
+
+
+def test_the_version_at_the_compact_revision_must_stay_in_its_place(layout: NodeLayout) -> None:
+    """Only the key's next version points to it, and no CRC covers its place in the revision."""
+    state = Path(layout.state)
+    path = database_path(state)
+    key, value = read_trees(state)[TREE_REVS][0]
+    for record in re.finditer(re.escape(key + value), path.read_bytes()):
+        flip(path, record.start() + 11, 0)  # the last byte of `sub`
+    [finding] = verify(state).findings
+    assert finding.text == "previous record of the key has moved"
 
 
 def test_verify_reports_a_crash_as_damage(layout: NodeLayout) -> None:
