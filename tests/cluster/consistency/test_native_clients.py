@@ -84,7 +84,7 @@ def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> 
             unread.hello()
             follower.signal_processes(signal.SIGSTOP, "consensus")
             try:
-                first.request(*((n, Kind.PUT, 0, put(b"k", bytes(10**6))) for n in range(4)))
+                first.request(*((n, Kind.PUT, 0, put(b"k", bytes(10**6))) for n in range(6)))
                 assert first.receive()[0] == Opcode.RECEIVING
                 unread.request((1, Kind.PUT, 0, put(b"k", bytes(300_000))))
                 assert unread.receive()[0] == Opcode.RECEIVING
