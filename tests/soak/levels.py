@@ -32,8 +32,8 @@ run. It takes the arena in which malloc keeps the last snapshot's buffers, so th
 """
 NOT_JUDGED = ("archive", "kube-apiserver")  # one keeps all history, and the other isn't ours
 KILLED_OFTEN = ("n1 ", "n2 ")
-"""The processes of these members live for about a minute. Their private memory shows how far they
-have warmed up, so it is compared with the most that their role took in the first half."""
+"""The processes of these members live for about a minute. Their levels show how far they have
+warmed up, so each is compared with the most that their role took in the first half."""
 JUDGED_SECONDS_MIN = 1200  # tokens pile up for the first 300 s
 
 
@@ -109,21 +109,20 @@ def judge(samples: Sequence[Line]) -> tuple[list[str], list[str]]:
             table[-1] += f"{' '.join(map(str, medians)):>{width(kind)}}"
             factor, amount = ALLOWED[kind]
             warm = medians[1]
-            if kind == "private KiB":
-                if name.startswith(KILLED_OFTEN):
-                    warm = private_peak(samples, role=name.split()[1], until=seconds / 2)
-                if "gateway" in name:
-                    threads = medians_of["threads"]
-                    amount += THREAD_KIB * max(0, threads[3] - threads[1])
+            if name.startswith(KILLED_OFTEN):
+                warm = peak(samples, kind, role=name.split()[1], until=seconds / 2)
+            if kind == "private KiB" and "gateway" in name:
+                threads = medians_of["threads"]
+                amount += THREAD_KIB * max(0, threads[3] - threads[1])
             if is_judged and name not in NOT_JUDGED and medians[3] > warm * factor + amount:
                 rising.append(f"{name} does not level off: {kind} {medians}")
     return table, rising
 
 
-def private_peak(samples: Sequence[Line], role: str, until: float) -> int:
-    """Returns the most private memory that a role took on any member, up to a time."""
+def peak(samples: Sequence[Line], kind: str, role: str, until: float) -> int:
+    """Returns the highest level that a role had on any member, up to a time."""
     return max(
-        sample["levels"]["private KiB"]
+        sample["levels"][kind]
         for sample in samples
         if sample["name"].endswith(role) and sample["seconds"] <= until
     )
