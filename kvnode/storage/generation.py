@@ -36,6 +36,7 @@ from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.limits import MIB
+from kvnode.base.system import malloc
 from kvnode.storage import layout
 from kvnode.storage.database_copy import DatabaseCopy
 from kvnode.storage.disk.disk_space import require_space
@@ -183,3 +184,4 @@ class RetiredGeneration:
                     os.truncate(folder / layout.DATA, max(0, size - FREE_BYTES))
                     time.sleep(FREE_PAUSE_SECONDS)
             self.old.remove(folder)
+            malloc.trim()  # LMDB has freed megabytes of page lists and written pages

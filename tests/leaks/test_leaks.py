@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode import Client
 from tests.leaks import growth
 from tests.leaks.events import EVENTS
 from tests.leaks.growth import ALLOWED, Growth, repeat
@@ -14,6 +15,9 @@ from tests.leaks.hurried import SEEDED_LEAK
 from tests.leaks.installation import Installation, start_members
 from tests.leaks.probe import Usage
 from tests.soak.evidence import Evidence
+from tests.soak.levels import of_process
+from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
 
 SECONDS_MAX = 600
 
@@ -28,6 +32,18 @@ def test_only_a_rise_in_both_rounds_is_a_leak(kind: str, allowed: int) -> None:
     assert not leaks(0, allowed, 2 * allowed)
     assert not leaks(0, 9999, 9999)
     assert not leaks(0, 0, 9999)
+
+
+@pytest.mark.slow(seconds=20)
+def test_an_applier_returns_the_memory_of_its_former_databases(tmp_path: Path) -> None:
+    """Each leaves 2 MiB with malloc. What is in use varies by 4 MiB."""
+    with Node(tmp_path) as node, Client(node.endpoint, timeout=SECONDS_MAX) as client:
+        applier = node.process_ids()["applier"]
+        allowed_kib = of_process(applier)["private KiB"] + 8 * 1024
+        for _ in range(8):
+            client.publish({b"%d" % number: bytes(500) for number in range(100)})
+            client.defragment()
+        wait_until(lambda: of_process(applier)["private KiB"] < allowed_kib, "memory is returned")
 
 
 @pytest.mark.slow(seconds=20)

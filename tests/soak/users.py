@@ -240,7 +240,7 @@ class Rendered(User):
 class Defragmenter(User):
     """Defragments a member now and then, whatever else happens to it."""
 
-    pause_seconds = 10.0  # an applier's memory settles after about ten
+    pause_seconds = 10.0
 
     def __init__(self, evidence: Evidence, members: Members, seed: int) -> None:
         super().__init__("defragmenter", evidence)

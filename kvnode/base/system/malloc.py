@@ -1,6 +1,6 @@
 """Makes glibc's malloc return free memory to the system. With another C library, this does nothing.
 
-Callers: processes that run for long and handle large buffers, which are gateways and the archiver.
+Callers: processes that run for long and handle large buffers: gateways, appliers and the archiver.
 """
 
 import ctypes
