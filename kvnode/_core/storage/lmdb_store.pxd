@@ -115,7 +115,8 @@ ctypedef struct LmdbEnv:
     MDB_dbi dbi[TREE_COUNT]
     int trees  # how many of them are open
     unsigned int page_bytes
-    pthread_mutex_t lock
+    pthread_mutex_t lock  # every reader takes it, so nobody may hold it during a write
+    pthread_mutex_t tree_lock  # held while trees are opened; taken before `lock`
     LmdbTxn *idle
     int active_reads
     bint writing

@@ -176,10 +176,16 @@ cdef inline bint misses_a_tree(MDB_txn *txn, int trees) noexcept nogil:
     )
 
 
+cdef void set_open_trees(LmdbEnv *env, int trees) noexcept nogil:
+    pthread_mutex_lock(&env.lock)
+    env.trees = trees
+    pthread_mutex_unlock(&env.lock)
+
+
 cdef int open_existing(LmdbEnv *env) noexcept nogil:
     """Opens the trees that the database has now, for the transactions that begin later."""
     cdef MDB_txn *txn
-    pthread_mutex_lock(&env.lock)
+    pthread_mutex_lock(&env.tree_lock)
     cdef int trees = env.trees
     cdef int rc = mdb_txn_begin(env.mdb, NULL, MDB_RDONLY, &txn)
     if rc == 0:
@@ -191,8 +197,8 @@ cdef int open_existing(LmdbEnv *env) noexcept nogil:
         else:
             mdb_txn_abort(txn)
     if rc == 0:
-        env.trees = trees
-    pthread_mutex_unlock(&env.lock)
+        set_open_trees(env, trees)
+    pthread_mutex_unlock(&env.tree_lock)
     return rc
 
 
@@ -284,12 +290,15 @@ cdef void close_cursors(LmdbTxn *txn) noexcept nogil:
 
 
 cdef int commit_new_trees(LmdbTxn *txn) noexcept nogil:
-    """LMDB lets only one transaction of a process open trees, so new readers wait meanwhile."""
-    pthread_mutex_lock(&txn.env.lock)
+    """LMDB lets only one transaction of a process open trees.
+
+    So a reader that sees the new trees waits until this returns. It sees them only after the sync.
+    """
+    pthread_mutex_lock(&txn.env.tree_lock)
     cdef int rc = mdb_txn_commit(txn.mdb)
     if rc == 0:
-        txn.env.trees = txn.trees
-    pthread_mutex_unlock(&txn.env.lock)
+        set_open_trees(txn.env, txn.trees)
+    pthread_mutex_unlock(&txn.env.tree_lock)
     return rc
 
 
@@ -614,6 +623,7 @@ cdef class LmdbStore(Store):
         _open_databases.add(real_path)
         self.real_path = real_path
         pthread_mutex_init(&self.env.lock, NULL)
+        pthread_mutex_init(&self.env.tree_lock, NULL)
         self.raise_if_failed(mdb_env_create(&self.env.mdb), "create environment")
         self.raise_if_failed(mdb_env_set_maxdbs(self.env.mdb, TREE_COUNT), "set trees")
         self.raise_if_failed(mdb_env_set_maxreaders(self.env.mdb, max_readers), "set readers")
@@ -835,6 +845,7 @@ cdef class LmdbStore(Store):
     def __dealloc__(self):
         self.dispose()
         pthread_mutex_destroy(&self.env.lock)
+        pthread_mutex_destroy(&self.env.tree_lock)
 
 
 def engine_version():

@@ -14,6 +14,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore, engine_version
 from kvnode._core.storage.store_txn import TREE_KEYS, StoreError
 from kvnode.base.errors import CorruptionError
 from tests.support.paths import ROOT
+from tests.support.plugins.skips import need_programs
 
 MIB = 1 << 20
 
@@ -119,6 +120,38 @@ print(store.begin_read().entries(2))
     out, _ = child(code, str(tmp_path)).communicate(timeout=60)
     lines = out.splitlines()
     assert lines[0].startswith("commit: lmdb: commit: ") and lines[1:] == ["0", "1000"], out
+
+
+READ_DURING_COMMIT = """
+import os, sys, threading, time
+from kvnode._core.storage.lmdb_store import LmdbStore
+from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS
+
+def add_tree():
+    with store.begin_write() as txn:
+        txn.put(TREE_LEASE_OWNERS, b"k", bytes(1 << 20))
+        txn.commit()
+
+store = LmdbStore(sys.argv[1], 16 << 20)
+threading.Thread(target=add_tree).start()
+while os.path.getsize(sys.argv[1] + "/data.mdb") < 1 << 20:
+    time.sleep(0.01)
+with store.begin_read() as txn:
+    print(txn.entries(TREE_LEASE_OWNERS), flush=True)
+"""
+
+
+def test_readers_do_not_wait_for_the_commit_that_adds_a_tree(tmp_path: Path) -> None:
+    """That commit is a whole flush, and the applier reads for every write."""
+    need_programs("strace")
+    LmdbStore(tmp_path, 16 * MIB).close()
+    slow_sync = ["strace", "-f", "-e", "fdatasync", "-e", "inject=fdatasync:delay_enter=30s"]
+    command = [*slow_sync, sys.executable, "-c", READ_DURING_COMMIT, str(tmp_path)]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, process_group=0) as process:
+        assert process.stdout
+        entries = process.stdout.readline()
+        os.killpg(process.pid, signal.SIGKILL)
+    assert entries == b"0\n"
 
 
 def test_reader_check_removes_dead_readers(tmp_path: Path) -> None:
