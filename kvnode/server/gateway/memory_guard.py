@@ -29,7 +29,6 @@ from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 ACCOUNTED = 0.625  # for the accounts; requests in execution may take another 0.125
 COLLECT_AT = 0.5  # free memory is returned to the system
 COLLECT_AGAIN = 1 / 16  # the growth between two collections
-MUCH_RELEASED = 1 / 8
 NEGLIGIBLE = 1 / 100  # evicting clients that hold less than this in all can't help
 EVICT_AT = 0.95
 EVICT_TO = 0.8
@@ -95,8 +94,8 @@ class MemoryGuard:
         self.used_at_collect = 0
         self.fine_at = 0.0  # when memory was last below the limit
         self.evicted_at = 0.0
-        self.near_peak_at = 0.0
-        self.charged_peak = 0
+        self.uncharged_min = 0  # since the last collection
+        self.near_min_at = 0.0
         self.busy_until = 0.0
         self.planned_seconds = 0.0  # the pause before the next tick
         self.schedule: Callable[[], object] = lambda: None
@@ -177,20 +176,21 @@ class MemoryGuard:
                 self.evict()
                 self.request_turn()
 
+    def uncharged_bytes(self) -> int:
+        """Return the memory that no client is charged for. It includes malloc's free memory."""
+        return self.used - self.accounts.in_bytes - self.accounts.out_bytes
+
     def maybe_collect(self) -> None:
-        """Collect if the process has grown, or if the accounts have stayed far below their peak.
+        """Collect if the process has grown, or if its uncharged memory has grown and stays.
 
         malloc may keep what clients have released, and the next large client would be evicted
         for it.
         """
-        charged = self.accounts.in_bytes + self.accounts.out_bytes
-        self.charged_peak = max(self.charged_peak, charged)
-        much_was_released = False
-        if charged > self.charged_peak - MUCH_RELEASED * self.limit:
-            self.near_peak_at = self.now()
-        elif self.now() > self.near_peak_at + RELEASED_SECONDS:
-            self.charged_peak = charged
-            much_was_released = True
+        uncharged = self.uncharged_bytes()
+        self.uncharged_min = min(self.uncharged_min, uncharged)
+        if uncharged < self.uncharged_min + COLLECT_AGAIN * self.limit:
+            self.near_min_at = self.now()
+        much_was_released = self.now() > self.near_min_at + RELEASED_SECONDS
         threshold = max(COLLECT_AT * self.limit, self.used_at_collect + COLLECT_AGAIN * self.limit)
         if much_was_released or self.used > threshold:
             self.collect()
@@ -199,6 +199,7 @@ class MemoryGuard:
         self.memory.collect()
         self.measure()
         self.used_at_collect = self.used
+        self.uncharged_min = self.uncharged_bytes()
 
     def evict(self) -> None:
         """Disconnect the largest clients. Their real cost is taken to be in proportion to their

@@ -145,6 +145,7 @@ def test_truncated_and_huge_frames(target: Target) -> None:
 def test_endless_multipart(target: Target) -> None:
     """libzmq buffers the parts of an unfinished message, so the node must close the connection."""
     limit = 200 * MIB
+    kept_max = 80 * MIB  # the gateway lets malloc keep 64 MiB of free memory
     part = frame(bytes(MIB), MORE)
     with Raw(target.port) as raw:
         raw.hello()
@@ -160,10 +161,10 @@ def test_endless_multipart(target: Target) -> None:
             pass
     assert sent < 2000 * MIB, "the connection was not closed"
     until = time.monotonic() + 10
-    while target.look() > 40 * MIB and time.monotonic() < until:
+    while target.look() > kept_max and time.monotonic() < until:
         time.sleep(0.05)
     print(f"\nendless message: closed after {sent >> 20} MiB, {target.look() >> 20} MiB held")
-    assert target.look() < 40 * MIB
+    assert target.look() < kept_max
     target.check("an endless multipart message", limit)
 
 

@@ -120,6 +120,22 @@ def test_memory_that_clients_have_left_is_returned() -> None:
     assert list(process.costs) == ["honest"]
 
 
+def test_memory_of_a_client_that_came_and_went_between_two_ticks_is_returned() -> None:
+    process = Process()
+    process.costs["garbage"] = LIMIT // 10
+    process.run(300)
+    assert not process.costs
+
+
+def test_memory_that_is_in_use_causes_only_one_collection() -> None:
+    process = Process()
+    process.connect("costly", KIB, LIMIT // 4)
+    process.run(300)
+    process.costs["garbage"] = KIB
+    process.run(300)
+    assert "garbage" in process.costs
+
+
 def test_a_small_limit_is_checked_often_only_while_libzmq_has_connections() -> None:
     process = Process()
     guard = process.guard
