@@ -32,21 +32,8 @@ TESTS = [
     "tests/unit/server/consensus/test_entry_path.py",
 ]
 TEST_PARTS, EXTENSION_PARTS = 4, 5
-# The copy keeps the plain extensions and the generated C, but not the compiler's own results.
-# It also leaves out what `make test-clients` and `make test-arm64` keep in build/.
-SKIPPED = (
-    "extensions",
-    "lib.*",
-    "temp.*",
-    ".git",
-    ".venv",
-    "bin",
-    ".hypothesis",
-    ".*_cache",
-    "__pycache__",
-    "clients",
-    "arm64",
-)
+SKIPPED = ("build", ".git", ".venv", "bin", ".hypothesis", ".*_cache", "__pycache__")
+GENERATED_C = "build/cython"
 SETTINGS = {
     "KVNODE_SANITIZE": "1",
     "PYTHONMALLOC": "malloc",
@@ -75,6 +62,8 @@ def tree(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     """A copy of the repository in which one part of the extensions is sanitized."""
     copy = tmp_path_factory.mktemp("sanitized") / "tree"
     shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(*SKIPPED))
+    if (ROOT / GENERATED_C).exists():
+        shutil.copytree(ROOT / GENERATED_C, copy / GENERATED_C)
     sources = sorted(copy.glob("kvnode/**/*.pyx")) + sorted(copy.glob("tests/ext/*.pyx"))
     sources += [copy / path.relative_to(ROOT) for path in typed_modules.sources()]
     # Neighbours stay together, because they pass each other buffers on the stack.
