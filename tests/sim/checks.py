@@ -241,10 +241,12 @@ class Checks:
     def check_campaign(self, member: Member, message: Message) -> None:
         """Checks that, with pre-vote, a term starts only after a quorum agrees or on a transfer."""
         node = member.node
-        if member.older or not node.config.pre_vote or message.context == CONTEXT_TRANSFER:
+        if member.older:
             return
         if member.stale:
-            self.stale(member)
+            self.stale(member)  # a candidate votes for itself
+        if not node.config.pre_vote or message.context == CONTEXT_TRANSFER:
+            return
         would = dict.fromkeys({*self.pre_votes[member.id, message.term], member.id}, True)
         if tally(node.configuration.voters, would) != VoteResult.WON:
             self.fail(
