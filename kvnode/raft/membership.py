@@ -8,6 +8,9 @@ configurations out of date.
 The leader sends a removed member the commit index one last time. A removed or demoted leader keeps
 leading, without counting itself, until a quorum of the others knows of the commit. Until then they
 would still need its vote. It then asks the best follower to campaign, and steps down.
+
+A leader that removes the only other voter neither sends nor applies that commit until it is durable
+(`sole_since`). After a crash, it would otherwise need the vote of a member that has left for good.
 """
 
 from kvnode.base.integer_types import Index, MemberID, Term

@@ -395,6 +395,7 @@ class RaftNode(RaftState):
             and self.role == LEADER
             and committed >= self.term_first_index
             and self.pending_configuration_index <= committed
+            and self.durable_commit >= self.sole_since
         )
 
     def check(self) -> None:

@@ -52,7 +52,7 @@ def maybe_take(r: RaftState) -> Ready | None:
     ready = Ready(
         entries,
         data_bytes(entries),
-        log.take_appliable(),
+        log.take_appliable() if r.durable_commit >= r.sole_since else None,
         r.messages,
         r.messages_after_persist,
         reads.answered,

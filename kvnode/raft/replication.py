@@ -253,8 +253,11 @@ def _enact_next_change(r: RaftState) -> None:
     index, change = r.log.changes.popleft()
     if index <= r.configuration_index:  # a snapshot has brought a newer configuration
         return
+    was_sole = r.sole
     transitions.set_configuration(r, apply_change(r.configuration, change), index)
     if r.role == LEADER:
+        if r.sole and not was_sole:
+            r.sole_since = index
         for member, progress in r.progress.items():  # a removed member is still among these
             if progress.state != SNAPSHOT:
                 send_append(r, member, progress)

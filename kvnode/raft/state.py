@@ -90,6 +90,7 @@ class RaftState:
         self.configuration = config.configuration
         self.configuration_index = config.configuration_index
         self.sole = self.configuration.voters == (self.id,)  # no other member votes
+        self.sole_since = Index(0)  # the change with which this leader removed the last other voter
         self.removed = False  # a configuration change removed this member
         self.in_quarantine = False  # see `RaftNode.set_quarantine`
         self.quarantined_peers: set[int] = set()  # see `RaftNode.report_quarantined`
@@ -130,8 +131,8 @@ class RaftState:
     # Sending.
 
     def send(self, message: Message) -> None:
-        """Queue a message to be sent as soon as the current term is durable."""
-        if self.durable_term == self.term:
+        """Queue a message to be sent as soon as the current term and `sole_since` are durable."""
+        if self.durable_term == self.term and self.durable_commit >= self.sole_since:
             self.messages.append(message)
         else:
             self.messages_after_persist.append(message)

@@ -312,7 +312,10 @@ def sole_voter_flag_cleared_late(patch: Patch) -> None:
 
     def sole_voter(node: RaftNode) -> bool:
         return (
-            node.sole and node.role == Role.LEADER and node.log.committed >= node.term_first_index
+            node.sole
+            and node.role == Role.LEADER
+            and node.log.committed >= node.term_first_index
+            and node.durable_commit >= node.sole_since
         )
 
     patch.setattr(RaftNode, "sole_voter", property(sole_voter))

@@ -21,6 +21,7 @@ from kvnode.raft.types import (
     ReadState,
     Role,
 )
+from tests.unit.raft.cluster import Cluster
 from tests.unit.raft.memory import MemoryStorage
 
 ONE = MemberID(1)
@@ -224,3 +225,20 @@ def test_acknowledging_unissued_work_fails_an_assertion() -> None:
         node.on_persisted(99)
     with pytest.raises(AssertionError, match="L5"):
         node.on_applied(Index(99))
+
+
+def test_nobody_learns_of_the_last_other_voters_removal_before_it_is_durable() -> None:
+    """Otherwise that voter leaves, and a leader that has lost power waits for its vote for ever."""
+    cluster = Cluster(2, seed=1)
+    node = cluster.elect(ONE)
+    staying, leaving = cluster.members.values()
+    index, _ = node.propose_configuration(Change(ChangeType.REMOVE, leaving.node.id))
+    for sender in (staying, leaving):
+        cluster.settle(sender)
+        while cluster.network:
+            cluster.deliver(cluster.network.pop(0))
+    cluster.take_ready(staying)
+    assert node.log.committed == index
+    assert not cluster.network and node.released < index and not node.sole_voter
+    cluster.stabilize()
+    assert leaving.node.removed and node.released == index and node.sole_voter
