@@ -6,11 +6,14 @@ a commit index that covers the previous change, so a member with that entry is n
 configurations out of date.
 
 The leader sends a removed member the commit index one last time. A removed or demoted leader keeps
-leading, without counting itself, until a quorum of the others knows of the commit. Until then they
-would still need its vote. It then asks the best follower to campaign, and steps down.
+leading, without counting itself, until a quorum of the others knows of the commit. It then asks the
+best follower to campaign, and steps down. If it exits earlier, the others hold an election.
 
-A leader that removes the only other voter neither sends nor applies that commit until it is durable
-(`sole_since`). After a crash, it would otherwise need the vote of a member that has left for good.
+One of two voters can't win an election alone. So when two voters become one, the one that stays
+must have the commit on its disk before the other learns of it, and exits for good:
+  - Only the voter that stays commits the change. If the leader is the one to leave, it replicates
+    the entry and transfers its leadership (`leaves_one_voter`).
+  - That voter neither sends nor applies the commit until it is durable (`must_sync_commit`).
 """
 
 from kvnode.base.integer_types import Index, MemberID, Term

@@ -311,6 +311,8 @@ class RaftNode(RaftState):
                 reads.on_round_response(self, message)
             if not self.is_voter():
                 election.maybe_step_down(self)
+            elif self.leaves_one_voter() and message.sender in self.configuration.voters:
+                self.transfer_leadership(message.sender)
         elif kind == types.READ_INDEX:
             reads.on_read_index(self, message)
         elif kind == types.PROPOSE:
@@ -395,7 +397,7 @@ class RaftNode(RaftState):
             and self.role == LEADER
             and committed >= self.term_first_index
             and self.pending_configuration_index <= committed
-            and self.durable_commit >= self.sole_since
+            and not self.must_sync_commit()
         )
 
     def check(self) -> None:

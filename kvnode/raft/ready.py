@@ -52,7 +52,7 @@ def maybe_take(r: RaftState) -> Ready | None:
     ready = Ready(
         entries,
         data_bytes(entries),
-        log.take_appliable() if r.durable_commit >= r.sole_since else None,
+        None if r.must_sync_commit() else log.take_appliable(),
         r.messages,
         r.messages_after_persist,
         reads.answered,

@@ -229,6 +229,8 @@ def maybe_commit(r: RaftState) -> None:
     log = r.log
     while r.role == LEADER and log.committed < log.last_index:
         index = durable_on_quorum(r)
+        if r.leaves_one_voter():  # that voter has to commit the change: see `membership`
+            index = min(index, Index(log.changes[0][0] - 1))
         if index <= log.committed or log.term(index) != r.term:
             return
         assert index >= r.term_first_index, "R4: counted an older term's entry"

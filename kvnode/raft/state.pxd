@@ -37,4 +37,6 @@ cdef class RaftState:
     cpdef send(self, Message message)
     cpdef send_after_persist(self, Message message)
     cpdef bint is_voter(self)
+    cpdef bint must_sync_commit(self)
+    cpdef bint leaves_one_voter(self)
     cpdef bint term_committed(self)

@@ -21,6 +21,7 @@ from typing import Any
 
 from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.config import RaftConfig
+from kvnode.raft.configuration import Change, ChangeType
 from kvnode.raft.log import RaftLog
 from kvnode.raft.progress import Progress
 from kvnode.raft.types import (
@@ -132,7 +133,7 @@ class RaftState:
 
     def send(self, message: Message) -> None:
         """Queue a message to be sent as soon as the current term and `sole_since` are durable."""
-        if self.durable_term == self.term and self.durable_commit >= self.sole_since:
+        if self.durable_term == self.term and not self.must_sync_commit():
             self.messages.append(message)
         else:
             self.messages_after_persist.append(message)
@@ -157,6 +158,17 @@ class RaftState:
     def own_vote_is_durable(self) -> bool:
         """Return whether the disk has this member's vote for itself in this term."""
         return self.durable_term == self.term and self.durable_vote == self.id
+
+    def must_sync_commit(self) -> bool:
+        """Return whether the commit that has made this member the sole voter is not durable yet."""
+        return self.durable_commit < self.sole_since
+
+    def leaves_one_voter(self) -> bool:
+        """Return whether an uncommitted change removes this member, which is one of two voters."""
+        if not self.log.changes or len(self.configuration.voters) != 2 or not self.is_voter():
+            return False
+        _, pending = self.log.changes[0]
+        return Change(ChangeType.REMOVE, self.id) in pending.changes
 
     def promotable(self) -> bool:
         """Return whether this member may campaign."""

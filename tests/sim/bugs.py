@@ -315,7 +315,7 @@ def sole_voter_flag_cleared_late(patch: Patch) -> None:
             node.sole
             and node.role == Role.LEADER
             and node.log.committed >= node.term_first_index
-            and node.durable_commit >= node.sole_since
+            and not node.must_sync_commit()
         )
 
     patch.setattr(RaftNode, "sole_voter", property(sole_voter))

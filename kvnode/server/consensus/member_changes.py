@@ -95,6 +95,9 @@ class MemberChangeProposer:
         """Answer the requests whose entries are at or below the index `applied`."""
         for index in [index for index in self.in_log if index <= applied]:
             request = self.in_log.pop(index)
+            if request.op == MemberOp.REMOVE and request.member in self.node.configuration.voters:
+                request.reply(Code.LEADER_CHANGED)  # the next leader has replaced the entry
+                continue
             if request.op == MemberOp.PROMOTE:
                 metrics.PROMOTIONS.add()
             request.reply(Code.OK, index, request.member)
@@ -106,9 +109,11 @@ class MemberChangeProposer:
         if not leads or node.term != self.term:
             self.term = node.term if leads else 0
             # Committed changes, even this leader's own removal, are answered once they are applied.
+            # So is the removal that Raft leaves to the next leader to commit.
             # The next leader may already have committed another entry at the same index.
             for index, request in list(self.in_log.items()):
-                if index > node.log.committed or not node.log.matches(index, Term(request.term)):
+                in_doubt = index > node.log.committed and not node.leaves_one_voter()
+                if in_doubt or not node.log.matches(index, Term(request.term)):
                     self.in_log.pop(index).reply(Code.LEADER_CHANGED)
 
     def try_change(

@@ -92,6 +92,29 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
         gone.start()
 
 
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("asks_leader", [True, False])
+def test_the_leader_of_two_is_removed_under_load(
+    make: Callable[..., Cluster], asks_leader: bool
+) -> None:
+    cluster = make(2)
+    wait_until(lambda: all(m.clientURLs for m in members(cluster.nodes[0])))
+    leader, [follower] = cluster.leader(), cluster.followers()
+    writers = Writers(cluster.endpoints, count=2, pause=0.01)
+    writers.start()
+    writers.wait_answered(20)
+    response = remove(leader if asks_leader else follower, cluster.status(leader).header.member_id)
+    assert len(response.members) == 1
+    follower.kill()
+    assert leader.wait_end() == 0
+    cluster.nodes.remove(leader)
+    follower.start()
+    writers.wait_answered(20)
+    writers.finish()
+    verdict = writers.check()
+    assert verdict.ok, f"{verdict}\n{verdict.notes}"
+
+
 def test_learner_replicates_and_serves_only_permitted_requests(
     make: Callable[..., Cluster],
 ) -> None:

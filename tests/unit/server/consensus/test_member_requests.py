@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from unittest.mock import Mock, patch
 
 import pytest
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import ConfigError
-from kvnode.base.integer_types import MemberID
+from kvnode.base.integer_types import MemberID, Term
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, MemberChanged, Members
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
-from kvnode.raft.types import TIMEOUT_NOW, Message
+from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, Entry, Message
 from kvnode.server.consensus.membership import DROP_SECONDS, Membership
 from kvnode.server.process import EXIT_FATAL
 from kvnode.state.members import MemberTable
@@ -83,6 +84,25 @@ def test_a_deposed_leader_confirms_only_a_change_that_was_committed(replicated: 
     leader.report_applied()
     assert leader.node.log.committed >= index
     assert (4 in leader.node.configuration.members()) == replicated
+    assert leader.codes == [Code.OK if replicated else Code.LEADER_CHANGED]
+
+
+@pytest.mark.parametrize("replicated", [True, False])
+def test_a_leader_of_two_confirms_its_removal_if_the_other_commits_it(replicated: bool) -> None:
+    leader = Leader(2)
+    leader.ask(change(MemberOp.REMOVE, ONE))
+    if replicated:
+        leader.cluster.stabilize()
+        assert leader.cluster.members[TWO].node.sole_voter
+    else:
+        log, term = leader.node.log, Term(leader.node.term + 1)
+        leader.node.give_up_leadership()
+        leader.membership.on_role()
+        assert not leader.codes
+        other = Entry(log.last_index, term, ENTRY_NORMAL, b"")
+        append = Message(APPEND, ONE, TWO, term, index=log.committed, log_term=log.last_term)
+        leader.node.step(replace(append, entries=(other,), commit=other.index))
+    leader.report_applied()
     assert leader.codes == [Code.OK if replicated else Code.LEADER_CHANGED]
 
 
