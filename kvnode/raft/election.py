@@ -6,6 +6,9 @@ so a partitioned member never raises the others' terms. A member that has had co
 leader within the last election timeout ignores vote and pre-vote requests, unless the leader itself
 requested the election.
 
+On a slow disk, a vote may take longer than the election timeout. So a member does not campaign
+while it syncs a vote, and a candidate still counts the votes that arrive during its next pre-vote.
+
 A configuration takes effect when it is committed, so a candidate that has missed a commit may be
 unable to win. For example, it may wait forever for the vote of a demoted member with a longer log.
 Vote requests and rejections therefore name a committed entry. A receiver that has this entry in
@@ -27,8 +30,10 @@ RECONNECT_TICKS = 6  # a leader tries to reconnect within half a second
 
 
 def maybe_campaign(r: RaftState) -> bool:
-    """Start an election. Return False if this member is the leader or may not become it."""
+    """Start an election. Return False if this member is the leader or may not campaign now."""
     if r.role == LEADER or not r.promotable():
+        return False
+    if r.leader == NO_MEMBER and r.vote != NO_MEMBER and not r.vote_is_durable():
         return False
     if r.config.pre_vote and not r.sole:
         _pre_campaign(r)
@@ -40,7 +45,7 @@ def maybe_campaign(r: RaftState) -> bool:
 def _pre_campaign(r: RaftState) -> None:
     transitions.become_pre_candidate(r)
     r.messages += _vote_requests(r, types.PRE_VOTE, Term(r.term + 1), context=0)
-    _count(r, r.id, granted=True)
+    _count_pre_vote(r, r.id, granted=True)
 
 
 def campaign(r: RaftState, transfer: bool) -> None:
@@ -81,7 +86,7 @@ def learn_commit(r: RaftState, message: Message) -> None:
 def on_vote_durable(r: RaftState) -> None:
     """Count a candidate's own vote once it is on disk."""
     if r.role == CANDIDATE and r.own_vote_is_durable():
-        _count(r, r.id, granted=True)
+        _count_vote(r, r.id, granted=True)
 
 
 def on_vote_request(r: RaftState, message: Message) -> None:
@@ -132,22 +137,29 @@ def _defer_to(r: RaftState, request: Message) -> None:
 def on_vote_response(r: RaftState, message: Message) -> None:
     """Count a vote if it belongs to the current campaign."""
     learn_commit(r, message)
-    if r.role == PRE_CANDIDATE:
-        current = message.reject or message.term == r.term + 1
-        expected = message.type == types.PRE_VOTE_RESPONSE and current
-    else:
-        expected = message.type == types.VOTE_RESPONSE
-    if expected:
-        _count(r, message.sender, granted=not message.reject)
+    granted = not message.reject
+    if message.type == types.PRE_VOTE_RESPONSE:
+        if r.role == PRE_CANDIDATE and (message.reject or message.term == r.term + 1):
+            _count_pre_vote(r, message.sender, granted)
+    # A pre-candidate has its own vote in `votes` only if its campaign has timed out undecided.
+    elif r.role == CANDIDATE or r.id in r.votes:
+        _count_vote(r, message.sender, granted)
 
 
-def _count(r: RaftState, member: MemberID, granted: bool) -> None:
+def _count_pre_vote(r: RaftState, member: MemberID, granted: bool) -> None:
+    r.pre_votes.setdefault(member, granted)
+    result = tally(r.configuration.voters, r.pre_votes)
+    if result == VoteResult.LOST:
+        transitions.become_follower(r, r.term, NO_MEMBER)
+    elif result == VoteResult.WON:
+        campaign(r, transfer=False)
+
+
+def _count_vote(r: RaftState, member: MemberID, granted: bool) -> None:
     r.votes.setdefault(member, granted)
     result = tally(r.configuration.voters, r.votes)
     if result == VoteResult.LOST:
         transitions.become_follower(r, r.term, NO_MEMBER)
-    elif result == VoteResult.WON and r.role == PRE_CANDIDATE:
-        campaign(r, transfer=False)
     elif result == VoteResult.WON and r.own_vote_is_durable():
         transitions.become_leader(r)
 

@@ -28,7 +28,7 @@ cdef class RaftState:
     cdef public uint64_t durable_term, durable_vote, durable_commit, sole_since
     cdef public uint64_t configuration_index, term_first_index, now, ready_number
     cdef public Py_ssize_t uncommitted_bytes, forwarding_bytes
-    cdef public dict progress, votes
+    cdef public dict progress, votes, pre_votes
     cdef public list forwarding, messages, messages_after_persist, snapshot_requests
     cdef public uint64_t term_handed, vote_handed, commit_handed, leader_handed
     cdef public uint64_t configuration_handed

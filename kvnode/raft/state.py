@@ -101,7 +101,8 @@ class RaftState:
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         self.random_election_ticks = 0  # the current election timeout
-        self.votes: dict[MemberID, bool] = {}
+        self.votes: dict[MemberID, bool] = {}  # of this term's campaign, until it is decided
+        self.pre_votes: dict[MemberID, bool] = {}  # of the latest pre-vote
         self.leader_exited = False  # the process of this term's leader is gone
         self.ignored_pre_vote: Message | None = None  # the last one; see `hears_leader`
 
@@ -155,9 +156,13 @@ class RaftState:
     def is_voter(self) -> bool:
         return self.id in self.configuration.voters
 
+    def vote_is_durable(self) -> bool:
+        """Return whether the disk has the current term and vote."""
+        return self.durable_term == self.term and self.durable_vote == self.vote
+
     def own_vote_is_durable(self) -> bool:
         """Return whether the disk has this member's vote for itself in this term."""
-        return self.durable_term == self.term and self.durable_vote == self.id
+        return self.vote == self.id and self.vote_is_durable()
 
     def must_sync_commit(self) -> bool:
         """Return whether the commit that has made this member the sole voter is not durable yet."""

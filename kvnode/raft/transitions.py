@@ -61,7 +61,7 @@ def become_pre_candidate(r: RaftState) -> None:
     assert r.role != LEADER, "R2: a leader does not campaign"
     r.role = PRE_CANDIDATE
     r.leader = NO_MEMBER
-    r.votes = {}
+    r.pre_votes = {}
 
 
 def become_candidate(r: RaftState) -> None:
@@ -72,7 +72,7 @@ def become_candidate(r: RaftState) -> None:
 
 
 def become_leader(r: RaftState) -> None:
-    assert r.role == CANDIDATE, "R3: only a candidate wins"
+    assert r.role in (CANDIDATE, PRE_CANDIDATE), "R3: only a candidate wins"
     assert r.own_vote_is_durable(), "R3"
     _reset(r, r.term)
     r.role = LEADER

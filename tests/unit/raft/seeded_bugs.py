@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
@@ -64,16 +65,15 @@ def two_votes_per_term(patch: Patch) -> None:
 
 
 def one_vote_short(patch: Patch) -> None:
-    original = election._count
-
-    def count(r: RaftState, member: MemberID, granted: bool) -> None:
+    def count(original: Callable[..., None], r: RaftState, member: MemberID, granted: bool) -> None:
         for other in r.configuration.voters:
             if other != r.id and len(r.configuration.voters) > 2:
-                r.votes[other] = True
+                r.pre_votes[other] = r.votes[other] = True
                 break
         original(r, member, granted)
 
-    patch.setattr(election, "_count", count)
+    for name in ("_count_pre_vote", "_count_vote"):
+        patch.setattr(election, name, partial(count, getattr(election, name)))
 
 
 def read_before_the_term_commits(patch: Patch) -> None:
