@@ -12,12 +12,12 @@ from tests.sim.world import MS, SECOND
 
 
 class Calm(Simulation):
-    """Three members with exact clocks, and no clients."""
+    """Members with exact clocks, and no clients."""
 
-    def __init__(self, heartbeat_ms: int, election_ms: int) -> None:
+    def __init__(self, heartbeat_ms: int, election_ms: int, founders: int) -> None:
         super().__init__(
             1,
-            founders=3,
+            founders=founders,
             heartbeat_ms=heartbeat_ms,
             election_ms=election_ms,
             pre_vote=True,
@@ -66,8 +66,8 @@ class Calm(Simulation):
 
 
 @contextmanager
-def calm(heartbeat_ms: int = 100, election_ms: int = 1000) -> Iterator[Calm]:
-    sim = Calm(heartbeat_ms, election_ms)
+def calm(heartbeat_ms: int = 100, election_ms: int = 1000, founders: int = 3) -> Iterator[Calm]:
+    sim = Calm(heartbeat_ms, election_ms, founders)
     try:
         yield sim
     finally:

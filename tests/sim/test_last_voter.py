@@ -1,4 +1,4 @@
-"""Two voters become one, and members lose power meanwhile. The one that stays must recover."""
+"""Two voters become one, despite power cuts and slow disks. The one that stays must lead."""
 
 from __future__ import annotations
 
@@ -7,7 +7,12 @@ from functools import partial
 
 import pytest
 
+from kvnode.base.codes import Code
+from kvnode.net.frames import MemberChanged
+from kvnode.net.members import MemberOp
 from kvnode.raft.configuration import Change, ChangeType
+from kvnode.server.consensus.member_changes import MemberRequest
+from tests.sim.calm import calm
 from tests.sim.member import Member
 from tests.sim.simulation import Simulation
 from tests.sim.world import MS, SECOND
@@ -69,3 +74,19 @@ def test_power_cuts_at_any_time(leader_leaves: bool) -> None:
 
     for seed in range(60):
         run(seed, leader_leaves, attack)
+
+
+@pytest.mark.parametrize(("leader_ms", "follower_ms"), [(400, 400), (1100, 1100), (3000, 0)])
+def test_the_leader_is_removed_although_syncs_are_slow(leader_ms: int, follower_ms: int) -> None:
+    with calm(founders=2) as sim:
+        sim.network.delay_us = (100, 101)  # a vote that is overtaken would cost another election
+        sim.wait(3)
+        leader, [follower] = sim.first, sim.others
+        leader.sync_us, follower.sync_us = leader_ms * MS, follower_ms * MS
+        replies: list[bytes] = []
+        follower.consensus.membership.requests.append(
+            MemberRequest(MemberOp.REMOVE, leader.id, follower.loop.now, send=replies.append)
+        )
+        sim.until(lambda: replies, 10)
+        assert MemberChanged.decode(replies[0]).code == Code.OK
+        assert follower.node.sole_voter and follower.node.term == sim.term + 1

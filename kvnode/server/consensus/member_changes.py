@@ -58,6 +58,9 @@ class MemberRequest:
     leader_lost_at: float | None = None  # when `sent_to` stopped being the leader
     detail: bytes = b""  # of its refusal
 
+    def removes(self, member: int) -> bool:
+        return self.op == MemberOp.REMOVE and self.member == member
+
     def reply(self, code: int, index: int = 0, member: int = 0) -> None:
         if self.send is not None:
             self.send(MemberChanged(self.token, code, index, member, self.detail).encode())

@@ -143,6 +143,7 @@ class Membership:
         self.connect()
         self.send_to_gateways(Frame.MEMBERS, self.encode_table())
         self.proposer.on_applied(index)
+        self.confirm_removals()
         if self.context.member in self.table.removed:
             self.fence_and_exit(WAS_REMOVED)
         own = self.table.members.get(self.context.member)
@@ -152,6 +153,17 @@ class Membership:
             )
         if not self.table.format:  # the gateways wait for the first change, which chooses it
             self.publish(self.loop.now)
+
+    def confirm_removals(self) -> None:
+        """Answer the forwarded requests that have removed this member or its leader.
+
+        Such a change closes the connection between the two, so the response may never arrive.
+        """
+        for token, request in list(self.forwarded.items()):
+            disconnects = request.removes(self.context.member) or request.removes(request.sent_to)
+            if disconnects and request.member in self.table.removed:
+                del self.forwarded[token]
+                request.reply(Code.OK, self.table_index, request.member)
 
     def connect(self) -> None:
         """Update the peer sockets to match the table.
@@ -368,7 +380,9 @@ class Membership:
             self.promote_at = now + PROMOTE_SECONDS
             self.promote_caught_up()
         for token, request in list(self.forwarded.items()):
-            if request.leader_lost_at is not None and now - request.leader_lost_at > LATE_SECONDS:
+            may_need_election = request.removes(request.sent_to)  # see raft/membership
+            seconds = self.context.config.request_seconds if may_need_election else LATE_SECONDS
+            if request.leader_lost_at is not None and now - request.leader_lost_at > seconds:
                 del self.forwarded[token]
                 request.reply(Code.LEADER_CHANGED)
         self.publish(now)

@@ -94,8 +94,9 @@ def test_one_member_grows_to_three_and_shrinks_again(make: Callable[..., Cluster
 
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("asks_leader", [True, False])
-def test_the_leader_of_two_is_removed_under_load(
-    make: Callable[..., Cluster], asks_leader: bool
+@pytest.mark.parametrize("leader_leaves", [True, False])
+def test_one_of_two_is_removed_under_load(
+    make: Callable[..., Cluster], asks_leader: bool, leader_leaves: bool
 ) -> None:
     cluster = make(2)
     wait_until(lambda: all(m.clientURLs for m in members(cluster.nodes[0])))
@@ -103,12 +104,13 @@ def test_the_leader_of_two_is_removed_under_load(
     writers = Writers(cluster.endpoints, count=2, pause=0.01)
     writers.start()
     writers.wait_answered(20)
-    response = remove(leader if asks_leader else follower, cluster.status(leader).header.member_id)
+    leaving, staying = (leader, follower) if leader_leaves else (follower, leader)
+    response = remove(leader if asks_leader else follower, cluster.status(leaving).header.member_id)
     assert len(response.members) == 1
-    follower.kill()
-    assert leader.wait_end() == 0
-    cluster.nodes.remove(leader)
-    follower.start()
+    staying.kill()
+    staying.start()
+    assert leaving.wait_end() == 0
+    cluster.nodes.remove(leaving)
     writers.wait_answered(20)
     writers.finish()
     verdict = writers.check()
