@@ -37,7 +37,9 @@ TABLE_BYTES_MIN = 64 * 1024
 # bytes for 22 of index, 251 for 70, and 2,002 for 889. A compaction at the delete's revision keeps
 # the tombstones, so a defragmentation then copies the index and one of those records.
 DELETE_INDEX_FACTOR = 3 + 2
-DELETE_KEY_BYTES = 48 + 40 + 2 * 12  # the tombstone and its copy also have a stamp
+# The tombstone and its copy also have a stamp each. The last 24 bytes are a margin: some writes are
+# still in flight when the room is used up, and their keys must be deleted too.
+DELETE_KEY_BYTES = 48 + 40 + 2 * 12 + 24
 DELETE_TAIL_BYTES = DELETE_KEY_BYTES + 3 * 600  # its records repeat the first 510 bytes too
 # The index's size is known only after a flush. These bound what unflushed keys add to the estimate.
 KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
