@@ -89,7 +89,9 @@ class Injector:
         # The first fault may make the process exit before this loop sees the tracer.
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             while "TracerPid:\t0\n" in Path(f"/proc/{pid}/status").read_text():
-                assert self.process.poll() is None, self.process.communicate()
+                if self.process.poll() is not None:  # the process may be a zombie by now
+                    assert self.injected_at, self.process.communicate()
+                    break
                 assert time.monotonic() < until, "strace did not attach"
                 time.sleep(0.01)
 

@@ -19,7 +19,7 @@ from tests.support.servers.node import ROOT
 APT_INDEX = [sys.executable, str(ROOT / "examples" / "apt_index.py")]
 # Real manifests, found through the environment variable or in a folder next to the repository.
 KUBE_PROMETHEUS = Path(
-    os.environ.get("KVNODE_KUBE_PROMETHEUS")
+    os.environ.get("KUBE_PROMETHEUS_DIR")
     or next(ROOT.parent.glob("*/data/kube-prometheus"), "kube-prometheus")
 ).absolute()
 
@@ -46,7 +46,7 @@ def run_all_commands(
 @pytest.mark.slow(seconds=30)
 def test_kube_prometheus(store: StoreUnderTest) -> None:
     if not KUBE_PROMETHEUS.is_dir():
-        pytest.skip(f"{KUBE_PROMETHEUS} does not exist; set KVNODE_KUBE_PROMETHEUS to its path")
+        pytest.skip(f"{KUBE_PROMETHEUS} does not exist; set KUBE_PROMETHEUS_DIR to its path")
     folder = Path(shutil.copytree(KUBE_PROMETHEUS, "manifests"))
     big = {
         "apiVersion": "v1",
