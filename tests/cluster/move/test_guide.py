@@ -13,7 +13,6 @@ from tests.support.moves.witness import PATIENT, Witness
 pytestmark = pytest.mark.slow(seconds=60)
 
 WRITE = "etcdctl put key value"
-WRITE_WITH_LOGIN = f"{WRITE} --user early:one --dial-timeout 60s --command-timeout 60s"
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -29,7 +28,7 @@ def test_the_move_and_the_way_back_lose_nothing(tmp_path: Path, release: str) ->
         witness.wait_for_writes()
         operator.clean_up()
         with pytest.raises(AssertionError, match="permission denied"):
-            first.run(WRITE_WITH_LOGIN)
+            first.run(f"{WRITE} --user early:one")
         operator.on_one("kvnode user grant-role early app")
         with pytest.raises(AssertionError):  # The check notices a kvnode that still runs.
             operator.on_one(WAY_BACK["4. Lift the fence"][0])
@@ -38,7 +37,7 @@ def test_the_move_and_the_way_back_lose_nothing(tmp_path: Path, release: str) ->
         with pytest.raises(AssertionError, match="corrupt cluster"):
             first.run(WRITE)
         operator.lift_fence()
-        first.run(WRITE_WITH_LOGIN)
+        first.run(f"{WRITE} --user early:one")
         assert f'"version":"{release}.' in operator.on_one("kvnode endpoint status -w json")
         report = witness.report()
     assert report.faults == {}, report

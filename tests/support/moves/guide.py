@@ -24,6 +24,7 @@ STAND_INS = Path(__file__).parent
 """The folder with `systemctl`."""
 MIGRATOR_STATUS = "systemctl status --full --lines=25 kvnode-migrator || true"
 SECONDS_MAX = 300
+TIMEOUTS = "ETCDCTL_COMMAND_TIMEOUT=30s", "ETCDCTL_DIAL_TIMEOUT=30s"  # a login counts as dialing
 
 
 @dataclass
@@ -43,7 +44,7 @@ class Machine:
         """Runs a block, and answers yes. Returns its output or raises AssertionError."""
         script = self.adapt(block)
         done = subprocess.run(
-            [*self.enter, "env", "ETCDCTL_COMMAND_TIMEOUT=30s", "bash", "-ec", script],
+            [*self.enter, "env", *TIMEOUTS, "bash", "-ec", script],
             input="y\n",
             capture_output=True,
             text=True,
