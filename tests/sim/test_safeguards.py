@@ -15,10 +15,11 @@ from kvnode.base.system.thread_activity import Activity
 from kvnode.net.frames import Frame, LeaseQuery, MemberChanged
 from kvnode.net.members import MemberOp
 from kvnode.net.peers.peer_frames import DiskFull
+from kvnode.server.applier.defrag import DefragPhase
 from kvnode.server.consensus.member_changes import MemberRequest
 from kvnode.server.consensus.safeguards.stall_monitor import SLOW_DISK_SECONDS
 from kvnode.server.gateway.etcd_port.grpc_services import lease_ttl_min
-from tests.oracle.requests import LeaseGrant, Put
+from tests.oracle.requests import Compact, LeaseGrant, Put
 from tests.sim import databases
 from tests.sim.calm import calm
 from tests.sim.member import Member
@@ -194,3 +195,15 @@ def test_leases_expire_although_their_keys_cannot_be_counted(error: Exception) -
             sim.write(LeaseGrant(lease, 2))
         sim.until(lambda: not sim.has_lease(), 3)
         assert read.called
+
+
+def test_a_copy_that_does_not_fit_waits_for_freeing_that_has_not_begun() -> None:
+    with calm() as sim, pytest.MonkeyPatch.context() as patch:
+        applier = sim.others[0].applier.real
+        patch.setattr(applier.freeing.reads, "poll", lambda: 0)  # nothing may be freed yet
+        for request in (Put(b"k"), Put(b"k"), Compact(3)):
+            sim.write(request)
+        space = applier.state.database.flusher.target.space
+        patch.setattr(space, "fits", lambda _: False)
+        applier.defrag.request(Mock())
+        assert applier.defrag.phase is DefragPhase.FREEING

@@ -82,8 +82,9 @@ class FreeingJob:
         return self.state.freeing_debt.is_due
 
     def is_in_progress(self) -> bool:
-        """Returns whether a pass has freed some records, and has more to free."""
-        return self.slices > 0
+        """Returns whether a compaction has more to free. Its first slice may not have run yet."""
+        machine = self.state.machine
+        return self.slices > 0 or machine.freed_revision < machine.compact_revision
 
     def on_idle(self) -> bool:
         """Runs a slice. Returns whether the next one should follow immediately."""
