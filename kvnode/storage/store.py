@@ -100,6 +100,8 @@ def open_lmdb(
         with store.begin_read() as txn:
             index, _ = applied_position(txn)
             _check_counts(txn, folder / DATA)
+        if store.free_list_pages() > store.info()["last_page"]:  # LMDB would refuse to copy it
+            raise CorruptionError("the list of free pages exceeds the file", str(folder / DATA))
         if index < flushed.index:
             text = f"the database is at index {index}, but {flushed.index} was flushed"
             raise CorruptionError(text, str(folder / DATA))

@@ -67,6 +67,7 @@ cdef enum:
     SPARE_PART = 4  # a reader that has to remap allows for a quarter of further growth
     RELEASE_CHUNK_BYTES = 16 << 20
     FIRST_TREES = 11  # those of the first format, which every database has
+    FREE_DBI = 0  # LMDB's list of free pages
     MAIN_DBI = 1  # LMDB's list of the trees
 
 TREE_NAMES = (
@@ -741,6 +742,18 @@ cdef class LmdbStore(Store):
         lm_end_read(txn)
         self.raise_if_failed(rc, "stat")
         return (stat.ms_branch_pages + stat.ms_leaf_pages) * self.env.page_bytes
+
+    def free_list_pages(self):
+        """Returns how many pages LMDB's list of free pages claims to take itself."""
+        cdef MDB_stat stat
+        cdef void *txn
+        self.require_open()
+        if lm_begin_read(&self.env, &txn) != ST_OK:
+            raise StoreError(f"{self.path}: {self.env.error.decode()}")
+        cdef int rc = mdb_stat((<LmdbTxn *>txn).mdb, FREE_DBI, &stat)
+        lm_end_read(txn)
+        self.raise_if_failed(rc, "stat")
+        return stat.ms_branch_pages + stat.ms_leaf_pages + stat.ms_overflow_pages
 
     # -- disk
 

@@ -22,7 +22,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.storage.disk.files import InUseError, read_numbers, write_checked
 from tests.cluster.versions.upgrades import kvnode
 from tests.support.faults.corruption import database_file
-from tests.support.faults.flipped_bits import break_page_headers, flip, regions
+from tests.support.faults.flipped_bits import PAGE_BYTES, break_page_headers, flip, regions
 from tests.support.servers.cluster import Cluster, MemberNode, serving
 from tests.support.servers.membership import add, remove, voter
 from tests.support.servers.node import CLI, Node
@@ -189,6 +189,18 @@ def test_the_first_member_of_a_grown_cluster_repairs_itself(grown: Cluster) -> N
     first.wait_line("this member's state is repaired")
     with Client(first.endpoint, timeout=60) as client:
         assert wait_until(lambda: client.range("k").kvs, retry_on=KvnodeError)[0].value == b"v"
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_list_of_free_pages_with_an_impossible_size_is_repaired(grown: Cluster) -> None:
+    """It reads well, but as a leader, this member could not send a snapshot."""
+    first = grown.nodes[0]
+    first.stop()
+    for meta_page in (0, PAGE_BYTES):
+        flip(database_file(first), meta_page + 53, 3)  # in the list's count of branch pages
+    assert not verifies(first)
+    first.begin()
+    first.wait_line("this member's state is repaired")
 
 
 @pytest.mark.slow(seconds=25)
