@@ -105,7 +105,7 @@ cdef enum:
     FIRST_WRITE = 2  # an empty store is at revision 1
     NO_WATCH_ID = -1  # in a response that is not about one watcher
     SCAN_MORE = 64  # distinct from all REC_*: reading paused inside a main revision
-    WORK_RECORD = 2  # besides what the store counts (shared/work)
+    WORK_RECORD = 2  # besides what the store and the index count (shared/work)
     WORK_SEND = 3
     WATCHER_BYTES = 136  # a Watcher and its entry in WatchStream.watchers
 

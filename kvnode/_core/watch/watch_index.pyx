@@ -20,7 +20,11 @@ from libc.stdlib cimport calloc, free
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_u64, kv_slice_cmp
+from kvnode._core.shared.work cimport count_work
 from kvnode._core.watch.watch_structs cimport FROM_KEY, SINGLE_KEY, xorshift
+
+cdef enum:
+    VISITS_PER_WORK = 2  # a visit to a tree node compares up to four keys
 
 
 cdef Interest *new_node(kv_slice key, kv_slice end, int kind) except NULL:
@@ -120,15 +124,16 @@ cdef Interest *remove(Interest *tree, Interest *node) noexcept nogil:
 
 
 cdef int find_intervals(Interest *node, kv_slice key, vector[Interest *] &found) except -1 nogil:
-    """Appends the intervals in a tree that contain `key`."""
+    """Appends the intervals in a tree that contain `key`. Returns how many nodes it visited."""
+    cdef int visits = 0
     while node != NULL and ends_after(node.ends_last, key):
-        find_intervals(node.left, key, found)
+        visits += 1 + find_intervals(node.left, key, found)
         if kv_slice_cmp(node.key, key) > 0:
             break
         if ends_after(node, key):
             found.push_back(node)
         node = node.right
-    return 0
+    return visits
 
 
 cdef size_t check_tree(Interest *node, Interest *low, Interest *high) except? 0:
@@ -247,7 +252,9 @@ cdef class InterestIndex:
         self.found.clear()
         if node != NULL:
             self.found.push_back(node)
-        return find_intervals(self.root, key, self.found)
+        cdef int visits = find_intervals(self.root, key, self.found)
+        count_work(visits // VISITS_PER_WORK)
+        return 0
 
     cdef size_t check(self) except? 0:
         cdef size_t keys = 0
