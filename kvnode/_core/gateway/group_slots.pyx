@@ -13,7 +13,7 @@ from libc.stdlib cimport calloc, free, malloc
 from libc.string cimport memcpy
 
 cdef enum:
-    FIRST_SLOTS = 1 << 16
+    FIRST_SLOTS = 256  # few, because even a light load touches every slot in turn
 
 
 cdef GroupSlot *new_table(size_t size) except NULL:

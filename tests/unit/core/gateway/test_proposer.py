@@ -1,14 +1,27 @@
-"""Tests what the proposer does when an allocation fails."""
+"""Tests what the proposer does when it needs more memory."""
 
 import os
 
 import pytest
 
-from kvnode.base.codes import Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from tests.oracle.requests import Put
 from tests.support.faults.address_space import address_space_for
 from tests.unit.core.gateway.one_member import OneMember
+
+
+def test_open_writes_keep_their_clients_while_the_table_of_slots_grows() -> None:
+    member = OneMember()
+    for count in (100, 100, 100, 1000):  # the numbers wrap around before it grows
+        proposals = []
+        for token in range(count):
+            member.front.propose(token, Kind.PUT, Put(b"k", b"v").encode())
+            proposals += member.front.take_proposals()
+        member.check()
+        for _, batch in proposals:
+            member.front.refuse(batch, Code.UNAVAILABLE)
+        assert [token for token, _, _ in member.own.take_responses()] == list(range(count))
 
 
 @pytest.mark.skipif("asan" in os.environ.get("LD_PRELOAD", ""), reason="the sanitizer would abort")
