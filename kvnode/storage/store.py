@@ -99,9 +99,7 @@ def open_lmdb(
         on_error.callback(store.close)
         with store.begin_read() as txn:
             index, _ = applied_position(txn)
-            _check_counts(txn, folder / DATA)
-        if store.free_list_pages() > store.info()["last_page"]:  # LMDB would refuse to copy it
-            raise CorruptionError("the list of free pages exceeds the file", str(folder / DATA))
+            _check_counts(store, txn, folder / DATA)
         if index < flushed.index:
             text = f"the database is at index {index}, but {flushed.index} was flushed"
             raise CorruptionError(text, str(folder / DATA))
@@ -119,7 +117,7 @@ def _check_length(path: Path, flushed: FlushPosition) -> None:
         raise CorruptionError(text, str(path), size)
 
 
-def _check_counts(txn: ReadTxn, path: Path) -> None:
+def _check_counts(store: LmdbStore, txn: ReadTxn, path: Path) -> None:
     """Checks the numbers that would do harm before the scrubber arrives."""
     # A lost entry would count as never set, and one of them turns authentication on.
     if len(dict(txn.items(TREE_META))) != txn.entries(TREE_META):
@@ -127,6 +125,9 @@ def _check_counts(txn: ReadTxn, path: Path) -> None:
     # A size above the quota would raise NOSPACE, which stops the writes of all members.
     if max(txn.used_bytes(), *map(txn.entries, range(TREE_COUNT))) > path.stat().st_size:
         raise CorruptionError("the trees count more pages or entries than the file has", str(path))
+    # LMDB would refuse to copy such a database, so a leader could not send snapshots.
+    if store.free_list_bytes(txn) > path.stat().st_size:
+        raise CorruptionError("the list of free pages exceeds the file", str(path))
 
 
 def lock_writer(root: Path) -> FileIO:

@@ -48,9 +48,10 @@ from kvnode._core.storage.store cimport (
     is_below,
     kv_store,
 )
+from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode._core.shared import metrics
-from kvnode._core.storage.store_txn import ReadTxn, StoreError, WriteTxn
+from kvnode._core.storage.store_txn import StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
 
 kv_crc_init()
@@ -743,17 +744,14 @@ cdef class LmdbStore(Store):
         self.raise_if_failed(rc, "stat")
         return (stat.ms_branch_pages + stat.ms_leaf_pages) * self.env.page_bytes
 
-    def free_list_pages(self):
-        """Returns how many pages LMDB's list of free pages claims to take itself."""
+    def free_list_bytes(self, ReadTxn txn not None):
+        """Returns the size that LMDB's list of free pages claims to have itself."""
         cdef MDB_stat stat
-        cdef void *txn
-        self.require_open()
-        if lm_begin_read(&self.env, &txn) != ST_OK:
-            raise StoreError(f"{self.path}: {self.env.error.decode()}")
-        cdef int rc = mdb_stat((<LmdbTxn *>txn).mdb, FREE_DBI, &stat)
-        lm_end_read(txn)
-        self.raise_if_failed(rc, "stat")
-        return stat.ms_branch_pages + stat.ms_leaf_pages + stat.ms_overflow_pages
+        txn.require_open()
+        assert txn.store is self
+        self.raise_if_failed(mdb_stat((<LmdbTxn *>txn.txn).mdb, FREE_DBI, &stat), "stat")
+        pages = sum([stat.ms_branch_pages, stat.ms_leaf_pages, stat.ms_overflow_pages])
+        return pages * self.env.page_bytes  # Python's numbers, so damage can't overflow them
 
     # -- disk
 
