@@ -10,7 +10,7 @@ leading, without counting itself, until a quorum of the others knows of the comm
 best follower to campaign, and steps down. If it exits earlier, the others hold an election.
 
 One of two voters can't win an election alone. So when two voters become one, the one that stays
-must have the commit on its disk before the other learns of it, and exits for good:
+must have the commit on its disk before the other learns of it, because the other then exits:
   - Only the voter that stays commits the change. If the leader is the one to leave, it replicates
     the entry and transfers its leadership (`leaves_one_voter`).
   - That voter neither sends nor applies the commit until it is durable (`must_sync_commit`).
