@@ -24,7 +24,7 @@ STAND_INS = Path(__file__).parent
 """The folder with `systemctl`."""
 MIGRATOR_STATUS = "systemctl status --full --lines=25 kvnode-migrator || true"
 SECONDS_MAX = 300
-TIMEOUTS = "ETCDCTL_COMMAND_TIMEOUT=30s", "ETCDCTL_DIAL_TIMEOUT=30s"  # a login counts as dialing
+TIMEOUTS = "KVNODE_COMMAND_TIMEOUT=30s", "ETCDCTL_DIAL_TIMEOUT=30s"  # a login counts as dialing
 
 
 @dataclass

@@ -88,7 +88,10 @@ class Installation:
             "/etc/etcd/client.crt": str(self.credentials.cert),
             "/etc/etcd/client.key": str(self.credentials.key),
             "etcdutl": str(etcd.require("etcdutl")),
-            "etcdctl": " ".join([str(etcd.require("etcdctl")), *self.client_flags]),
+            # A flag, because `etcdctl put` sets its deadline before it reads the environment.
+            "etcdctl": " ".join(
+                [str(etcd.require("etcdctl")), "--command-timeout=30s", *self.client_flags]
+            ),
         }
 
 
