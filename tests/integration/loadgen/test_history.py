@@ -139,7 +139,7 @@ def test_a_scan_that_skips_a_key_is_found(node: Node) -> None:
 
     measurement = run_with_lies(
         node,
-        mixed({"scan": READS["scan"]}, 20, total=20, clients=1),
+        mixed({"scan": READS["scan"]}, 20, total=20, clients=1, watchers=[]),
         "Range",
         skip,
         lambda request: setattr(request, "limit", request.limit and 4),
