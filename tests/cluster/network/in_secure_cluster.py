@@ -27,6 +27,11 @@ BLOCKS = re.findall(r"^```\w+\n(.*?)^```", PAGE.replace("\\\n", ""), re.M | re.S
 CREATE, COPY, START, USERS, PUT, RENEW, ADD_MEMBER = BLOCKS
 PROGRAMS = {
     "kvnode": f'exec "{sys.executable}" -m kvnode "$@"',
+    # `etcdctl put` ignores the variable, and other commands refuse to have both.
+    "etcdctl": f"""
+        unset ETCDCTL_COMMAND_TIMEOUT
+        exec "{find("etcdctl") or "kvnode"}" --command-timeout=60s "$@"
+    """,
     "ssh": """
         if [ "$1" = -l ]; then shift 2; fi
         machine=m$((${1##*.} - 1))
@@ -49,7 +54,6 @@ def prepare() -> None:
     for name, script in PROGRAMS.items():
         Path("bin", name).write_text(f"#!/bin/sh -e\n{script}\n")
         Path("bin", name).chmod(0o755)
-    Path("bin/etcdctl").symlink_to(find("etcdctl") or "kvnode")
     for member in range(4):
         etc = Path(f"m{member}/etc")
         (etc / "default").mkdir(parents=True)
