@@ -196,7 +196,9 @@ class NodeInterface(Protocol):
 
     def facts(self) -> MemberFacts: ...
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
+    def propose(
+        self, kind: int, body: bytes, caller: Caller, done: Done, user: int, author: bytes = b""
+    ) -> None:
         """Execute a user's encoded request through the log. `author` is that of its connection."""
 
     def read(self, body: bytes, done: Done) -> None:

@@ -1,10 +1,10 @@
 """The kinds and payloads of the frames that a node's processes exchange over `net/link`.
 
-Payloads contain only fixed-size integers and bytes, never serialized objects. The table names each
+Payloads contain only fixed-size numbers and bytes, never serialized objects. The table names each
 payload's type. G is a gateway, C consensus and A the applier.
 
     HELLO           any    ProcessHello
-    PROPOSE         G->C   a batch (`_core/codec/envelope`)
+    PROPOSE         G->C   DEADLINE, and a batch (`_core/codec/envelope`)
     REFUSED         C->G   ProposalRefusal
     READ_INDEX      G->C   ReadIndex
     READ_INDEX_OK   C->G   ReadIndexOk
@@ -20,11 +20,11 @@ payload's type. G is a gateway, C consensus and A the applier.
     FETCHED         C->A   as many of those entries as fit into one frame (encoded as in Feed)
 
     LEASES          A->C   LeaseChanges. Sent before the results.
-    KEEP_ALIVE      G->C   LeaseQuery
+    KEEP_ALIVE      G->C   DEADLINE, and LeaseQuery
     KEPT            C->G   LeaseAnswer: each lease's granted TTL (0 if gone or expiring)
-    LEASE_TIMES     G->C   LeaseQuery
+    LEASE_TIMES     G->C   DEADLINE, and LeaseQuery
     LEASE_TIMES_OK  C->G   LeaseAnswer: each lease's remaining and granted TTL (-1 and 0 if gone)
-    LEASE_IDS       G->C   LeaseQuery without ids
+    LEASE_IDS       G->C   DEADLINE, and LeaseQuery without ids
     LEASE_IDS_OK    C->G   LeaseAnswer: the lease ids in order of expiry
 
     SNAPSHOT_MAKE   C->A   SnapshotMake
@@ -34,7 +34,7 @@ payload's type. G is a gateway, C consensus and A the applier.
 
     MEMBERS         A->C   Members. Sent after HELLO and on each change. Consensus sends it to the
                            gateways in the same way.
-    CHANGE_MEMBER   G->C   ChangeMember
+    CHANGE_MEMBER   G->C   DEADLINE, and ChangeMember
     MEMBER_CHANGED  C->G   MemberChanged
 
     STATE_HASHES    C->A   empty. Requests the state hashes.
@@ -114,6 +114,13 @@ class ProcessRole(IntEnum):
 
 ENTRY = struct.Struct("<QQII")
 QUARANTINED = 1  # in ProcessHello.flags
+DEADLINE = struct.Struct("<d")
+"""Until when consensus may pass a request on: seconds on the machine's monotonic clock."""
+
+
+def split_deadline(payload: bytes) -> tuple[float, bytes]:
+    """Return the DEADLINE at the start of a payload, and the request after it."""
+    return DEADLINE.unpack_from(payload)[0], payload[DEADLINE.size :]
 
 
 class ProcessHello(Payload, layout="BIQQQBB"):

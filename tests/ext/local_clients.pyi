@@ -13,4 +13,5 @@ class LocalClients(ResponseWriter):
         session: int,
         sequence: int,
         done: Callable[[int, bool, bytes], None],
+        is_wanted: Callable[[], bool] = ...,
     ) -> None: ...

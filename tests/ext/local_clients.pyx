@@ -32,24 +32,28 @@ cdef class LocalClients(ResponseWriter):
         uint64_t session,
         uint64_t sequence,
         done,
+        is_wanted=lambda: True,
     ):
         """Hands over a request, and later calls `done(code, refused, body)`.
 
         A read has the sequence 0. A write is the only open one of its session. A change of users
         is proposed in the client's session too, so that it can be retried.
+        `is_wanted()` returns whether the client is still connected.
         """
         cdef SessionPlace place = SessionPlace(session, sequence, sequence)
         self.last_id += 1
-        self.pending[self.last_id] = done
+        self.pending[self.last_id] = done, is_wanted
         cdef RequestHandle ref = self.local_handle(self.last_id, user)
         cdef int code = proposer.take(&ref, kind, &place, body, len(body))
         if code == CODE_UNKNOWN_KIND:
-            assert proposer.add_write(ref, kind, &place, body, len(body), scans=0)
+            deadline = proposer.deadlines.current()
+            assert proposer.add_write(ref, kind, &place, body, len(body), 0, deadline)
         elif code:
             self.refuse(&ref, code)
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
-        return True
+        _, is_wanted = self.pending[ref.id]
+        return is_wanted()
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         kv_buf_clear(&self.body)
@@ -61,5 +65,6 @@ cdef class LocalClients(ResponseWriter):
     cdef int respond(
         self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1:
-        self.pending.pop(ref.id)(code, state == STATE_REFUSED, p[:n])
+        done, _ = self.pending.pop(ref.id)
+        done(code, state == STATE_REFUSED, p[:n])
         return 0

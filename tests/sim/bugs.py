@@ -53,13 +53,12 @@ from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.safeguards import old_copy_guard
 from kvnode.server.gateway.requests import paths
 from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
-from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.state.members import MemberTable
 from kvnode.storage.flush_position import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.memtable_registry import MemtableRegistry
-from tests.sim import databases, faults, readers
+from tests.sim import databases, faults, proposal_bugs, readers
 from tests.sim.simulation import Simulation
 from tests.sim.world import SECOND
 from tests.support import compiled
@@ -293,18 +292,6 @@ def older_read_index_accepted(patch: Patch) -> None:
             reading, replace(ReadIndexOk.decode(payload), number=reading.request_number).encode()
         ),
     )
-
-
-def resent_write_reported_as_failed(patch: Patch) -> None:
-    """A refused proposal fails its clients, although an earlier copy may have been executed."""
-    original = OpenProposals.on_refused
-
-    def on_refused(proposals: OpenProposals, payload: bytes) -> None:
-        for proposal in proposals.open.values():
-            proposal.repeated = False
-        original(proposals, payload)
-
-    patch.setattr(OpenProposals, "on_refused", on_refused)
 
 
 def sole_voter_flag_cleared_late(patch: Patch) -> None:
@@ -545,7 +532,10 @@ BUGS: list[Callable[[Patch], None]] = [
     sole_voter_reads_without_waiting,
     read_index_not_awaited,
     older_read_index_accepted,
-    resent_write_reported_as_failed,
+    proposal_bugs.resent_write_reported_as_failed,
+    proposal_bugs.gateway_ignores_the_deadline,
+    proposal_bugs.consensus_ignores_the_deadline,
+    proposal_bugs.frozen_gateway_takes_old_writes_for_new,
     read_joins_an_older_round,
     incomplete_snapshot_accepted,
     raft_bugs.two_changes_in_flight,
@@ -585,7 +575,10 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     sole_voter_flag_cleared_late: {"founders": 1},
     read_index_not_awaited: aim(5, "slow_applier"),
     older_read_index_accepted: aim(10, "late_read_index"),
-    resent_write_reported_as_failed: aim(6, "resent_to_a_full_disk", founders=1),
+    proposal_bugs.resent_write_reported_as_failed: aim(6, "resent_to_a_full_disk", founders=1),
+    proposal_bugs.gateway_ignores_the_deadline: aim(15, "long_partition"),
+    proposal_bugs.consensus_ignores_the_deadline: aim(15, "blocked_consensus"),
+    proposal_bugs.frozen_gateway_takes_old_writes_for_new: aim(30, "long_freeze"),
     read_joins_an_older_round: aim(10, "lossy", founders=5),  # followers of three need no round
     incomplete_snapshot_accepted: LAGGING,
     revoked_role_stays: aim(10, "transfer", users=True),

@@ -370,10 +370,10 @@ class Checks:
         reads: dict[int, list[Operation]] = defaultdict(list)
         rights: dict[int, list[Operation]] = defaultdict(list)  # reads, by applied index
         for operation in history:
-            if operation.end is None:
-                continue
             if operation.sequence:
                 writes[operation.session, operation.sequence] = operation
+                continue
+            if operation.end is None:
                 continue
             rights[operation.index].append(operation)
             if not operation.code:
@@ -408,7 +408,7 @@ class Checks:
             self.fail(f"reads at revisions that never existed: {sorted(reads)}")
         for watcher in self.sim.watchers:
             watchers.check(watcher, model.mvcc, model.mvcc.revision if self.sim.converged else 0)
-        missing = set(writes) - executed
+        missing = {key for key, write in writes.items() if write.end is not None} - executed
         if missing:
             self.fail(f"writes acknowledged but never executed: {sorted(missing)[:5]}")
 
@@ -436,7 +436,7 @@ class Checks:
 
     def check_write(self, operation: Operation, result: GroupResult) -> None:
         code, kind, body = result.results[0]
-        if operation.code == Code.APPLIED:
+        if operation.end is None or operation.code == Code.APPLIED:
             return
         if code != operation.code:
             self.fail(

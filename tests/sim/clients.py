@@ -2,7 +2,8 @@
 
 A client has a session and runs one operation at a time. A write that times out or is refused is
 retried at a random member with the same (session, sequence), and must be executed only once. Such a
-read is abandoned.
+read is abandoned. Sometimes a client abandons a write too, and goes on in a new session, like a
+program that is run again. The old session's window then can't stop that write.
 """
 
 from __future__ import annotations
@@ -51,6 +52,13 @@ class Operation:
     session: int = 0
     user: int = 0
     index: int = 0
+    last_arrival: int = 0
+    """When its last attempt reached a member, which may have been frozen."""
+    has_deadline: bool = True
+    """False if it reached a single member, which has no request timeout."""
+    is_abandoned: bool = False
+    is_cancelled: bool = False
+    """It is abandoned, and the members can see that, as with gRPC."""
 
     @property
     def opens_session(self) -> bool:
@@ -59,6 +67,8 @@ class Operation:
 
 class Client:
     """A closed-loop client that pauses between operations."""
+
+    give_up_chance = 0.2  # after each attempt of a write that fails
 
     def __init__(self, sim: Simulation, number: int) -> None:
         self.sim = sim
@@ -156,12 +166,12 @@ class Client:
                 lambda: self.on_response(operation, attempt, code, body, member.id, index),
             )
 
+        def arrive() -> None:
+            operation.last_arrival = sim.world.now
+            member.deliver(lambda: member.gateway.request(operation, respond, token))
+
         sim.checks.record(operation.request)
-        sim.network.send(
-            self.name,
-            member.id,
-            lambda: member.deliver(lambda: member.gateway.request(operation, respond, token)),
-        )
+        sim.network.send(self.name, member.id, arrive)
         sim.world.after(TIMEOUT_US, lambda: self.on_timeout(operation, attempt))
 
     def on_timeout(self, operation: Operation, attempt: int) -> None:
@@ -169,13 +179,23 @@ class Client:
             return
         if not self.stays:
             self.member = self.sim.pick()
-        if operation.sequence or operation.opens_session:
+        world = self.sim.world
+        if operation.sequence and world.chance(self.give_up_chance):
+            world.faults["abandoned write"] += 1
+            operation.is_abandoned, operation.is_cancelled = True, world.chance(0.5)
+            self.leave_session()
+        if operation.opens_session or (operation.sequence and not operation.is_abandoned):
             self.sim.retries += 1
             self.send(operation)
         else:
             self.current = None
             if not self.sim.ended:
                 self.begin()
+
+    def leave_session(self) -> None:
+        """Makes the next operation open a new session."""
+        self.session += 100
+        self.ready = False
 
     def on_response(
         self, operation: Operation, attempt: int, code: int, body: bytes, member: int, index: int

@@ -101,6 +101,9 @@ class Faults:
             (traps.late_read_index, 25),
             (traps.resent_to_a_full_disk, 25),
             (traps.shrink_to_one, 20),
+            (traps.long_partition, 40),
+            (traps.long_freeze, 60),
+            (traps.blocked_consensus, 40),
         ]
         if self.only:
             named = {kind.__name__: kind for kind, _ in kinds}

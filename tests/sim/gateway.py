@@ -102,7 +102,8 @@ class Link(Party):
             Frame.HELLO, ProcessHello(ProcessRole.GATEWAY, 1, self.gateway.incarnation).encode()
         )
 
-    def send(self, kind: int, payload: bytes) -> bool:
+    def send(self, kind: int, *parts: bytes) -> bool:
+        payload = b"".join(parts)
         if kind == Frame.READ_INDEX:
             (number,) = ReadIndex.numbers.unpack(payload)
             self.applied_at_request[number] = self.gateway.host.sim.checks.last_applied
@@ -254,6 +255,7 @@ class Gateway:
         stored_max = counters.get(STORED_MAX)
         if operation.sequence:
             checks.open_attempts[attempt] += 1
+            self.host.sim.late_writes.on_read(self.host, operation)
             self.writes += 1
             if self.writes % NEARLY_FULL_EVERY == 0:
                 counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)
@@ -267,6 +269,7 @@ class Gateway:
             operation.session,
             operation.sequence,
             done,
+            is_wanted=lambda: not operation.is_cancelled,
         )
         counters.set(STORED_MAX, stored_max)
         self.turns.soon()

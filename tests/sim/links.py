@@ -15,6 +15,7 @@ from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.raft.codec import decode_message
+from kvnode.raft.types import PROPOSE
 
 if TYPE_CHECKING:
     from tests.sim.loop import Loop
@@ -100,6 +101,8 @@ class Net:
         if kind == PeerFrame.MESSAGE:
             message = decode_message(payload)
             member.sim.checks.on_message(member, message, payload)
+            if message.type == PROPOSE:
+                member.sim.late_writes.on_forwarded(member, message)
         elif kind == PeerFrame.START_ACCEPTED:
             started, source = StartAccepted.decode(payload), member.sim.members[MemberID(to)]
             member.sim.checks.on_frame(member, source, started.incarnation, is_raft=False)

@@ -34,6 +34,7 @@ class Loop:
         self._at_end: list[Callback] = []
         self._idle: Callable[[], bool] = lambda: False
         self._scheduled = self._stopped = self._idle_wanted = False
+        self._blocked_until = 0
         self._turn_by = -1  # the time that `turn_within` has requested
 
     def add(self, fd: int, callback: Callback) -> None:
@@ -94,6 +95,11 @@ class Loop:
             self._ready.append(fd)
             self._schedule()
 
+    def block(self, duration_us: int) -> None:
+        """Runs no turn for a while, as if a disk had stalled. The other processes go on."""
+        self._blocked_until = self.world.now + duration_us
+        self.world.after(duration_us, self._wake)
+
     def _schedule(self) -> None:
         if not self._scheduled and not self._stopped:
             self._scheduled = True
@@ -113,7 +119,7 @@ class Loop:
 
     def turn(self) -> None:
         """Runs one turn."""
-        if self._stopped:
+        if self._stopped or self.world.now < self._blocked_until:
             return
         self._scheduled = False
         self._turn_by = -1

@@ -21,6 +21,7 @@ from tests.oracle.requests import UserChange
 from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
 from tests.sim.faults import Faults
+from tests.sim.late_writes import LateWrites
 from tests.sim.member import Member
 from tests.sim.users import Accounts, Administrator, UserClient
 from tests.sim.watchers import WATCHERS, Watcher
@@ -102,6 +103,8 @@ class Simulation:
         }
         self.network = Network(self.world)
         self.checks = Checks(self)
+        self.late_writes = LateWrites(self)
+        self.slowest_rate = 1.0  # of any member's clock so far
         self.members: dict[MemberID, Member] = {}
         self.history: list[Operation] = []
         self.observed: list[Operation] = []  # reads in the middle of an applier's step
@@ -134,7 +137,9 @@ class Simulation:
     def draw_rate(self, wild: bool = False) -> float:
         """Returns a random rate for a member's clock."""
         drift = 0.6 if wild else self.drift
-        return 1.0 + self.world.random.uniform(-drift, drift)
+        rate = 1.0 + self.world.random.uniform(-drift, drift)
+        self.slowest_rate = min(self.slowest_rate, rate)
+        return rate
 
     def client_names(self) -> list[str]:
         return [client.name for client in self.clients] + [w.name for w in self.watchers]
@@ -178,6 +183,7 @@ class Simulation:
         self.checks.real_time(self.history, "revision")
         self.checks.replay(self.history + self.observed)
         self.checks.real_time(self.history, "index")
+        self.late_writes.check_order(self.history)
         return self.report()
 
     def converge(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from itertools import count
+from math import inf
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +13,7 @@ from kvnode._core.shared.counters import CONSENSUS_LIVENESS, QUORUM_SHORTAGE
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.system.thread_activity import Activity
-from kvnode.net.frames import Frame, LeaseQuery, MemberChanged
+from kvnode.net.frames import DEADLINE, Frame, LeaseQuery, MemberChanged
 from kvnode.net.members import MemberOp
 from kvnode.net.peers.peer_frames import DiskFull
 from kvnode.server.applier.defrag import DefragPhase
@@ -78,7 +79,7 @@ def test_a_busy_applier_costs_neither_the_leadership_nor_a_lease() -> None:
             block_applier(member, is_busy=True)
         sim.write(Put(b"k"))
         keep_alive = LeaseQuery(1, struct.pack("<q", LEASE))
-        sim.first.gateway.consensus.send(Frame.KEEP_ALIVE, keep_alive.encode())
+        sim.first.gateway.consensus.send(Frame.KEEP_ALIVE, DEADLINE.pack(inf), keep_alive.encode())
         sim.wait(15)
         assert sim.has_kept_its_leader() and all(map(serves_clients, busy))
         assert sim.has_lease(), "its holder is waiting for the response"

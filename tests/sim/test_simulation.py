@@ -11,7 +11,7 @@ from types import ModuleType
 import pytest
 
 from kvnode.proto.rpc_pb2 import WatchResponse
-from tests.sim import bugs
+from tests.sim import bugs, proposal_bugs
 from tests.sim.__main__ import is_full_run, summary
 from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
 from tests.sim.simulation import Report, Simulation
@@ -118,7 +118,9 @@ FAST_BUGS = [
     bugs.chunks_written_in_arrival_order,
     bugs.revoked_role_stays,
     bugs.older_read_index_accepted,
-    bugs.resent_write_reported_as_failed,
+    proposal_bugs.resent_write_reported_as_failed,
+    proposal_bugs.gateway_ignores_the_deadline,
+    proposal_bugs.consensus_ignores_the_deadline,
 ]
 
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
 
 READERS = 2
+ABSENCE_US = 5 * SECOND, 14 * SECOND  # up to twice the time that `late_writes` allows
 
 
 class Traps:
@@ -33,6 +34,7 @@ class Traps:
         self.sim = faults.sim
         self.world = faults.world
         self.network = faults.network
+        self.absent_until = 0
 
     def leader(self) -> Member | None:
         """Returns the leader if it is running and is not the only member."""
@@ -52,6 +54,37 @@ class Traps:
         """Makes some clients read only from `leader` for `time` microseconds."""
         for client in self.world.random.sample(self.sim.clients, READERS):
             client.stay(leader, self.world.now + time)
+
+    # --- writes that outlive their callers ------------------------------------------------------
+
+    def begin_absence(self, name: str) -> Member | None:
+        """Returns a member to take out until `absent_until`, if the others can do without it."""
+        leader = self.leader()
+        if leader is None or self.world.now < self.absent_until:
+            return None
+        member = self.faults.victim()
+        if member is None or member.frozen or not self.faults.can_lose_voter(leader):
+            return None
+        self.faults.count(name)
+        self.absent_until = self.world.now + self.world.between(*ABSENCE_US)
+        return member
+
+    def long_partition(self) -> None:
+        """Cuts a member off while its gateway holds writes whose clients give up."""
+        if member := self.begin_absence("long partition"):
+            self.cut_off(member)
+            self.world.after(self.absent_until - self.world.now, self.network.cut.clear)
+
+    def long_freeze(self) -> None:
+        """Stops a member, so that such writes wait in its gateway's sockets."""
+        if member := self.begin_absence("long freeze"):
+            member.frozen = True
+            self.world.after(self.absent_until - self.world.now, member.thaw)
+
+    def blocked_consensus(self) -> None:
+        """Stops only consensus, so that they wait in the socket from its gateway."""
+        if member := self.begin_absence("blocked consensus"):
+            member.loop.block(self.absent_until - self.world.now)
 
     # --- stale leaders --------------------------------------------------------------------------
 

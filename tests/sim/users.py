@@ -169,8 +169,7 @@ class UserClient(Client):
         self.accounts.on = True
         if user != self.user:
             self.user = user
-            self.session += 100
-            self.ready = False
+            self.leave_session()
             self.current = None
         if self.current is not None:
             self.send(self.current)
@@ -203,6 +202,8 @@ def change(kind: Kind, message: Message) -> UserChange:
 
 class Administrator(UserClient):
     """Creates users and enables authentication, then keeps revoking and restoring permissions."""
+
+    give_up_chance = 0.0  # each step of its script needs those before it
 
     def __init__(self, sim: Simulation, number: int, accounts: Accounts) -> None:
         super().__init__(sim, number, accounts, ROOT)

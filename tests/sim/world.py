@@ -83,6 +83,7 @@ class Network:
         self.late: dict[tuple[object, object], int] = {}  # extra delay per link
         self.cut: set[tuple[object, object]] = set()
         self.sent = self.delivered = self.lost = self.repeated = self.reordered = 0
+        self.longest_delay_us = 0
         self.newest: dict[tuple[object, object], int] = {}
 
     def send(self, source: object, target: object, arrive: Callable[[], None]) -> None:
@@ -102,6 +103,7 @@ class Network:
             if world.chance(self.long_delays):
                 delay += world.between(0, 3 * SECOND if world.chance(0.1) else 50 * MS)
             self.repeated += time
+            self.longest_delay_us = max(self.longest_delay_us, delay)
 
             def deliver() -> None:
                 if (source, target) in self.cut:

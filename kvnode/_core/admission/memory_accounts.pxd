@@ -46,6 +46,7 @@ cdef struct WaitingRequest:
     uint8_t read_flags  # READ_* of read_queue.pxd
     cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
     int scans  # of a write
+    double deadline  # of a write (gateway/deadlines)
     DeleteEstimate estimate
     vector[uint8_t] body
 

@@ -34,6 +34,12 @@ cdef class CompactionWaiters(ResponseWriter):
         ref.id = self.next_id
         return 0
 
+    cdef bint alive(self, const RequestHandle *ref) noexcept:
+        if ref.id not in self.proposed:
+            return False
+        cdef RequestHandle original = self.proposed[ref.id][0]
+        return self.writers.of(&original).alive(&original)
+
     cdef int respond(
         self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1:

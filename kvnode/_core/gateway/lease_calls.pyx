@@ -12,8 +12,8 @@ read from this member's database, once it has applied the index in the reply.
 Invariants:
 1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
 2. A half-closed stream ends with OK after its last response.
-3. A batch is kept until it is answered or given up, and is resent if consensus restarts. That is
-   safe because it changes nothing but the expiry times of leases.
+3. A batch is kept until it is answered, its deadline passes, or its callers have left. Resending it
+   until then is safe, because it changes nothing but the expiry times of leases.
 4. At most `open_max` requests are held. A client that does not read its responses loses its stream.
    Its listings are dropped, and start again when it has read.
 5. Renewing a lease requires write access to its keys, listing its keys requires read access, and
@@ -21,11 +21,12 @@ Invariants:
 6. Users take turns. A user's keep-alives wait, in order, once it has had its share of a turn. Its
    listings (lease_listings) run one after the other. Of all users' listings, only one is large.
 
-This module deliberately knows nothing of time and quorums. Grants and revokes are in grpc_kv.
+This module has no clock, and knows nothing of quorums. Grants and revokes are in grpc_kv.
 """
 
 from collections import Counter, OrderedDict, deque
 
+from libc.math cimport INFINITY
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 from libcpp.unordered_map cimport unordered_map
@@ -118,6 +119,7 @@ cdef class LeaseBatch:
     cdef int method
     cdef vector[LeaseRequest] requests
     cdef bytes payload
+    cdef double deadline
     cdef int64_t revision
     cdef bytes reply
 
@@ -146,7 +148,7 @@ cdef class LeaseCalls(MethodHandler):
         dict blocked  # by call: requests that wait for their clients to read
         dict callbacks  # (done, is_wanted)
         uint64_t last_callback
-        readonly uint64_t next_token
+        uint64_t next_token
         readonly uint64_t open_count  # unanswered requests, without the blocked ones
         readonly uint64_t keep_alives  # received so far
         uint64_t open_max
@@ -225,7 +227,7 @@ cdef class LeaseCalls(MethodHandler):
     ) -> None:
         """Queues a request of one of the three kinds. `done(code, body)` is called once.
 
-        A listing is given up once `is_wanted()` returns False.
+        It is given up once `is_wanted()` returns False.
         """
         if kind not in KINDS:
             done(CODE_UNKNOWN_KIND, b"")
@@ -286,7 +288,7 @@ cdef class LeaseCalls(MethodHandler):
         """Whether requests are queued or replies are waiting for this member's database."""
         return self.awake or bool(self.replied or self.jobs) or not self.queued[LEASES].empty()
 
-    def take_requests(self, RangeReader reader, uint64_t term):
+    def take_requests(self, RangeReader reader, uint64_t term, double deadline=INFINITY):
         """Returns the queued requests as [(KIND_LEASE_*, payload)] to send to consensus.
 
         `reader` reads this member's database. It is None while there is no database.
@@ -301,6 +303,7 @@ cdef class LeaseCalls(MethodHandler):
                 continue
             batch = LeaseBatch()
             batch.method = method
+            batch.deadline = deadline
             batch.requests.swap(self.queued[method])
             if reader is not None:
                 batch.revision = reader.heads.revision
@@ -380,25 +383,37 @@ cdef class LeaseCalls(MethodHandler):
         return 0
 
     def requests_to_resend(self):
-        """Returns all unanswered frames, to be resent after consensus has restarted."""
+        """Returns all unanswered frames as [(KIND_LEASE_*, payload, deadline)]."""
         cdef LeaseBatch batch
-        return [(KINDS[batch.method], batch.payload) for batch in self.sent.values()]
+        return [
+            (KINDS[batch.method], batch.payload, batch.deadline) for batch in self.sent.values()
+        ]
 
-    def give_up(self, uint64_t below, int code) -> None:
-        """Refuses the unanswered batches with a token below `below`. As in etcd, a refused
-        keep-alive ends its whole stream."""
+    def give_up(self, double now, int code) -> None:
+        """Refuses the batches that have reached their deadline, or for which no caller waits.
+
+        As in etcd, a refused keep-alive ends its whole stream.
+        """
         cdef LeaseBatch batch
         for batches in (self.sent, self.replied):
-            for batch in [batches.pop(token) for token in list(batches) if token < below]:
-                self.open_count -= batch.requests.size()
-                for request in batch.requests:
-                    self.refuse(request, code)
+            for token, batch in list(batches.items()):
+                if batch.deadline <= now or not self.is_wanted(batch):
+                    del batches[token]
+                    self.open_count -= batch.requests.size()
+                    for request in batch.requests:
+                        self.refuse(request, code)
+
+    cdef bint is_wanted(self, LeaseBatch batch) noexcept:
+        for request in batch.requests:
+            if not self.is_gone(request):
+                return True
+        return False
 
     def refuse_all(self, int code) -> None:
         """Refuses all requests, including those that have been listed in part."""
         cdef ListingJob job
         self.take_requests(reader=None, term=0)  # this assigns tokens to the queued requests
-        self.give_up(self.next_token, code)
+        self.give_up(now=INFINITY, code=code)
         while self.jobs:
             for job in self.jobs.popitem()[1]:
                 self.end_job(job, code)

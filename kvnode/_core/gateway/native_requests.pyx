@@ -567,6 +567,7 @@ cdef class NativeRequests:
             slice_of(held.body),
             resume=partial(self.resume_held, held),
             is_wanted=partial(self.is_wanted, held),
+            refuse=partial(self.refuse_held, held),
             must_fit=False,
         ):
             return self.refuse(&held.ref, held.body, CODE_RATE_LIMITED)
@@ -584,6 +585,12 @@ cdef class NativeRequests:
 
     def is_wanted(self, HeldRequest held not None) -> bool:
         return held.body is not None and self.conns.alive(&held.ref)
+
+    def refuse_held(self, HeldRequest held not None) -> None:
+        """Refuses a request that `is_wanted`, but has reached its deadline."""
+        cdef ClientConnection *conn = self.conns.find(held.ref.conn, held.ref.generation)
+        cdef bytes body = self.take_held(conn, held)
+        self.refuse(&held.ref, body, CODE_RATE_LIMITED)
 
     def resume_held(self, HeldRequest held not None) -> None:
         """Starts a request that `is_wanted`."""

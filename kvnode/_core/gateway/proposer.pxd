@@ -16,6 +16,7 @@ from kvnode._core.admission.memory_accounts cimport (
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.codec.envelope cimport EnvelopeRequest, ResultGroup
 from kvnode._core.gateway.compaction_waiters cimport CompactionWaiters
+from kvnode._core.gateway.deadlines cimport Deadlines
 from kvnode._core.gateway.group_slots cimport GroupSlot, GroupSlots
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriter, ResponseWriters
@@ -40,6 +41,7 @@ cdef class Proposer:
         MemoryAccounts accounts
         ReadQueue queue
         Admission admission
+        readonly Deadlines deadlines
         InterestIndex watched
         ResponseWriter own
         CompactionWaiters compactions
@@ -49,9 +51,10 @@ cdef class Proposer:
         dict batches  # their bytes, by number
         list finished
         ordered_set[uint64_t] own_open  # unanswered sequences of the gateway's own session
-        list sealed  # (number, bytes) of complete proposals
+        list sealed  # (number, bytes, deadline) of complete proposals
         kv_buf batch
         uint32_t batch_groups
+        double batch_deadline
         readonly uint8_t format  # the format to write, which all members can read
         vector[RequestHandle] own_refs
         kv_buf own_body
@@ -108,7 +111,9 @@ cdef class Proposer:
         const uint8_t *p,
         size_t n,
         int scans,
+        double deadline,
     ) except -1
+    cdef int use_deadline(self, double deadline) except -1
     cdef int settle(
         self, RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1

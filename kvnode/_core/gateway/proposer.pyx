@@ -22,6 +22,7 @@ Invariants:
      They wait for their estimate, which counts towards their client's share of a turn.
   9. After a failed allocation, a buffer may hold part of a request. Its `err` stays set, so `seal`
      raises MemoryError, and the gateway restarts.
+ 10. A proposal's deadline is the earliest of its writes' deadlines.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -29,6 +30,7 @@ envelope.pyx describes the layout of groups and results.
 from collections import Counter
 
 from cython.operator cimport dereference
+from libc.math cimport fabs
 from libc.string cimport memset
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
@@ -134,6 +136,7 @@ cdef enum:
     NO_TOKEN = 0  # no request from Python has it
     SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
+cdef double DEADLINE_SPREAD_SECONDS = 0.5  # between the writes of one proposal
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
 cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 cdef bytes UPGRADE_ADVICE = b"format 3 allows more, after `kvnode upgrade finish`"
@@ -202,6 +205,7 @@ cdef class Proposer:
         CompactionWaiters compactions not None,
         ReadQueue queue not None,
         Admission admission not None,
+        Deadlines deadlines not None,
         *,
         member,
         incarnation,
@@ -221,6 +225,7 @@ cdef class Proposer:
         self.compactions = compactions
         self.queue = queue
         self.admission = admission
+        self.deadlines = deadlines
         self.member = member
         self.incarnation = incarnation
         self.max_request_bytes = max_request_bytes
@@ -322,10 +327,12 @@ cdef class Proposer:
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
         cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
-        if may_start and self.add_write(ref[0], kind, place, p, n, scans):
+        cdef double deadline = self.deadlines.current()
+        if may_start and self.add_write(ref[0], kind, place, p, n, scans, deadline):
             return CODE_OK
         cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, kind, p, n)
         waiting.scans = scans
+        waiting.deadline = deadline
         waiting.needs_estimate = needs_estimate
         if place != NULL:
             waiting.place = place[0]
@@ -357,6 +364,7 @@ cdef class Proposer:
         const uint8_t *p,
         size_t n,
         int scans,
+        double deadline,
     ) except -1:
         """Adds a valid write to the proposal. Returns False if it must wait."""
         cdef CompactReq compact
@@ -372,6 +380,7 @@ cdef class Proposer:
             return False
         if not self.accounts.start_write(&ref, reads):
             return False
+        self.use_deadline(deadline)
         self.open_scans += scans
         self.batch_scans += scans
         if kind == KIND_LEASE_GRANT and self.lease_ttl_min:
@@ -453,7 +462,11 @@ cdef class Proposer:
             self.queue.enqueue(&waiting.ref, waiting.read_flags, p, n)
             return True
         cdef uint64_t before = work_done()
-        if not self.add_write(waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans):
+        # An expired write also goes into a proposal, which then ends without being sent.
+        cdef double deadline = self.deadlines.after_wait(waiting.deadline)
+        if not self.add_write(
+            waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans, deadline
+        ):
             return False
         # This also moves the client to the end of the round (invariant 6).
         self.accounts.charge_work(&waiting.ref, work_done() - before)
@@ -556,6 +569,18 @@ cdef class Proposer:
 
     # --- proposals ------------------------------------------------------------------------------
 
+    cdef int use_deadline(self, double deadline) except -1:
+        """Prepares the proposal for a write with this deadline (invariant 10).
+
+        A write that has waited long gets another proposal than a new one, which would otherwise
+        time out with it.
+        """
+        if fabs(deadline - self.batch_deadline) > DEADLINE_SPREAD_SECONDS:
+            self.seal()
+        if deadline < self.batch_deadline or (self.batch_groups == 0 and self.own_refs.empty()):
+            self.batch_deadline = deadline
+        return 0
+
     cdef size_t open_group(
         self, const RequestHandle *refs, uint32_t count, SessionPlace place, uint8_t flags
     ) except 0:
@@ -636,7 +661,7 @@ cdef class Proposer:
             raise MemoryError
         env_set_groups(&self.batch, at=0, groups=self.batch_groups)
         batch = self.batches[self.proposal_next] = self.batch.p[:self.batch.n]
-        self.sealed.append((self.proposal_next, batch))
+        self.sealed.append((self.proposal_next, batch, self.batch_deadline))
         self.proposals[self.proposal_next] = ProposalTotals(
             left=self.batch_groups, size=self.batch.n, scans=self.batch_scans
         )
@@ -646,7 +671,7 @@ cdef class Proposer:
         return 0
 
     def take_proposals(self) -> list:
-        """Returns [(number, batch)] for all writes queued since the last call.
+        """Returns [(number, batch, deadline)] for all writes queued since the last call.
 
         The caller keeps each batch until `take_finished` returns its number, and proposes it again
         if a process dies.
@@ -663,7 +688,8 @@ cdef class Proposer:
         self.accounts.start_write(&ref, reads=False)
         self.open_group(&ref, count=1, place=SessionPlace(session=0, sequence=0, lowest=0), flags=0)
         self.seal()
-        return self.sealed.pop()
+        number, batch, _ = self.sealed.pop()
+        return number, batch
 
     @property
     def queued_bytes(self) -> int:
@@ -699,6 +725,7 @@ cdef class Proposer:
             kind=kind, flags=0, author=slice_of(author), body=kv_slice(p, n)
         )
         self.accounts.start_write(&ref, reads=False)
+        self.use_deadline(self.deadlines.current())
         self.add_own(&ref, &request)
 
     def read(self, uint32_t token, const unsigned char[::1] body not None) -> None:
@@ -848,6 +875,23 @@ cdef class Proposer:
         finished, self.finished = self.finished, []
         return finished
 
+    def is_wanted(self, const unsigned char[::1] batch not None) -> bool:
+        """Returns whether any caller still waits for a write in this proposal."""
+        cdef kv_rd reader
+        cdef uint32_t left = 0, i
+        cdef RequestGroup group
+        kv_rd_init(&reader, &batch[0], batch.shape[0])
+        env_read_head(&reader, &left)
+        while env_next_group(&reader, &left, &group) == ENV_ITEM:
+            slot = self.slots.find(group.slot)
+            if slot == NULL:
+                continue
+            refs = requests_of(slot)
+            for i in range(slot.count):
+                if self.writers.of(&refs[i]).alive(&refs[i]):
+                    return True
+        return False
+
     def give_up(
         self, const unsigned char[::1] batch not None, int code, ResponseWriter writer not None
     ) -> None:
@@ -856,7 +900,7 @@ cdef class Proposer:
         self.fail(batch, code, writer)
 
     def refuse(self, const unsigned char[::1] batch not None, int code) -> None:
-        """Ends a proposal that consensus did not accept, and answers its clients with `code`."""
+        """Ends a proposal without its results, and answers its clients with `code`."""
         self.fail(batch, code, writer=None)
 
     cdef int fail(self, const unsigned char[::1] batch, int code, ResponseWriter writer) except -1:

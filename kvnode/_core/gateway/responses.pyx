@@ -74,15 +74,21 @@ cdef class OwnResponses(ResponseWriter):
 
     cdef kv_buf body
     cdef list responses
+    cdef dict callers  # by token
 
     def __cinit__(self):
         self.responses = []
+        self.callers = {}
 
     def __dealloc__(self):
         kv_buf_free(&self.body)
 
+    def set_caller(self, uint32_t token, caller) -> None:
+        """Records that a request is made for a client, who waits while `caller.open` is true."""
+        self.callers[token] = caller
+
     cdef bint alive(self, const RequestHandle *ref) noexcept:
-        return True
+        return ref.id not in self.callers or self.callers[ref.id].open
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
         kv_buf_trim(&self.body, KEEP_BYTES)
@@ -98,6 +104,7 @@ cdef class OwnResponses(ResponseWriter):
     cdef int respond(
         self, const RequestHandle *ref, int code, int state, const uint8_t *p, size_t n
     ) except -1:
+        self.callers.pop(ref.id, None)
         self.responses.append((ref.id, code, p[:n]))
         return 0
 

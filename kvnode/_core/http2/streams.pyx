@@ -552,6 +552,7 @@ cdef class Streams(CallTransport):
             message,
             resume=partial(self.resume_held, stream.call),
             is_wanted=partial(self.is_alive, stream.call),
+            refuse=partial(self.refuse_held, stream.call),
             must_fit=stream.has_started,  # a refusal would end its open watches
         ):
             status, text = status_of(CODE_RATE_LIMITED)
@@ -577,6 +578,10 @@ cdef class Streams(CallTransport):
 
     def is_alive(self, CallHandle call) -> bool:
         return self.alive(call)
+
+    def refuse_held(self, CallHandle call) -> None:
+        """Ends an open call whose held message has reached its deadline."""
+        self.refuse_with_code(self.find(call), CODE_RATE_LIMITED)
 
     def resume_held(self, CallHandle call) -> None:
         """Passes on the first held message of an open call, and those that may follow at once."""

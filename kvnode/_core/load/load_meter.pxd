@@ -67,7 +67,7 @@ cdef class LoadMeter:
 
     # Queues a request. Returns False if it must be refused. See `RateLimit.hold`.
     cdef bint hold(
-        self, Client *client, int kind, kv_slice body, resume, is_wanted, bint must_fit
+        self, Client *client, int kind, kv_slice body, resume, is_wanted, refuse, bint must_fit
     ) except -1
 
     cdef inline int count_request(

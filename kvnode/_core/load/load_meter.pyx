@@ -22,6 +22,10 @@ cdef enum:
     USER_NAMES_MAX = 10000
 
 cdef dict KINDS = {row.rpc: kind for kind, row in REQUESTS.items()}
+# The requests that change something besides keys and leases, such as the members or an alarm.
+cdef set ADMIN_CHANGES = {
+    kind for kind, row in REQUESTS.items() if not (row.writes or row.repeats or row.streams)
+}
 cdef tuple OTHER_WRITES = ("/Lock", "/Unlock", "/Campaign", "/Proclaim", "/Resign")
 
 
@@ -93,9 +97,11 @@ cdef class LoadMeter:
         return (<object> client.limit).try_start(count_items(kind, body), body.n)
 
     cdef bint hold(
-        self, Client *client, int kind, kv_slice body, resume, is_wanted, bint must_fit
+        self, Client *client, int kind, kv_slice body, resume, is_wanted, refuse, bint must_fit
     ) except -1:
         label = self.label(client, client.user)
+        if not counts_as_write(kind, body) and kind not in ADMIN_CHANGES:
+            refuse = None  # a late read undoes nothing, so it may wait beyond its deadline
         return (<object> client.limit).hold(
-            label, count_items(kind, body), body.n, resume, is_wanted, must_fit
+            label, count_items(kind, body), body.n, resume, is_wanted, refuse, must_fit
         )

@@ -27,7 +27,7 @@ CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 
 
 def propose(kind: int, node: NodeInterface, request: Message, reply: Reply) -> None:
-    node.propose(kind, request.SerializeToString(), reply.settle, reply.user, reply.author)
+    node.propose(kind, request.SerializeToString(), reply, reply.settle, reply.user, reply.author)
 
 
 def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -> None:

@@ -64,7 +64,7 @@ def alarm(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> Non
     if request.action == request.GET:
         list_alarms(node, request, reply)
     elif request.action in request.AlarmAction.values():
-        node.propose(Kind.ALARM, request.SerializeToString(), reply.settle, reply.user)
+        node.propose(Kind.ALARM, request.SerializeToString(), reply, reply.settle, reply.user)
     else:
         # etcd 3.7 exits here, but the mistake is the client's.
         raise Refused(Grpc.INVALID_ARGUMENT, "kvnode: unknown alarm action")
@@ -175,7 +175,9 @@ def downgrade(node: NodeInterface, request: rpcpb.DowngradeRequest, reply: Reply
         done(Code.OK, b"")
     else:
         checked = rpcpb.DowngradeRequest(action=request.action, version=target)
-        node.propose(Kind.DOWNGRADE, checked.SerializeToString(), done, reply.user, reply.author)
+        node.propose(
+            Kind.DOWNGRADE, checked.SerializeToString(), reply, done, reply.user, reply.author
+        )
 
 
 def _downgrade_target(requested: str, current: str) -> str:

@@ -16,10 +16,11 @@ cdef object LEADER, _READ_INDEX_OK, _decode_read_index, _encode_read_index_ok, d
 cdef class Consensus:
     cdef public RaftNode node
     cdef public Proposals proposals
+    cdef public list arrived
     cdef public EntryPath entries
     cdef public MemberLinks members
     cdef public ConditionTimer round_timer
-    cdef public object member, loop, server, wal, counters, gateways, leader, had_leader, quota
+    cdef public object member, loop, server, wal, counters, gateways, leader, quota
     cdef public object applier, handover, disk, stall_monitor, retention, leases, old_copy_guard
     cdef public object incoming_snapshots, outgoing_snapshots
     cdef public object upgrade, membership, integrity, surveys, ticks, ticks_per_heartbeat
@@ -28,6 +29,7 @@ cdef class Consensus:
     cpdef on_message(self, message)
     @cython.locals(message=Message)
     cpdef on_raft_message(self, frame)
+    cpdef admit_arrived(self)
     cpdef propose(self)
     @cython.locals(ready=Ready)
     cpdef take_readies(self)

@@ -11,6 +11,8 @@ Invariants:
   3. If the log fails, the process exits and acknowledges nothing more.
   4. While a sync is in flight, small proposals wait for the next entry (group commit). Large ones
      do not wait.
+  5. A gateway's proposal is passed on before its deadline, to the leader that the gateway was told
+     of, or else dropped. Only the gateway repeats it, because only that knows if a caller waits.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskErr
 from kvnode.base.integer_types import Index
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
+    DEADLINE,
     Applied,
     Fetch,
     Frame,
@@ -108,9 +111,9 @@ class Consensus:
         self.node = node
         self.counters = counters = io.counters
         self.gateways: list[Peer] = []
+        self.arrived: list[LinkMessage] = []  # the PROPOSE frames of this turn
         self.proposals = Proposals()
         self.leader = 0
-        self.had_leader = False
         self.quota = QuotaMonitor(config.quota_backend_bytes, context.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
         self.members = members = MemberLinks(loop, io.peers, node.report_gone)
@@ -190,7 +193,7 @@ class Consensus:
         kind = message.kind
         peer = message.peer
         if kind == _PROPOSE_FRAME:
-            self.proposals.add(peer, message.payload)
+            self.arrived.append(message)
         elif kind == _READ_INDEX:
             (number,) = _decode_read_index(message.payload)
             try:
@@ -278,16 +281,14 @@ class Consensus:
         self.server.send(peer, Frame.FETCHED, *entry_parts(entries))
 
     def on_leader(self, leader: int) -> None:
-        """Notify the gateways of a new leader, or of none. They resend their open proposals."""
+        """Notify the gateways of a new leader, or of none. They resend their open requests."""
         self.leader = leader
-        if leader:
-            metrics.LEADER_CHANGES.add()
-            if self.had_leader:
-                self.proposals.keep(lambda peer, _: peer is None)
-            self.had_leader = True
+        self.proposals.keep(lambda peer, _: peer is None)
+        self.leases.requests.on_leader()
         for peer in self.gateways:
             self.send_leader(peer)
         if leader:
+            metrics.LEADER_CHANGES.add()
             log.info("member %x is the leader in term %d", leader, self.node.term)
         else:
             log.info("this member has no leader")
@@ -352,9 +353,10 @@ class Consensus:
             self.leases.end_turn()
         if self.membership.wants_turn:
             self.membership.end_turn()
-        if self.proposals.waiting and node.leader:
+        if self.arrived:
+            self.admit_arrived()
+        if self.proposals.waiting and node.leader and node.leader == self.leader:
             if node.role != LEADER:
-                self.leases.on_role()  # a leader deposed in this turn drops its revocations first
                 self.entries.forward(self.proposals)
             elif not self.entries.in_flight or self.proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
@@ -365,6 +367,24 @@ class Consensus:
         if self.incoming_snapshots.wants_turn:
             self.incoming_snapshots.end_turn(self.entries.durable_number)
         self.entries.feed_applier()
+
+    def admit_arrived(self) -> None:
+        """Queue the proposals that the gateways have sent in this turn (invariant 5).
+
+        This reads the clock just before they are passed on, because a disk may have blocked this
+        process, even within the turn.
+        """
+        arrived, self.arrived = self.arrived, []
+        now = self.loop.clock_us() / 1e6
+        for message in arrived:
+            # This is `split_deadline`, without a Python call for each put.
+            (deadline,) = DEADLINE.unpack_from(message.payload)
+            batch = message.payload[DEADLINE.size :]
+            if now > deadline:
+                refusal = ProposalRefusal(Code.TIMEOUT, batch)
+                self.server.send(message.peer, Frame.REFUSED, refusal.encode())
+            elif self.leader:
+                self.proposals.add(message.peer, batch)
 
     def propose(self) -> None:
         """On a leader, append one entry. Refuse the proposals that the disk has no space for."""

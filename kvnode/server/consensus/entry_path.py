@@ -32,7 +32,7 @@ from kvnode.raft.node import RaftNode
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT, Message
 from kvnode.server.consensus.applier_link import SEND_BYTES, ApplierLink
-from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
+from kvnode.server.consensus.proposals import Proposal, Proposals
 from kvnode.server.loop import Loop
 from kvnode.storage.log.log import Log
 
@@ -99,7 +99,6 @@ class EntryPath:
 
     def forward(self, proposals: Proposals) -> None:
         """On a follower, send the proposals of its own gateways to the leader, once."""
-        proposals.on_gone(REMOTE)
         while proposals.waiting:
             batches, _ = proposals.first(ENTRY_BYTES)
             proposals.take(len(batches))

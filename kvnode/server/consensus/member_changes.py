@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_limit
@@ -53,6 +54,8 @@ class MemberRequest:
     send: Callable[[bytes], object] | None = None  # None for this member's own requests
     token: int = 0  # identifies the request to its sender
     author: bytes = b""
+    deadline: float = inf  # its gateway's
+    is_from_peer: bool = False  # another node has sent it to this one, as the leader
     term: int = 0  # of its entry, once it is in the log
     sent_to: int = 0  # the leader to which it was forwarded
     leader_lost_at: float | None = None  # when `sent_to` stopped being the leader

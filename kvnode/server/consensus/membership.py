@@ -14,6 +14,8 @@ Invariants:
   1. A request is checked against a table that contains all earlier changes. It waits until they
      have been applied here.
   2. Each request gets at most one response. The gateway has its own timeout.
+  3. A request is passed on only until its deadline, and only by its gateway's member. A former
+     leader can't tell how long another node's request has been waiting in its sockets.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from operator import attrgetter
 
 from kvnode import __version__
@@ -31,7 +34,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import PeerError
 from kvnode.base.integer_types import MemberID
 from kvnode.config.node_config import Config
-from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members
+from kvnode.net.frames import ChangeMember, Frame, MemberChanged, Members, split_deadline
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import MemberOp, decode_author
 from kvnode.net.peers.peer_frames import PeerFrame
@@ -51,7 +54,6 @@ from kvnode.state.members import MemberTable
 
 log = logging.getLogger("consensus")
 
-DROP_SECONDS = 3.0  # a request is dropped this long after its gateway has timed out
 PUBLISH_SECONDS = 2.0  # between attempts to publish this member's attributes
 PROMOTE_SECONDS = 0.2
 FOUNDING_INDEX = 1  # index of the founders' first entry
@@ -238,7 +240,8 @@ class Membership:
     def on_change(self, peer: Peer, payload: bytes) -> None:
         """Handle a gateway's CHANGE_MEMBER frame."""
         send = partial(self.server.send, peer, Frame.MEMBER_CHANGED)
-        self.enqueue(ChangeMember.decode(payload), send)
+        deadline, change = split_deadline(payload)
+        self.enqueue(ChangeMember.decode(change), send, deadline)
 
     def on_forwarded(self, frame: ReceivedFrame) -> None:
         """Handle another member's request. Only the leader accepts it."""
@@ -284,7 +287,10 @@ class Membership:
             request.detail = changed.detail
             request.reply(changed.code, changed.index, changed.member)
 
-    def enqueue(self, change: ChangeMember, send: Callable[[bytes], object]) -> None:
+    def enqueue(
+        self, change: ChangeMember, send: Callable[[bytes], object], deadline: float | None = None
+    ) -> None:
+        """Queue a request. Another node's has no `deadline`, because it has another clock."""
         request = MemberRequest(
             change.op,
             change.member,
@@ -293,6 +299,8 @@ class Membership:
             send=send,
             token=change.token,
             author=decode_author(change.table),
+            deadline=inf if deadline is None else deadline,
+            is_from_peer=deadline is None,
         )
         self.requests.append(request)
 
@@ -318,7 +326,11 @@ class Membership:
     def process(self, request: MemberRequest) -> bool:
         """Drop, forward, propose or refuse a request. Return False if it has to wait."""
         node = self.node
-        if self.loop.now - request.since > self.context.config.request_seconds + DROP_SECONDS:
+        deadline = min(request.deadline, request.since + self.context.config.request_seconds)
+        if self.loop.now > deadline:
+            return True
+        if request.is_from_peer and not self.leads():
+            request.reply(Code.LEADER_CHANGED)
             return True
         if request.op == MemberOp.MOVE_LEADER:
             self.move_leader(request)

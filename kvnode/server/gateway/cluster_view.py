@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system.clock import monotonic_us
@@ -39,6 +41,10 @@ class ClusterView:
         stall_us = self.stall_us if self.has_peers else max(self.stall_us, STALLED_SECONDS * 1e6)
         stalled = monotonic_us() - self.counters.get(CONSENSUS_LIVENESS) > stall_us
         return 0 if stalled else self.reported_leader
+
+    def request_timeout(self) -> float:
+        """Return `timeout`, or infinity for a single member, whose clients have nowhere to go."""
+        return self.timeout if self.has_peers else inf
 
     def leads_elsewhere(self) -> bool:
         """Return whether another member leads, in which case proposals can be lost in transit."""

@@ -204,6 +204,7 @@ class Gateway:
 
     def tick(self) -> None:
         """Handle timeouts. Called once a second."""
+        self.paths.deadlines.tick()
         self.paths.proposals.tick(serving=self.paths.availability.session_ready)
         self.paths.reads.tick()
         self.paths.leases.tick()
@@ -245,6 +246,7 @@ class Gateway:
             self._on_leader(Leader.decode(payload))
         elif kind == Frame.MEMBERS:
             self.cluster.on_members(payload)
+            paths.deadlines.set_timeout(self.cluster.request_timeout())
             paths.proposer.write_format(self.cluster.format)
             paths.availability.update()
             self.readiness.on_members()

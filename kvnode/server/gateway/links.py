@@ -76,11 +76,11 @@ class ReconnectingLink:
             self.endpoint.close()
         self.endpoint = self.peer = None
 
-    def send(self, kind: int, payload: bytes) -> bool:
-        """Send one frame. Return False if the link is down."""
+    def send(self, kind: int, *parts: bytes) -> bool:
+        """Send the parts as one frame. Return False if the link is down."""
         if self.endpoint is None or self.peer is None:
             return False
-        self.endpoint.send(self.peer, kind, payload)
+        self.endpoint.send(self.peer, kind, *parts)
         if self.endpoint.pending():
             self.loop.call_soon(self.on_readable)
         return True

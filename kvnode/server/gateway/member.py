@@ -84,7 +84,9 @@ class LocalMember:
         self.hashes = paths.hashes
         self.admin = paths.admin
         config = context.config
-        limits = RateLimits(turns, queue_bytes_max(config), paths.accounts.load.unbind_all)
+        limits = RateLimits(
+            turns, paths.deadlines, queue_bytes_max(config), paths.accounts.load.unbind_all
+        )
         self.request_log = RequestLog(StoredUsers(view).name_of)
         self.users = Authenticator(
             paths.admission, view, cluster, paths.own, turns, config, limits, self.request_log
@@ -235,11 +237,13 @@ class LocalMember:
 
     # --- requests to the node's other processes -------------------------------------------------
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
+    def propose(
+        self, kind: int, body: bytes, caller: Caller, done: Done, user: int, author: bytes = b""
+    ) -> None:
         if self.availability.closed:
             done(Code.QUARANTINED, b"")
         else:
-            token = self.requests.propose(kind, body, done, user, author)
+            token = self.requests.propose(kind, body, done, user, author, caller)
             if self.cluster.has_peers:
                 self.turns.loop.call_later(self.cluster.timeout, self.requests.time_out, token)
         self.turns.soon()

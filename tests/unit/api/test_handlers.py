@@ -105,7 +105,9 @@ class FakeNode:
     def facts(self) -> MemberFacts:
         return self.seen
 
-    def propose(self, kind: int, body: bytes, done: Done, user: int, author: bytes = b"") -> None:
+    def propose(
+        self, kind: int, body: bytes, caller: object, done: Done, user: int, author: bytes = b""
+    ) -> None:
         self.proposed.append((kind, body))
         done(*self.outcome)
 

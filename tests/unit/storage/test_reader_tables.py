@@ -154,15 +154,14 @@ def test_lease_requests_time_out_oldest_first() -> None:
     submit("kept", Kind.LEASE_KEEP_ALIVE)
     submit("times", Kind.LEASE_TIME_TO_LIVE)
     submit("late", Kind.LEASE_TIME_TO_LIVE)
-    asked = calls.take_requests(None, 1)
-    old = calls.next_token
+    asked = calls.take_requests(None, 1, deadline=7)
     submit("all", Kind.LEASE_LEASES)
-    (young,) = calls.take_requests(None, 1)
+    (young,) = calls.take_requests(None, 1, deadline=8)
     calls.on_response(asked[1][1][:8] + (5).to_bytes(8, "little") + bytes(32))
     assert calls.wants_turn and not results, "the response must wait for index 5"
-    calls.give_up(old, Code.TIMEOUT)
+    calls.give_up(7, Code.TIMEOUT)
     assert sorted(results) == [(name, Code.TIMEOUT) for name in ("kept", "late", "times")]
-    assert calls.open_count == 1 and calls.requests_to_resend() == [young]
+    assert calls.open_count == 1 and calls.requests_to_resend() == [(*young, 8)]
     calls.on_response(asked[0][1][:8] + bytes(16))  # a late response is ignored
-    calls.give_up(calls.next_token, Code.TIMEOUT)
+    calls.give_up(8, Code.TIMEOUT)
     assert results[-1] == ("all", Code.TIMEOUT) and calls.open_count == 0

@@ -38,7 +38,7 @@ from kvnode._core.shared.counters import (
     SharedCounters,
 )
 from kvnode.base.errors import DiskError
-from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges, LeaseQuery
+from kvnode.net.frames import Frame, LeaseAnswer, LeaseChanges
 from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
@@ -106,7 +106,7 @@ class LeaseKeeper:
     def on_frame(self, peer: Peer, kind: int, payload: bytes) -> None:
         """Handle the applier's LEASES frame, or queue a gateway's request."""
         if kind != Frame.LEASES:
-            self.requests.add(peer, kind, LeaseQuery.decode(payload))
+            self.requests.on_gateway_request(peer, kind, payload, self.loop.now)
             return
         changes = LeaseChanges.decode(payload)
         is_first_report = self.reported_index is None
@@ -254,7 +254,7 @@ class LeaseKeeper:
         """Start a quorum round for new requests, and answer those whose round is done."""
         self._update_table()
         if not self.lessor.loaded:
-            self.requests.forward(self.loop.now)
+            self.requests.forward(self.loop.clock_us() / 1e6)
             return
         applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
         complete = (self.reported_index or 0) >= self.counters.get(LEASES)

@@ -5,17 +5,18 @@ answers them like its own (see `expiry`). Each response names an index, and the 
 its own database has applied it.
 
 Invariants:
-  1. A member keeps a request until it is answered. It resends the request when the leader changes,
-     and after RETRY_SECONDS. A repeated keep-alive is harmless.
-  2. A member that loses leadership drops the requests of other members.
+  1. A follower forwards a request each time that its gateway sends it, until its deadline. It never
+     repeats one by itself, because only the gateway knows whether a caller still waits.
+  2. All requests are dropped when the leader changes, and none is queued without a leader.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import LEASE_REQUESTS_BYTES_MAX
-from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery
+from kvnode.net.frames import Frame, LeaseAnswer, LeaseQuery, split_deadline
 from kvnode.net.link import Endpoint, Peer
 from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
@@ -30,7 +31,6 @@ ANSWER_FRAMES: dict[int, Frame] = {
 }
 VALUES_PER_ID: dict[int, int] = {Frame.KEEP_ALIVE: 1, Frame.LEASE_TIMES: 2}
 REQUEST_BYTES = 256  # the memory of a request without its ids
-RETRY_SECONDS = 1.0
 URGENT_BYTES_MAX = 60_000  # a larger frame could delay heartbeats
 
 
@@ -40,11 +40,11 @@ class LeaseRequest:
     kind: int
     query: LeaseQuery
     number: int = 0  # assigned by the member that forwards it
+    deadline: float = inf  # for forwarding it
     round: int | None = None  # its quorum round, once that has started
     read_index: int | None = None  # the round's result, which the lease table must reach
     waits_for_checkpoint: bool = False
-    sent_to: int = 0  # the leader to which it was forwarded
-    sent_at: float = 0.0
+    is_forwarded: bool = False  # since its gateway last sent it
 
     @property
     def size(self) -> int:
@@ -71,37 +71,52 @@ class LeaseRequests:
         self.members = members
         self.open: list[LeaseRequest] = []
         self.size = 0  # of the open requests, in bytes
+        self.by_token: dict[tuple[Peer | int, int], LeaseRequest] = {}  # and by origin
         self.last_number = 0
         members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response
 
-    def add(self, origin: Peer | int, kind: int, query: LeaseQuery, number: int = 0) -> None:
+    def on_gateway_request(self, gateway: Peer, kind: int, payload: bytes, now: float) -> None:
+        """Queue a gateway's request. If it is a repeated one, a follower forwards it again."""
+        deadline, encoded = split_deadline(payload)
+        query = LeaseQuery.decode(encoded)
+        if repeated := self.by_token.get((gateway, query.token)):
+            repeated.is_forwarded = False
+        elif self.node.leader and now <= deadline:
+            self.last_number += 1
+            self.add(LeaseRequest(gateway, kind, query, self.last_number, deadline))
+
+    def on_leader(self) -> None:
+        """Drop all requests. The gateways send those that are still wanted to the next leader."""
+        self.keep(lambda _: False)
+
+    def add(self, request: LeaseRequest) -> None:
         """Queue a request. If the queue is full, it is dropped and its sender retries."""
-        request = LeaseRequest(origin, kind, query, number)
         if self.size + request.size <= LEASE_REQUESTS_BYTES_MAX:
             self.open.append(request)
+            self.by_token[request.origin, request.query.token] = request
             self.size += request.size
 
     def keep(self, wanted: Callable[[LeaseRequest], bool]) -> None:
         """Drop the requests that are not `wanted`."""
-        self.open = [request for request in self.open if wanted(request)]
-        self.size = sum([request.size for request in self.open])
+        kept = []
+        for request in self.open:
+            if wanted(request):
+                kept.append(request)
+            else:
+                self.by_token.pop((request.origin, request.query.token), None)
+                self.size -= request.size
+        self.open = kept
 
     def forward(self, now: float) -> None:
-        """On a follower, send the requests that this leader has not been sent recently."""
+        """On a follower, send the new and repeated requests to the leader."""
         leader = self.node.leader
-        if self.members.net is None or self.node.role == Role.LEADER:
+        if not leader or self.node.role == Role.LEADER:
             return
-        if any(request.is_from_member for request in self.open):
-            self.keep(lambda request: not request.is_from_member)
+        self.keep(lambda request: now <= request.deadline and not request.is_from_member)
         for request in self.open:
-            is_due = request.sent_to != leader or now - request.sent_at >= RETRY_SECONDS
-            if leader and is_due:
-                if not request.number:
-                    self.last_number += 1
-                    request.number = self.last_number
-                request.sent_to = leader
-                request.sent_at = now
+            if not request.is_forwarded:
+                request.is_forwarded = True
                 forwarded = Forwarded(request.number, request.kind, request.query.encode())
                 self.send(leader, PeerFrame.LEASE_REQUEST, forwarded)
 
@@ -114,10 +129,10 @@ class LeaseRequests:
         """Queue another member's request if this member is the leader."""
         forwarded = Forwarded.decode(frame.payload)
         if forwarded.kind == Frame.LEASE_IDS and self.is_open(frame.sender, forwarded.number):
-            return  # a retry; a listing can take longer than RETRY_SECONDS
+            return  # a retry; a listing can take seconds
         if forwarded.kind in ANSWER_FRAMES and self.node.role == Role.LEADER:
             query = LeaseQuery.decode(forwarded.payload)
-            self.add(frame.sender, forwarded.kind, query, forwarded.number)
+            self.add(LeaseRequest(frame.sender, forwarded.kind, query, forwarded.number))
 
     def is_open(self, member: int, number: int) -> bool:
         """Return whether the queue has this request of another member."""
@@ -136,7 +151,7 @@ class LeaseRequests:
         """Pass the leader's response on to the gateway."""
         forwarded = Forwarded.decode(frame.payload)
         answer = LeaseAnswer.decode(forwarded.payload)
-        sent = (request for request in self.open if request.sent_to)
+        sent = (request for request in self.open if not request.is_from_member)
         answered = next((request for request in sent if request.number == forwarded.number), None)
         if answered is not None:
             answered.check_answer(answer)

@@ -52,6 +52,7 @@ class Authenticator(StoredUsers):
         self.admission = admission
         self.counters = cluster.counters
         self.turns = turns
+        self.deadlines = requests.deadlines
         self.limits = limits
         self.request_log = request_log
         self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost)
@@ -171,4 +172,5 @@ class Authenticator(StoredUsers):
             done(result)
             self.turns.soon()
 
-        caller.when_disconnected(self.passwords.create_hash(password, hashed))
+        cancel = self.passwords.create_hash(password, self.deadlines.keeping(hashed))
+        caller.when_disconnected(cancel)

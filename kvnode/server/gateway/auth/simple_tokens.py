@@ -163,11 +163,16 @@ class SimpleTokens:
         self.propose(tokens, expired=True)
 
     def propose(self, tokens: Sequence[kvnodepb.Token], expired: bool) -> None:
-        """Propose tokens as used or as expired. Failures are ignored, since later ticks retry."""
+        """Propose tokens as used or as expired."""
         for at in range(0, len(tokens), ENTRY_TOKENS_MAX):
             part = tokens[at : at + ENTRY_TOKENS_MAX]
             if expired:
                 changes = kvnodepb.TokenChanges(over=part)
             else:
                 changes = kvnodepb.TokenChanges(used=part)
-            self.requests.propose(Kind.TOKENS, changes.SerializeToString(), lambda code, _: None)
+            self.requests.propose(Kind.TOKENS, changes.SerializeToString(), self._on_proposed)
+
+    def _on_proposed(self, code: int, _: bytes) -> None:
+        """Let the next tick repeat a lost report. The regular one could come after the expiry."""
+        if code == Code.TIMEOUT:
+            self.reported = dict.fromkeys(self.reported, -math.inf)

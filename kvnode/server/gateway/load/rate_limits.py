@@ -8,6 +8,7 @@ Invariants:
   1. The requests of a limit start in the order of their arrival, whatever their connection.
   2. A request whose client has given up is not charged.
   3. When a limit ends, all its requests start.
+  4. A write never starts after its deadline. It is refused then, and its client may send it again.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode.api.node import Caller
@@ -31,7 +33,7 @@ from kvnode.server.gateway.turns import Hook, TurnScheduler
 log = logging.getLogger("gateway")
 
 BURST_SECONDS = 0.1  # an idle client saves up the rate of this long
-CHECK_SECONDS = 0.1  # between two searches for requests that were given up
+CHECK_SECONDS = 0.1  # between two searches for requests that were given up or have expired
 PAUSE_SECONDS_MIN = 0.002
 LOGIN_PAUSE_SECONDS_MIN = 0.1  # meanwhile, the other members learn whose the new token is
 LOGIN_PAUSE_SECONDS_MAX = 0.5  # a keep-alive may wait for the login, and a lease may have only 2 s
@@ -56,6 +58,8 @@ class _Held(NamedTuple):
     size: int
     resume: Hook
     is_wanted: Callable[[], bool]
+    refuse: Hook | None
+    deadline: float
 
 
 def _address_of(caller: Caller) -> bytes:
@@ -71,7 +75,10 @@ def queue_bytes_max(config: Config) -> int:
 class RateLimit:
     """One limit and its queue. Call `renew` first. `on_end` is called when its time is over."""
 
-    def __init__(self, turns: TurnScheduler, queue_bytes_max: int, on_end: Hook) -> None:
+    def __init__(
+        self, turns: TurnScheduler, deadlines: Deadlines, queue_bytes_max: int, on_end: Hook
+    ) -> None:
+        self.deadlines = deadlines
         self.turns = turns
         self.loop = turns.loop
         self.queue_bytes_max = queue_bytes_max
@@ -115,10 +122,12 @@ class RateLimit:
         size: int,
         resume: Hook,
         is_wanted: Callable[[], bool],
+        refuse: Hook | None = None,
         must_fit: bool = False,
     ) -> bool:
         """Call `resume` in the request's turn, if it `is_wanted` then.
 
+        A write has `refuse`, which is called instead if its deadline comes first.
         Return False if the queue is full. A request of any size fits into an empty one.
         """
         needed = self.queued_bytes + size + (len(self.queue) + 1) * limits.RATE_LIMIT_REQUEST_BYTES
@@ -126,7 +135,9 @@ class RateLimit:
             self.refused += 1
             report_refused_call("the queue of its rate limit is full: see `kvnode top`")
             return False
-        self.queue.append(_Held(label, items, size, resume, is_wanted))
+        resume = self.deadlines.keeping(resume)
+        deadline = self.deadlines.current()
+        self.queue.append(_Held(label, items, size, resume, is_wanted, refuse, deadline))
         self.queued_bytes += size
         if len(self.queue) == 1:
             self._set_timer()
@@ -153,7 +164,7 @@ class RateLimit:
             return
         if now >= self.checked_at + CHECK_SECONDS:
             self.checked_at = now
-            self.queue = deque(held for held in self.queue if held.is_wanted())
+            self.queue = deque(held for held in self.queue if not self._end_if_over(held))
             self.queued_bytes = sum(held.size for held in self.queue)
         while self.queue and self.used_until <= now:
             self._start_first()
@@ -162,19 +173,36 @@ class RateLimit:
     def _start_first(self) -> None:
         held = self.queue.popleft()
         self.queued_bytes -= held.size
-        if held.is_wanted():
+        if not self._end_if_over(held):
             self.charge(held.items, held.size)
-            try:
-                held.resume()
-            except Exception as error:
-                connection_errors.report(error)
-            self.turns.soon()
+            self._call(held.resume)
+
+    def _end_if_over(self, held: _Held) -> bool:
+        """Refuse a write at its deadline. Return whether the request must leave the queue."""
+        if not held.is_wanted():
+            return True
+        if held.refuse is None or self.loop.time() < held.deadline:
+            return False
+        self.refused += 1
+        report_refused_call("it has waited too long for its rate limit: see `kvnode top`")
+        self._call(held.refuse)
+        return True
+
+    def _call(self, hook: Hook) -> None:
+        try:
+            hook()
+        except Exception as error:
+            connection_errors.report(error)
+        self.turns.soon()
 
 
 class RateLimits:
     """`on_change` must make the accounts look up their limits again."""
 
-    def __init__(self, turns: TurnScheduler, queue_bytes_max: int, on_change: Hook) -> None:
+    def __init__(
+        self, turns: TurnScheduler, deadlines: Deadlines, queue_bytes_max: int, on_change: Hook
+    ) -> None:
+        self.deadlines = deadlines
         self.turns = turns
         self.queue_bytes_max = queue_bytes_max
         self.on_change = on_change
@@ -197,7 +225,9 @@ class RateLimits:
             return
         if target not in self.in_force:
             on_end = partial(self.lift, target)
-            self.in_force[target] = RateLimit(self.turns, self.queue_bytes_max, on_end)
+            self.in_force[target] = RateLimit(
+                self.turns, self.deadlines, self.queue_bytes_max, on_end
+            )
         self.in_force[target].renew(rate, seconds)
         self.on_change()
         fields = {**target.texts(), "rate": rate, "seconds": seconds}

@@ -29,7 +29,6 @@ from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
 from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
-from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
 from kvnode.server.gateway.requests.paths import RequestPaths
 from kvnode.server.gateway.turns import Hook, TurnScheduler
 
@@ -61,6 +60,7 @@ class NativePort:
         self.loop = turns.loop
         self.pump = pump
         self.proposer = paths.proposer
+        self.proposals = paths.proposals
         self.serving = False
         self.curve = curve
         self.socket = self._bind(listeners)
@@ -124,7 +124,7 @@ class NativePort:
 
     @property
     def overloaded(self) -> bool:
-        return self.proposer.overloaded or self.proposer.own_open_count > OWN_OPEN_MAX
+        return self.proposals.is_full()
 
     def on_socket(self, pumped: bool = False) -> None:
         """Read until the socket is empty or too much is pending. `pumped`: a turn has just ended.

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared.counters import APPLIED
 from kvnode.api.node import ChangeDone, Done
 from kvnode.base.codes import Code
-from kvnode.net.frames import ChangeMember, Defrag, Defragged, Frame, MemberChanged
+from kvnode.net.frames import DEADLINE, ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.net.members import Member, MemberOp
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.links import ReconnectingLink
@@ -29,6 +30,7 @@ class AdminRequests:
     applier: ReconnectingLink
     cluster: ClusterView
     turns: TurnScheduler
+    deadlines: Deadlines
     changes: PendingCallbacks = field(default_factory=PendingCallbacks)
     defrags: PendingCallbacks = field(default_factory=PendingCallbacks)
 
@@ -37,8 +39,11 @@ class AdminRequests:
     ) -> None:
         token = self.changes.add(done)
         request = ChangeMember.of(token, op, member, row, author)
-        if self.consensus.send(Frame.CHANGE_MEMBER, request.encode()):
-            self.turns.loop.call_later(self.cluster.timeout, self._time_out_change, token)
+        now = self.turns.loop.time()
+        # Unlike a write, a change of members also times out on a single member.
+        deadline = min(self.deadlines.current(), now + self.cluster.timeout)
+        if self.consensus.send(Frame.CHANGE_MEMBER, DEADLINE.pack(deadline), request.encode()):
+            self.turns.loop.call_later(deadline - now, self._time_out_change, token)
         else:
             self.changes.finish(token, Code.UNAVAILABLE, b"")
 

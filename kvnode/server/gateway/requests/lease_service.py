@@ -4,7 +4,8 @@
 kind.
 
 Invariants:
-  1. Pending requests are sent again when consensus restarts or the leader changes.
+  1. A request is sent again when consensus restarts, the leader changes, or the response is
+     overdue. That ends at its deadline, or when its callers have left.
   2. From its first keep-alive on, the gateway writes a heartbeat every QUIET_SECONDS. The
      lessor pauses its clock while the heartbeat is missing (state/lessor.py).
   3. Without lease requests, a turn only checks a flag.
@@ -12,13 +13,16 @@ Invariants:
 
 from __future__ import annotations
 
+from math import inf
+
 from kvnode._core.admission.admission import Admission
+from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.gateway.lease_calls import METHODS, LeaseCalls
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, TERM, SharedCounters
 from kvnode.base.codes import Code, Kind
 from kvnode.base.system.clock import monotonic_us
-from kvnode.net.frames import Frame
+from kvnode.net.frames import DEADLINE, Frame
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
@@ -30,6 +34,7 @@ FRAME_OF = {
     Kind.LEASE_LEASES: Frame.LEASE_IDS,
 }
 LEASE_RESPONSES = frozenset({Frame.KEPT, Frame.LEASE_TIMES_OK, Frame.LEASE_IDS_OK})
+OVERDUE_SECONDS = 0.5
 
 
 class LeaseService:
@@ -44,18 +49,18 @@ class LeaseService:
         consensus: ReconnectingLink,
         cluster: ClusterView,
         admission: Admission,
+        deadlines: Deadlines,
     ) -> None:
         self.turns = turns
         self.view = view
         self.counters = counters
         self.consensus = consensus
         self.cluster = cluster
+        self.deadlines = deadlines
         self.calls = LeaseCalls(
             http2, turns.soon, admission, cluster=cluster.id, member=cluster.member
         )
         self.sends_heartbeats = False
-        self.ticks: list[tuple[float, int]] = []
-        """The time of each recent tick, and the token that the next request got."""
         for path, number, streams in METHODS:
             http2.route(path, self.calls, number, client_streams=streams, server_streams=streams)
 
@@ -68,34 +73,27 @@ class LeaseService:
             slot = GATEWAY_LIVENESS + view.number
             self.turns.every(QUIET_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
         reader = view.snapshot()
-        for kind, payload in calls.take_requests(reader, self.counters.get(TERM)):
-            self.consensus.send(FRAME_OF[Kind(kind)], payload)
+        deadline = self.deadlines.current()
+        for kind, payload in calls.take_requests(reader, self.counters.get(TERM), deadline):
+            self.consensus.send(FRAME_OF[Kind(kind)], DEADLINE.pack(deadline), payload)
         if calls.wants_turn:
             calls.serve_replies(view.snapshot(newest=True))
 
-    def send_again(self) -> None:
-        for kind, payload in self.calls.requests_to_resend():
-            self.consensus.send(FRAME_OF[Kind(kind)], payload)
+    def send_again(self, deadline_max: float = inf) -> None:
+        """Fail the requests that are over, and resend the others, up to a deadline."""
+        if not self.calls.open_count:
+            return
+        self.calls.give_up(self.turns.loop.time(), Code.TIMEOUT)
+        for kind, payload, deadline in self.calls.requests_to_resend():
+            if deadline <= deadline_max:
+                self.consensus.send(FRAME_OF[Kind(kind)], DEADLINE.pack(deadline), payload)
+        self.turns.soon()
 
     def tick(self) -> None:
-        """Fail the requests that are older than etcd's request timeout. Called once a second."""
-        if not self.cluster.has_peers:
-            return
-        if not self.calls.open_count:
-            self.ticks.clear()
-            return
-        now = self.turns.loop.time()
-        self.ticks.append((now, self.calls.next_token))
-        overdue = [
-            token for ticked_at, token in self.ticks if now - ticked_at > self.cluster.timeout
-        ]
-        if overdue:
-            del self.ticks[: len(overdue)]
-            self.calls.give_up(overdue[-1], Code.TIMEOUT)  # all requests with a lower token
-            self.turns.soon()
+        """Resend the requests that are older than OVERDUE_SECONDS. Called once a second."""
+        if self.cluster.has_peers:
+            self.send_again(deadline_max=self.deadlines.current() - OVERDUE_SECONDS)
 
     def check(self) -> None:
         """Assert the invariants. For tests."""
         self.calls.check()
-        tokens = [token for _, token in self.ticks] + [self.calls.next_token]
-        assert tokens == sorted(tokens), "lease requests would time out in the wrong order"

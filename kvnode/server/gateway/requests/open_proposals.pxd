@@ -3,10 +3,10 @@
 from kvnode.server.gateway.turns cimport TurnScheduler
 
 cdef dict armed
-cdef object _PROPOSE
+cdef object _PROPOSE, _encode_deadline
 
 cdef class OpenProposal:  # in the order of the dataclass
-    cdef public object batch, created_at, sent_at, times_overdue
+    cdef public object batch, deadline, sent_at, times_overdue
     cdef public bint clients_wait, repeated
 
 cdef class OpenProposals:  # in the order of the dataclass
@@ -19,3 +19,4 @@ cdef class OpenProposals:  # in the order of the dataclass
     cpdef send_queued(self)
     cpdef on_results(self, results)
     cpdef forget_finished(self)
+    cdef _send(self, number)

@@ -1,4 +1,4 @@
-"""Sends a gateway's proposals to consensus and keeps them until their results arrive.
+"""Sends a gateway's proposals to consensus and keeps them until they have results or time out.
 
 A proposal or its result can be lost, so it is sent again when:
   - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
@@ -11,13 +11,15 @@ A late result proves no loss, because the link may be slow. So the gateway first
 proposal. Proposals and results stay in order. Once the empty proposal has its result,
 the earlier proposals without one are lost.
 
-In a cluster, gRPC clients get an error after etcd's request timeout, but the proposal stays open
-until its outcome is known. Caller: server/gateway/gateway.
+A proposal that can't be sent any more ends with TIMEOUT, which means that its outcome is unknown.
+A copy that is already on its way is left alone. gRPC clients get TIMEOUT at the deadline, as from
+etcd. Native clients go on waiting while there is a leader. They would otherwise resend a large
+write that is still crossing a slow link.
 
 Invariants:
-  1. A proposal is kept until all its groups have results, and is resent byte for byte. The
-     sessions' windows make resending safe.
-  2. Only gRPC clients time out. A native client has a session, so it can wait for the outcome.
+  1. A proposal is resent byte for byte. The sessions' windows make that safe.
+  2. A proposal is sent only until its deadline, and resent only while one of its callers waits.
+     Otherwise a write that has failed could undo newer ones (docs/design/deadlines.md).
   3. The gateway's session window is never exceeded: above OWN_OPEN_MAX, requests are queued.
 """
 
@@ -25,6 +27,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import dataclass, field
+from math import inf
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriter
@@ -33,7 +36,7 @@ from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import SESSION_WINDOW
-from kvnode.net.frames import Frame, ProposalRefusal
+from kvnode.net.frames import DEADLINE, Frame, ProposalRefusal
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.turns import TurnScheduler
@@ -47,12 +50,13 @@ OVERDUE = Backoff(2.0, 8.0)
 STUCK_SECONDS = 1.0
 MOVING_SECONDS = 10.0  # with no result for this long, clients had better try another member
 _PROPOSE = Frame.PROPOSE
+_encode_deadline = DEADLINE.pack
 
 
 @dataclass(eq=False, repr=False)
 class OpenProposal:
     batch: bytes
-    created_at: float
+    deadline: float
     sent_at: float
     times_overdue: int = 0
     clients_wait: bool = True
@@ -83,20 +87,44 @@ class OpenProposals:
         """Send the queued writes to consensus."""
         if self.proposer.own_open_count > OWN_OPEN_MAX:
             return
-        for number, batch in self.proposer.take_proposals():
+        for number, batch, deadline in self.proposer.take_proposals():
             now = self.turns.loop.time()
             if not self.open:
                 self.progress_at = now
-            self.open[number] = OpenProposal(batch, created_at=now, sent_at=now)
+            deadline = self.proposer.deadlines.after_wait(deadline)  # for the session's window
+            self.open[number] = OpenProposal(batch, deadline, sent_at=now)
             if not (armed and hit("proposal")):
-                self.consensus.send(_PROPOSE, batch)
+                self._send(number)
             if armed:
                 hit("proposed")
+
+    def _send(self, number: int) -> None:
+        """Send an open proposal, or end it if invariant 2 forbids that."""
+        proposal = self.open[number]
+        is_abandoned = proposal.repeated and not self.proposer.is_wanted(proposal.batch)
+        if is_abandoned or self.turns.loop.time() > proposal.deadline:
+            self._end(number, Code.TIMEOUT)
+        else:
+            self.consensus.send(_PROPOSE, _encode_deadline(proposal.deadline), proposal.batch)
+
+    def _end(self, number: int, code: int) -> None:
+        """Answer a proposal's callers with `code`, and free it. Later results are dropped."""
+        self.maybe_lost.discard(number)
+        self.proposer.refuse(self.open.pop(number).batch, code)
+        self.turns.soon()
 
     def on_results(self, results: bytes) -> None:
         """Handle a RESULTS frame from the applier."""
         self.progress_at = self.turns.loop.time()
+        self.proposer.deadlines.on_result(self.progress_at)
         self.proposer.on_results(results, self.last_resent)
+        if self.stuck:
+            self.stuck = False
+            log.info("writes are acknowledged again")
+
+    def is_full(self) -> bool:
+        """Return whether so many requests are open that clients are not read."""
+        return self.proposer.overloaded or self.proposer.own_open_count > OWN_OPEN_MAX
 
     def is_moving(self) -> bool:
         """Return whether a result has arrived lately, or the wait for one has just begun."""
@@ -112,7 +140,7 @@ class OpenProposals:
 
     def send_again(self) -> None:
         """Resend all open proposals in order. Executed ones get their results from the windows."""
-        for number in self.open:
+        for number in list(self.open):
             self._resend(number)
 
     def on_leader(self, is_new: bool) -> None:
@@ -120,6 +148,10 @@ class OpenProposals:
         if is_new:
             self.send_again()
         elif self.open:
+            if self.empty_number is not None:
+                # Only a new one follows the proposals that consensus dropped without a leader.
+                self._end(self.empty_number, Code.TIMEOUT)
+                self.empty_number = None
             self._send_empty()
 
     def _resend(self, number: int) -> None:
@@ -128,12 +160,12 @@ class OpenProposals:
             proposal.repeated = True
             proposal.sent_at = self.turns.loop.time()
             self.last_resent = max(self.last_resent, number)
-            self.consensus.send(_PROPOSE, proposal.batch)
+            self._send(number)
 
     def on_refused(self, payload: bytes) -> None:
-        """Handle a REFUSED frame: consensus did not accept a proposal because the disk is full.
+        """Handle a REFUSED frame: the disk is full, or consensus has read the proposal too late.
 
-        A repeated proposal may already have been executed, so it is resent until it is accepted.
+        A repeated proposal may already have been executed, so it is resent until its deadline.
         Otherwise its clients get the error.
         """
         refusal = ProposalRefusal.decode(payload)
@@ -145,7 +177,7 @@ class OpenProposals:
             self.turns.loop.call_later(DISK_FULL_RETRY_SECONDS, self._resend, number)
             return
         metrics.PROPOSALS_FAILED.add()
-        self.proposer.refuse(batch, refusal.code)
+        self._end(number, refusal.code)
         self.forget_finished()
 
     def give_up(self, code: Code) -> None:
@@ -160,26 +192,46 @@ class OpenProposals:
             self.turns.soon()
 
     def tick(self, serving: bool) -> None:
-        """Look for lost proposals, and log when writes are stuck. Called once a second.
+        """Look for expired and lost proposals, and log when writes are stuck. Called once a second.
 
         Nothing is logged before `serving`, since the other processes may still be opening files.
         """
         now = self.turns.loop.time()
-        if self.cluster.has_peers:
-            for proposal in self.open.values():
-                if now - proposal.created_at > self.cluster.timeout:
-                    self._give_up(proposal, Code.TIMEOUT)
-            if self.cluster.leads_elsewhere():
-                self._maybe_send_empty(now)
-        stuck = serving and bool(self.open) and now - self.progress_at > STUCK_SECONDS
-        if stuck and not self.stuck:
+        self._expire(now)
+        if self.cluster.leads_elsewhere():
+            self._maybe_send_empty(now)
+        if serving and self.open and now - self.progress_at > STUCK_SECONDS and not self.stuck:
+            self.stuck = True
             log.error(
                 f"nothing was acknowledged for {STUCK_SECONDS:g} s though writes are "
                 f"waiting: {self._why_stuck()}"
             )
-        elif self.stuck and not stuck:
-            log.info("writes are acknowledged again")
-        self.stuck = stuck
+
+    def _expire(self, now: float) -> None:
+        """Time out the gRPC callers of expired proposals, and end those that are hopeless."""
+        for number, proposal in list(self.open.items()):
+            if now > proposal.deadline:
+                self._give_up(proposal, Code.TIMEOUT)
+                if self._is_hopeless(proposal):
+                    if self.is_full():
+                        # No client was read. Without this, each batch of failed writes in the
+                        # sockets would fill the memory for another timeout.
+                        self.proposer.deadlines.expect_backlog(since=now - self.cluster.timeout)
+                    self._end(number, Code.TIMEOUT)
+        self.forget_finished()
+
+    def _is_hopeless(self, proposal: OpenProposal) -> bool:
+        """Return whether there is no point in waiting for the results of an expired proposal.
+
+        While the cluster is only slow, even a proposal without callers stays open. A copy of it
+        is still in some queue, and only the limit on open proposals keeps that queue short.
+        """
+        cluster = self.cluster
+        if not cluster.reported_leader:
+            return True
+        is_forwarded = cluster.leads_elsewhere() and cluster.leader() != 0
+        is_cut_off = is_forwarded and not self.proposer.deadlines.has_recent_result()
+        return is_cut_off and not self.proposer.is_wanted(proposal.batch)
 
     def _maybe_send_empty(self, now: float) -> None:
         """Send an empty proposal if a result is overdue."""
@@ -203,9 +255,9 @@ class OpenProposals:
             self.maybe_lost = set(self.open)
             self.empty_number, batch = self.proposer.take_empty()
             self.open[self.empty_number] = OpenProposal(
-                batch, created_at=now, sent_at=now, clients_wait=False
+                batch, deadline=inf, sent_at=now, clients_wait=False
             )
-            self.consensus.send(_PROPOSE, batch)
+            self._send(self.empty_number)
 
     def _why_stuck(self) -> str:
         if not self.cluster.reported_leader:

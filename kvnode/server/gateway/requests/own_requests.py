@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import OwnResponses
-from kvnode.api.node import Done
+from kvnode.api.node import Caller, Done
 from kvnode.base.codes import USER_NODE, Code
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.turns import TurnScheduler
@@ -45,15 +45,27 @@ class OwnRequests:
 
     def __init__(self, proposer: Proposer, responses: OwnResponses, turns: TurnScheduler) -> None:
         self.proposer = proposer
+        self.deadlines = proposer.deadlines
         self.responses = responses
         self.turns = turns
         self.pending = PendingCallbacks()
 
     def propose(
-        self, kind: int, body: bytes, done: Done, user: int = USER_NODE, author: bytes = b""
+        self,
+        kind: int,
+        body: bytes,
+        done: Done,
+        user: int = USER_NODE,
+        author: bytes = b"",
+        caller: Caller | None = None,
     ) -> int:
-        """Execute a request through the log, and return its token in `pending`."""
+        """Execute a request through the log, and return its token in `pending`.
+
+        It may end with TIMEOUT. If it has a `caller`, it is repeated only while that waits.
+        """
         token = self.pending.add(done)
+        if caller is not None:
+            self.responses.set_caller(token, caller)
         self.proposer.propose(token, kind, body, user, author)
         self.turns.soon()
         return token
@@ -65,7 +77,7 @@ class OwnRequests:
 
     def wait_read_index(self, done: Callable[[int], None]) -> None:
         """Call done(code) once this member has applied every write acknowledged so far."""
-        self.read(_ANY_KEY, lambda code, _: done(code))
+        self.read(_ANY_KEY, self.deadlines.keeping(lambda code, _: done(code)))
 
     def time_out(self, token: int) -> None:
         """Fail a request, unless it has ended. It may still be executed."""

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
+from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.gateway.grpc_kv import GrpcResponseWriter
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
@@ -39,6 +40,7 @@ class RequestPaths:
     # Every request passes these.
     admission: Admission
     availability: Availability
+    deadlines: Deadlines
     accounts: MemoryAccounts
     writers: ResponseWriters
     # These are sources of requests. The native port is a third.
@@ -96,6 +98,7 @@ def create_paths(
     config = context.config
     counters = cluster.counters
     admission = Admission()
+    deadlines = Deadlines(turns.loop.time, cluster.request_timeout())
     accounts = create_accounts(config)
     http2 = create_http2(config, accounts, admission)
 
@@ -120,6 +123,7 @@ def create_paths(
         compactions,
         read_queue,
         admission,
+        deadlines,
         member=context.member,
         incarnation=incarnation,
         max_request_bytes=config.max_request_bytes,
@@ -131,6 +135,7 @@ def create_paths(
     return RequestPaths(
         admission=admission,
         availability=Availability(counters, cluster, proposer, http2),
+        deadlines=deadlines,
         accounts=accounts,
         writers=writers,
         http2=http2,
@@ -142,7 +147,7 @@ def create_paths(
         ),
         reads=LinearizableReads(read_queue, view, counters, consensus, cluster, turns),
         compactions=compactions,
-        leases=LeaseService(http2, turns, view, counters, consensus, cluster, admission),
+        leases=LeaseService(http2, turns, view, counters, consensus, cluster, admission, deadlines),
         hashes=HashQueue(view, turns),
-        admin=AdminRequests(consensus, applier, cluster, turns),
+        admin=AdminRequests(consensus, applier, cluster, turns, deadlines),
     )

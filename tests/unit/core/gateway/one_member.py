@@ -7,10 +7,12 @@
 from __future__ import annotations
 
 import struct
+from math import inf
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.compaction_waiters import CompactionWaiters
+from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.gateway.grpc_kv import METHODS, GrpcResponseWriter, KvMethods
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
@@ -85,6 +87,7 @@ class OneMember:
             self.freed,
             self.reads,
             self.admission,
+            Deadlines(self.time, timeout=inf),
             member=MEMBER,
             incarnation=INCARNATION,
             max_request_bytes=max_request_bytes,
@@ -107,13 +110,16 @@ class OneMember:
         assert [code for _, code, _ in self.own.take_responses()] == [Code.OK]
         self.front.set_session(SESSION)
 
+    def time(self) -> float:
+        return 0.0
+
     def wake(self) -> None:
         """Requests another turn."""
         self.asked += 1
 
     def write(self) -> None:
         """Applies the queued proposals."""
-        for _, batch in self.front.take_proposals():
+        for _, batch, _ in self.front.take_proposals():
             self.front.check()
             self.proposals += 1
             self.index += 1

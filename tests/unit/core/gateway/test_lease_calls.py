@@ -31,7 +31,7 @@ def test_random_events_keep_the_invariants() -> None:
     leases = LeaseCalls(calls, lambda: None, cluster=1, member=2, open_max=20)
     streams: list[int] = []
     sent: list[bytes] = []
-    for _ in range(2000):
+    for now in range(2000):
         if len(streams) < 3:
             streams.append(calls.open(leases, KEEP_ALIVE))
         source.shuffle(streams)
@@ -41,9 +41,9 @@ def test_random_events_keep_the_invariants() -> None:
             case 1:
                 calls.reset(streams.pop())
             case 2:
-                leases.give_up(leases.next_token - 1, Code.TIMEOUT)
+                leases.give_up(now, Code.TIMEOUT)
             case 3:
-                sent += [payload for _, payload in leases.take_requests(None, term=1)]
+                sent += [payload for _, payload in leases.take_requests(None, 1, now + 10)]
             case 4 | 5 if sent:
                 payload = sent.pop(0)
                 leases.on_response(payload[:8] + bytes(8) + payload[8:])  # the id is the TTL

@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Thread
@@ -37,6 +38,7 @@ from kvnode.base.system.clock import monotonic_us
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.node_config import Config
 from kvnode.net.frames import (
+    DEADLINE,
     Applied,
     Frame,
     LeaseAnswer,
@@ -153,7 +155,7 @@ class Member:
             connected.set()
 
     def propose(self, tag: int, size: int = 10) -> None:
-        self.applier.send(self.to_consensus, Frame.PROPOSE, tagged(tag, size))
+        self.applier.send(self.to_consensus, Frame.PROPOSE, DEADLINE.pack(inf), tagged(tag, size))
 
     def receive(self) -> None:
         """Processes the frames that consensus has sent to the applier."""
@@ -352,7 +354,7 @@ def test_a_keep_alive_waits_for_a_grant_that_only_a_follower_has_applied(members
     follower.propose(2)  # stands for the grant
     members.until(lambda: follower.tags == [1, 2])
     lease, ttl, granted = 7, 60, 1
-    send(Frame.KEEP_ALIVE, LeaseQuery(1, struct.pack("<q", lease)).encode())
+    send(Frame.KEEP_ALIVE, DEADLINE.pack(inf) + LeaseQuery(1, struct.pack("<q", lease)).encode())
     for number in (1, 2):  # the second read index's quorum round follows that of the keep-alive
         send(Frame.READ_INDEX, ReadIndex(number).encode())
         members.until(lambda: leader.responses.pop(Frame.READ_INDEX_OK, None) is not None)

@@ -16,7 +16,7 @@ from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, Entry, Message
-from kvnode.server.consensus.membership import DROP_SECONDS, Membership
+from kvnode.server.consensus.membership import Membership
 from kvnode.server.process import EXIT_FATAL
 from kvnode.state.members import MemberTable
 from tests.unit.raft.cluster import Cluster
@@ -144,7 +144,7 @@ def test_a_single_member_that_cannot_listen_stays_single() -> None:
 def test_a_request_that_has_timed_out_is_not_executed_later() -> None:
     leader = Leader()
     leader.membership.enqueue(change(MemberOp.REMOVE, THREE), Mock())
-    leader.loop.now += Config().request_seconds + DROP_SECONDS + 1
+    leader.loop.now += Config().request_seconds + 1
     leader.membership.end_turn()
     assert not leader.membership.requests and leader.node.ready() is None
 
@@ -197,7 +197,7 @@ def test_a_follower_refuses_a_transfer_and_keeps_a_change_that_it_cannot_send() 
     leader.depose()
     leader.links.send = Mock(return_value=False)
     for op in (MemberOp.MOVE_LEADER, MemberOp.REMOVE):
-        leader.membership.enqueue(change(op, THREE), respond)
+        leader.membership.enqueue(change(op, THREE), respond, deadline=7)
     leader.membership.end_turn()
     respond.assert_called_once_with(MemberChanged(1, Code.NOT_LEADER).encode())
     assert [request.op for request in leader.membership.requests] == [MemberOp.REMOVE]

@@ -6,6 +6,7 @@ import asyncio
 import subprocess
 import sys
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -122,7 +123,7 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     status = Call(gateway, STATUS_PATH, b"")
     refused = Call(gateway, "/etcdserverpb.KV/Put", put)
     codes: list[int] = []
-    gateway.ports.member.propose(Kind.ALARM, b"", lambda code, _: codes.append(code), 0)
+    gateway.ports.member.propose(Kind.ALARM, b"", Mock(), lambda code, _: codes.append(code), 0)
     gateway.pump()
     assert status.ended == (0, "") and refused.ended == (Grpc.UNAVAILABLE, REFUSAL)
     assert codes == [Code.QUARANTINED]

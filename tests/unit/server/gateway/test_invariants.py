@@ -19,7 +19,6 @@ __all__ = ["gateway", "store"]  # fixtures
         ("paths.proposals", {"maybe_lost": {7}}, "never be resent"),
         ("paths.proposals", {"empty_number": 7}, "empty proposal was forgotten"),
         ("paths.reads", {"index": 7, "requested": True}, "older read index"),
-        ("paths.leases", {"ticks": [(0.0, 1 << 64)]}, "wrong order"),
         ("paths.hashes", {"wants_turn": True}, "queue of hashes"),
         ("ports.native.admin", {"wants_turn": True}, "disagrees with the requests"),
         ("ports.member.users.passwords.logins", {"waiting": {"": None}}, "has no place"),

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import itertools
+from math import inf
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from kvnode._core.gateway.deadlines import Deadlines
 from kvnode.server.gateway.requests.open_proposals import OVERDUE, OpenProposals
 from kvnode.server.gateway.turns import TurnScheduler
 
@@ -23,10 +25,15 @@ class Follower:
         self.numbers = itertools.count(1)
         self.proposer: Any = SimpleNamespace(
             own_open_count=0,
+            deadlines=Deadlines(lambda: self.now, timeout=inf),
+            is_wanted=lambda _: True,
+            take_finished=list,
             give_up=lambda *_: None,
             take_empty=lambda: (next(self.numbers), b"empty"),
         )
-        consensus: Any = SimpleNamespace(send=lambda _, batch: self.sent.append((self.now, batch)))
+        consensus: Any = SimpleNamespace(
+            send=lambda _, deadline, batch: self.sent.append((self.now, batch))
+        )
         cluster: Any = SimpleNamespace(
             has_peers=True,
             timeout=7.0,
@@ -41,7 +48,7 @@ class Follower:
 
     def propose(self, batch: bytes) -> int:
         number = next(self.numbers)
-        self.proposer.take_proposals = lambda: [(number, batch)]
+        self.proposer.take_proposals = lambda: [(number, batch, inf)]
         self.proposals.send_queued()
         return number
 

@@ -211,12 +211,14 @@ def test_bad_keys(tmp_path: Path) -> None:
 class Log:
     """A fake log that records proposals."""
 
+    code = Code.OK
+
     def __init__(self) -> None:
         self.changes: list[kvnodepb.TokenChanges] = []
 
     def propose(self, kind: int, body: bytes, done: Any) -> None:
         self.changes.append(kvnodepb.TokenChanges.FromString(body))
-        done(Code.OK, b"")
+        done(self.code, b"")
 
 
 def test_token_use_is_reported_at_once_and_then_once_per_half_ttl() -> None:
@@ -230,6 +232,16 @@ def test_token_use_is_reported_at_once_and_then_once_per_half_ttl() -> None:
     used = [[one.sha256 for one in change.used] for change in log.changes]
     assert used == [[digest(b"busy"), digest(b"once")], *[[digest(b"busy")]] * 5]
     assert list(logins) == [b"busy"], "the idle token must be evicted from the cache"
+
+
+def test_a_report_that_has_timed_out_is_repeated_at_the_next_tick() -> None:
+    log = Log()
+    made = SimpleTokens(Admission(), FakeUsers(), None, log, 100.0, True)  # type: ignore[arg-type]
+    logins = {b"token": Login(1)}
+    for now, code in enumerate([Code.TIMEOUT, Code.OK, Code.OK]):
+        log.code = code
+        made.report_used(now, logins)
+    assert len(log.changes) == 2
 
 
 def test_a_storm_of_logins_shares_tokens(monkeypatch: pytest.MonkeyPatch) -> None:

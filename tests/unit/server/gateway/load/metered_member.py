@@ -82,13 +82,15 @@ class MeteredMember(OneMember):
     def __init__(
         self, queue_bytes: int = RATE_LIMIT_QUEUE_BYTES, accounts: MemoryAccounts | None = None
     ) -> None:
-        super().__init__(accounts=accounts)
         self.loop: Any = ManualLoop()
+        super().__init__(accounts=accounts)
         self.turns = TurnScheduler(self.loop, self.run)
         self.watches = WatchCalls(WatchHub(self.http2))
         self.http2.route(Kind.WATCH.request.rpc.encode(), self.watches, 0, True, True)
         self.http2.attach(on_work=self.wake, on_unblocked=self.wake, on_parked=lambda *_: None)
-        self.limits = RateLimits(self.turns, queue_bytes, self.sinks.accounts.load.unbind_all)
+        self.limits = RateLimits(
+            self.turns, self.front.deadlines, queue_bytes, self.sinks.accounts.load.unbind_all
+        )
         self.tables = LoadTables(
             self.sinks.accounts,
             self.limits,
@@ -96,6 +98,9 @@ class MeteredMember(OneMember):
             count_watches=self.watches.census,
             clock=self.loop.time,
         )
+
+    def time(self) -> float:
+        return self.loop.now
 
     def read(self) -> bool:
         has_events = self.watches.turn(self.reader, 1)

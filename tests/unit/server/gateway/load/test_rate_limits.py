@@ -47,6 +47,16 @@ def test_requests_wait_in_order_and_are_refused_beyond_the_queue() -> None:
     assert revisions == [2, 3, 4, 5]
 
 
+def test_a_write_is_refused_at_its_deadline_and_a_read_goes_on_waiting() -> None:
+    member = limited()
+    member.front.deadlines.set_timeout(2.5)
+    puts = [member.ask(Kind.PUT, PUT) for _ in range(5)]
+    read = member.ask(Kind.RANGE, GET)
+    member.wait(10)
+    assert statuses([*puts, read]) == [0, 0, 0, Grpc.UNAVAILABLE, Grpc.UNAVAILABLE, 0]
+    assert "nothing was executed" in puts[-1].text and member.machine.revision == 4
+
+
 def test_a_user_is_limited_at_all_addresses_and_the_lower_rate_applies() -> None:
     member = MeteredMember()
     member.limits.set(ADDRESS, rate=1000, seconds=60)

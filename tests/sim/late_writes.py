@@ -1,0 +1,71 @@
+"""Checks that a write which has failed can't undo newer ones (docs/design/deadlines.md).
+
+Such a history is linearizable, because a failed write may take effect at any later time. So
+`checks` accepts it. These checks keep their own times, and ignore the product's deadlines:
+
+ - No member forwards a write later than the request timeout after its gateway has last read it.
+ - In the log, an abandoned write precedes every write that began long enough after its failure.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kvnode.raft.types import Message
+from tests.ext.codec_probe import parse_batch
+from tests.sim.gateway import TIMEOUT_SECONDS
+from tests.sim.world import SECOND
+
+if TYPE_CHECKING:
+    from tests.sim.clients import Operation
+    from tests.sim.member import Member
+    from tests.sim.simulation import Simulation
+
+QUEUE_SECONDS = 0.5  # the timeout starts again if a write leaves a queue while results arrive
+UNNOTICED_SECONDS = 2  # a gateway that was frozen no longer than this takes its input for new
+
+
+class LateWrites:
+    """The times of one run."""
+
+    def __init__(self, sim: Simulation) -> None:
+        self.sim = sim
+        self.read_at: dict[tuple[int, int, int], int] = {}
+        """On the member's own clock, by gateway, session and sequence."""
+
+    def on_read(self, member: Member, operation: Operation) -> None:
+        attempt = member.gateway.incarnation, operation.session, operation.sequence
+        self.read_at[attempt] = member.own_clock()
+        if not member.gateway.cluster.has_peers:
+            operation.has_deadline = False
+        if not operation.has_deadline:
+            del self.read_at[attempt]
+
+    def on_forwarded(self, member: Member, message: Message) -> None:
+        for entry in message.entries:
+            for group in parse_batch(entry.data):
+                attempt = group["incarnation"], group["session"], group["sequence"]
+                if attempt not in self.read_at:
+                    continue
+                age = (member.own_clock() - self.read_at[attempt]) / SECOND
+                if age > TIMEOUT_SECONDS + QUEUE_SECONDS:
+                    raise self.sim.violated(
+                        f"{member.id} forwards a write {age:.1f} s after it has read it"
+                    )
+
+    def check_order(self, history: list[Operation]) -> None:
+        """Call it after the replay, which gives each executed write its index in the log."""
+        sim = self.sim
+        in_member_us = (UNNOTICED_SECONDS + TIMEOUT_SECONDS) * SECOND / sim.slowest_rate
+        executed = [operation for operation in history if operation.sequence and operation.index]
+        for failed in executed:
+            if not (failed.is_abandoned and failed.has_deadline):
+                continue
+            safe_from = failed.last_arrival + in_member_us + sim.network.longest_delay_us
+            for newer in executed:
+                if newer.start > safe_from and newer.index < failed.index:
+                    later = (newer.start - failed.last_arrival) / SECOND
+                    raise sim.violated(
+                        f"a failed write of client {failed.client} ran after one that began "
+                        f"{later:.1f} s later"
+                    )

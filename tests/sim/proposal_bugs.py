@@ -1,0 +1,41 @@
+"""Deliberate bugs on a write's way from its gateway to the leader. `bugs` lists and runs them."""
+
+from __future__ import annotations
+
+import math
+from types import SimpleNamespace
+
+from pytest import MonkeyPatch as Patch
+
+from kvnode._core.gateway import deadlines
+from kvnode.net.frames import DEADLINE
+from kvnode.server.gateway.cluster_view import ClusterView
+from kvnode.server.gateway.requests.open_proposals import OpenProposals
+
+
+def resent_write_reported_as_failed(patch: Patch) -> None:
+    """A refused proposal fails its clients, although an earlier copy may have been executed."""
+    original = OpenProposals.on_refused
+
+    def on_refused(proposals: OpenProposals, payload: bytes) -> None:
+        for proposal in proposals.open.values():
+            proposal.repeated = False
+        original(proposals, payload)
+
+    patch.setattr(OpenProposals, "on_refused", on_refused)
+
+
+def gateway_ignores_the_deadline(patch: Patch) -> None:
+    """A gateway keeps and resends a proposal for as long as it has no result, as in release 0.2."""
+    patch.setattr(ClusterView, "request_timeout", lambda _: math.inf)
+
+
+def consensus_ignores_the_deadline(patch: Patch) -> None:
+    """Consensus passes on whatever it finds in its socket."""
+    never = SimpleNamespace(size=DEADLINE.size, unpack_from=lambda _: (math.inf,))
+    patch.setattr("kvnode.server.consensus.consensus.DEADLINE", never)
+
+
+def frozen_gateway_takes_old_writes_for_new(patch: Patch) -> None:
+    """A gateway does not notice that it has stood still."""
+    patch.setattr(deadlines, "STANDSTILL_SECONDS", math.inf)

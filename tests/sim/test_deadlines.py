@@ -1,0 +1,226 @@
+"""Each kind of request that changes something ends at its deadline, wherever it waits.
+
+docs/design/deadlines.md has the rules. The members are simulated, so the times are exact.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from google.protobuf.message import Message
+
+from kvnode._core.gateway.grpc_kv import METHODS, KvMethods
+from kvnode.base.codes import Code, Grpc, Kind
+from kvnode.base.limits import OPEN_SCANS_MAX
+from kvnode.net.members import Member as MemberRow
+from kvnode.net.members import MemberOp
+from kvnode.proto import rpc_pb2 as pb
+from tests.sim.calm import Calm, calm
+from tests.sim.member import Member
+from tests.sim.world import MS, SECOND
+from tests.support.in_memory.gateway import Call
+
+TIMEOUT = 7
+LEASE = 5
+PUT = pb.PutRequest(key=b"k", value=b"v")
+SCAN = pb.TxnRequest(
+    success=[{"request_put": PUT}, {"request_delete_range": {"key": b"a", "range_end": b"b"}}]
+)
+KEEP_ALIVE = pb.LeaseKeepAliveRequest(ID=LEASE)
+TIMED_OUT = Code.TIMEOUT.status
+
+
+@pytest.fixture
+def sim(monkeypatch: pytest.MonkeyPatch) -> Iterator[Calm]:
+    """Three members with the default timers, which serve gRPC calls."""
+    monkeypatch.setattr("tests.sim.gateway.TIMEOUT_SECONDS", TIMEOUT)
+    with calm() as made:
+        made.network.long_delays = 0
+        for member in made.members.values():
+            paths, wake = member.gateway.paths, member.gateway.turns.soon
+            methods = KvMethods(paths.grpc_writer, paths.proposer, wake, held_bytes_max=1 << 30)
+            for path, kind, streams in METHODS:
+                paths.http2.route(path, methods, kind, False, streams)
+        made.wait(1)
+        yield made
+
+
+def call(member: Member, kind: Kind, request: Message) -> Call:
+    return Call(member.gateway.real, kind.request.rpc, request.SerializeToString())
+
+
+def send_native(member: Member, kind: Kind, request: Message) -> list[int]:
+    """Sends a write whose client seems to wait for ever. The list gets the response's code."""
+    codes: list[int] = []
+    gateway, body = member.gateway, request.SerializeToString()
+    gateway.clients.send(
+        gateway.paths.proposer, kind, body, 0, 0, 0, lambda code, *_: codes.append(code)
+    )
+    gateway.turns.soon()
+    return codes
+
+
+def cut_off(sim: Calm, member: Member) -> None:
+    sim.network.isolate(member.id, list(sim.members), inward=True, outward=True)
+
+
+def lose_leader(sim: Calm, member: Member) -> None:
+    cut_off(sim, member)
+    sim.until(lambda: not member.gateway.cluster.reported_leader, 5)
+
+
+def freeze(sim: Calm, member: Member) -> None:
+    member.frozen = True
+
+
+def block_consensus(sim: Calm, member: Member) -> None:
+    member.loop.block((TIMEOUT + 2) * SECOND)
+
+
+def heal(sim: Calm) -> None:
+    sim.network.cut.clear()
+    for member in sim.members.values():
+        member.thaw()
+    sim.wait(5)
+
+
+def grant_lease(sim: Calm) -> None:
+    granted = call(sim.first, Kind.LEASE_GRANT, pb.LeaseGrantRequest(ID=LEASE, TTL=600))
+    sim.until(lambda: granted.messages, 1)
+
+
+def change_url(member: Member) -> None:
+    row = MemberRow(member.id, "", ("http://moved:1",))
+    member.gateway.paths.admin.change_member(MemberOp.UPDATE, row.id, row, lambda *_: None, b"")
+
+
+def change_everything(member: Member) -> None:
+    call(member, Kind.PUT, PUT)
+    call(member, Kind.LEASE_KEEP_ALIVE, KEEP_ALIVE)
+    for _ in range(2 * OPEN_SCANS_MAX):  # half of them wait in the gateway
+        send_native(member, Kind.TXN, SCAN)
+    change_url(member)
+
+
+def effects(sim: Calm) -> tuple[int, int, int]:
+    """Returns how many writes, keep-alives and changes of URLs the cluster has executed."""
+    consensus = sim.leader().consensus
+    rows = consensus.membership.table.members.values()
+    moved = sum("moved" in row.peer_urls[0] for row in rows)
+    return sim.revision - 1, consensus.leases.lessor.clock.renewed, moved
+
+
+@pytest.mark.parametrize("fault", [cut_off, lose_leader, freeze, block_consensus])
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_nothing_runs_after_its_deadline(
+    sim: Calm, fault: Callable[[Calm, Member], None], is_leader: bool
+) -> None:
+    grant_lease(sim)
+    member = sim.first if is_leader else sim.others[0]
+    fault(sim, member)
+    member.deliver(lambda: change_everything(member))
+    sim.wait(TIMEOUT + 2)
+    heal(sim)
+    assert effects(sim) == (0, 0, 0)
+    assert not member.gateway.paths.proposals.open and not member.consensus.leases.requests.open
+    put = call(member, Kind.PUT, PUT)
+    sim.until(lambda: put.messages, 1)
+
+
+def test_all_of_it_runs_once_after_a_short_partition(sim: Calm) -> None:
+    grant_lease(sim)
+    lose_leader(sim, sim.others[0])
+    change_everything(sim.others[0])
+    sim.wait(TIMEOUT - 2)
+    heal(sim)
+    assert effects(sim) == (1 + 2 * OPEN_SCANS_MAX, 1, 1)
+
+
+def test_a_put_survives_an_election(sim: Calm) -> None:
+    sim.first.crash(power=False)
+    put = call(sim.others[0], Kind.PUT, PUT)
+    sim.until(lambda: put.ended, TIMEOUT)
+    assert put.ended == (Grpc.OK, "") and sim.revision == 2
+
+
+@pytest.mark.parametrize("fault", [cut_off, lose_leader])
+def test_nothing_is_repeated_for_a_caller_that_has_left(
+    sim: Calm, fault: Callable[[Calm, Member], None]
+) -> None:
+    grant_lease(sim)
+    member = sim.others[0]
+    fault(sim, member)
+    calls = [
+        call(member, Kind.PUT, PUT),
+        call(member, Kind.COMPACT, pb.CompactionRequest(revision=1, physical=True)),
+        call(member, Kind.LEASE_KEEP_ALIVE, KEEP_ALIVE),
+    ]
+    caller: Any = SimpleNamespace(open=True)  # of a handler in Python, such as UserGrantRole
+    own = member.gateway.paths.own
+    own.propose(Kind.PUT, PUT.SerializeToString(), lambda *_: None, caller=caller)
+    sim.wait(0.2)
+    caller.open = False
+    for cancelled in calls:
+        cancelled.made.cancel()
+    heal(sim)
+    assert effects(sim) == (0, 0, 0)
+
+
+def test_a_lost_keep_alive_is_repeated(sim: Calm) -> None:
+    grant_lease(sim)
+    cut_off(sim, sim.others[0])
+    kept = call(sim.others[0], Kind.LEASE_KEEP_ALIVE, KEEP_ALIVE)
+    sim.wait(0.1)
+    sim.network.cut.clear()
+    sim.until(lambda: kept.messages, 1.5)
+
+
+def test_a_frozen_leader_does_not_pass_on_what_it_finds(sim: Calm) -> None:
+    freeze(sim, sim.first)
+    change_url(sim.others[0])
+    sim.wait(TIMEOUT + 2)
+    heal(sim)
+    assert effects(sim) == (0, 0, 0)
+
+
+def test_a_long_burst_is_served_while_results_arrive(sim: Calm) -> None:
+    for member in sim.members.values():
+        member.sync_us = 600 * MS
+    start = sim.world.now
+    burst = [send_native(sim.others[0], Kind.TXN, SCAN) for _ in range(20 * OPEN_SCANS_MAX)]
+    sim.until(lambda: all(burst), 100)
+    assert all(codes == [Code.OK] for codes in burst)
+    assert sim.world.now - start > 1.5 * TIMEOUT * SECOND
+
+
+@pytest.mark.parametrize("hears_heartbeats", [False, True])
+def test_failed_writes_free_their_memory(sim: Calm, hears_heartbeats: bool) -> None:
+    member = sim.others[0]
+    sim.network.isolate(member.id, list(sim.members), inward=not hears_heartbeats, outward=True)
+    put = call(member, Kind.PUT, pb.PutRequest(key=b"k", value=bytes(100_000)))
+    sim.wait(TIMEOUT + 1.1)
+    assert put.ended == TIMED_OUT
+    assert member.gateway.paths.proposer.open_bytes < 1000
+    assert not member.consensus.proposals.waiting
+
+
+def test_a_native_write_waits_for_a_slow_result(sim: Calm) -> None:
+    """A TIMEOUT would make its client send it again."""
+    member = sim.others[0]
+    sim.network.late[member.id, sim.first.id] = 2 * TIMEOUT * SECOND
+    codes = send_native(member, Kind.PUT, PUT)
+    sim.until(lambda: codes, 3 * TIMEOUT)
+    assert codes == [Code.OK] and sim.revision == 2
+
+
+def test_a_member_may_start_long_before_the_others(sim: Calm) -> None:
+    sim.wait(10)  # after a flush, a member knows its format, and asks for its session at once
+    for member in sim.members.values():
+        member.crash(power=False)
+    sim.first.start()
+    sim.wait(3 * TIMEOUT)
+    sim.others[0].start()
+    sim.until(lambda: sim.first.gateway.paths.availability.session_ready, 10)

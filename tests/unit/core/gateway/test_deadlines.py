@@ -1,0 +1,58 @@
+"""How a gateway dates its requests. tests/sim/test_deadlines.py has the effects in a cluster."""
+
+from __future__ import annotations
+
+from kvnode._core.gateway.deadlines import Deadlines
+from kvnode.base.codes import Kind
+from tests.oracle.requests import Put
+from tests.unit.core.gateway.one_member import OneMember
+
+
+class TimedMember(OneMember):
+    """It starts at the time 100, and has a timeout of 7 seconds."""
+
+    now = 100.0
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.deadlines: Deadlines = self.front.deadlines
+        self.deadlines.set_timeout(7)
+
+    def time(self) -> float:
+        return self.now
+
+    def wait(self, seconds: int, with_results: bool = False) -> None:
+        for _ in range(seconds):
+            self.now += 1
+            self.deadlines.tick()
+            if with_results:
+                self.deadlines.on_result(self.now)
+
+    def put(self) -> None:
+        self.front.propose(1, Kind.PUT, Put(b"k", b"v").encode())
+
+
+def test_the_backlog_of_a_standstill_counts_from_its_start() -> None:
+    member = TimedMember()
+    member.now += 5
+    assert member.deadlines.current() == 107
+    member.wait(1)
+    assert member.deadlines.current() == 113
+
+
+def test_a_wait_counts_only_without_results() -> None:
+    member = TimedMember()
+    member.wait(20, with_results=True)
+    assert member.deadlines.after_wait(107) == 127
+    member.wait(10)
+    member.wait(1, with_results=True)
+    assert member.deadlines.after_wait(107) < member.now
+
+
+def test_a_resumed_write_keeps_its_deadline_and_does_not_shorten_others() -> None:
+    member = TimedMember()
+    resume = member.deadlines.keeping(member.put)
+    member.wait(6)
+    for put in (member.put, member.put, resume, member.put):
+        put()
+    assert [deadline for _, _, deadline in member.front.take_proposals()] == [113, 107, 113]
