@@ -20,6 +20,7 @@ from tests.support.checkers.events import Event, wrong_events
 from tests.support.checkers.linear import OK, OPEN, History
 
 SHOWN_MAX = 5  # of each check
+GUARANTEE_SECONDS = 15  # docs/concepts/failed-writes.md
 revision_of = itemgetter("revision")
 
 
@@ -91,6 +92,18 @@ class Checks:
             f"written twice, or although it failed: {write}"
             for write in others - without_revision - unknown
         )
+
+    def late_writes(self) -> Iterator[str]:
+        """A failed write never follows one that began GUARANTEE_SECONDS after the failure."""
+        revisions = {(event["key"], event["value"]): event["revision"] for event in self.journal}
+        acknowledged = [*filter(revision_of, self.history.writes(OK))]
+        for write in self.history.writes(OPEN):
+            revision = revisions.get((write["key"], write["value"]))
+            if "failed" in write and write["value"] and revision:  # only values are unique
+                starts = [other["call"] for other in acknowledged if other["revision"] < revision]
+                seconds = (max(starts, default=0) - write["failed"]) / 1e9
+                if seconds > GUARANTEE_SECONDS:
+                    yield f"{write} ran after a write that began {seconds:.0f} s after its failure"
 
     def reads(self) -> Iterator[str]:
         """Each response shows the keys as they were at its revision, which is recent enough."""
@@ -220,6 +233,7 @@ def violations(evidence: Evidence) -> list[str]:
             for check in (
                 checks.order,
                 checks.writes,
+                checks.late_writes,
                 checks.reads,
                 checks.expiry,
                 checks.watches,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 import zmq
@@ -14,7 +14,7 @@ from kvnode.client.credentials import Credentials
 from tests.soak.evidence import Evidence, Log
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.authority import Authority
-from tests.support.servers.cluster import SETTLE_SECONDS, Cluster
+from tests.support.servers.cluster import SETTLE_SECONDS, Cluster, MemberNode
 from tests.support.servers.node import CLI, ROLES, Node
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
@@ -77,10 +77,14 @@ class Members(Cluster):
         )
         self._tls = self.certificate("nobody")  # so the password decides who the user is
 
+        self._links: dict[str, TcpProxy] = {}  # by address
+
         def link_to(target: int, port: int = 0) -> str:
             if not has_slow_links:
                 return f"127.0.0.1:{target}"
-            return stack.enter_context(TcpProxy(target, port=port, **LINK)).address
+            link = stack.enter_context(TcpProxy(target, port=port, **LINK))
+            self._links[link.address] = link
+            return link.address
 
         self.urls: dict[str, list[str]] = {"grpc": [], "native": []}
         for node, hidden_port in zip(self.nodes, free_ports(3), strict=True):
@@ -136,6 +140,15 @@ class Members(Cluster):
             f"--user={user}:{PASSWORD}",
             *(f"--{name.replace('_', '-')}={value}" for name, value in fields.items() if value),
         ]
+
+    @contextmanager
+    def isolated(self, node: MemberNode) -> Iterator[None]:
+        """During the block, a member hears nothing from the others. Its clients still reach it."""
+        link = self._links[node.peer_url.removeprefix("https://")]
+        link.refuses = True
+        link.cut()
+        yield
+        link.refuses = False
 
     def pids(self) -> dict[str, int]:
         """Returns the running processes by names such as "n0 applier"."""

@@ -35,8 +35,15 @@ from tests.soak.users import (
 from tests.support.files.archives import ArchiverProcess, live, restored
 from tests.support.servers.process import Server
 
-FAULTS = ("kill a member", "kill a process", "freeze a member", "freeze a process")
-FAULT_SECONDS = 0.5, 3, 3, 8, 15  # around the timeouts of elections, clients and requests
+FAULTS = (
+    "kill a member",
+    "kill a process",
+    "freeze a member",
+    "freeze a process",
+    "isolate a member",
+)
+FAULT_SECONDS = 0.5, 3, 3, 8, 15, 25
+"""Around the timeouts of elections, clients and requests, and long enough for a late write."""
 WAIT_SECONDS_MAX = 180
 OLD_RESTORES = 3
 SHORT_HOURS = {"KVNODE_TEST_ARCHIVE_HOUR_MS": "300000"}
@@ -92,8 +99,8 @@ class Soak:
         self.start_tool("kvnode backup", self.archiver)
 
         writers = [
-            Writer(evidence, members, protocol, number, seed)
-            for number, protocol in enumerate(2 * ("grpc", "native"))
+            Writer(evidence, members, protocol, number, seed, gives_up=number >= 4)
+            for number, protocol in enumerate(5 * ("grpc", "native"))
         ]
         for writer in writers:
             stack.callback(writer.caller.close)
@@ -154,6 +161,9 @@ class Soak:
         self.evidence.say(f"{kind}: {names} {role}".strip() + f" for {seconds} s" * bool(seconds))
         if kind.startswith("freeze"):
             with suspended(victims[0], role):
+                time.sleep(seconds)
+        elif kind.startswith("isolate"):
+            with self.members.isolated(victims[0]):
                 time.sleep(seconds)
         elif role:
             victims[0].kill_process(role)

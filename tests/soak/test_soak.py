@@ -16,7 +16,7 @@ from tests.soak.evidence import Evidence, Line, Log
 from tests.soak.kubernetes import PREFIXES
 from tests.soak.run import run
 from tests.soak.users import GENERATION
-from tests.support.checkers.linear import NOT, OK
+from tests.support.checkers.linear import NOT, OK, OPEN
 from tests.support.servers.programs import program
 
 
@@ -63,6 +63,7 @@ FORGERIES: list[tuple[str, Callable[[Forged], object]]] = [
         ),
     ),
     ("writes: written twice", lambda run: run.answer("put").update(result=NOT)),
+    ("late_writes", lambda run: run.answer("put").update(result=OPEN, failed=0)),
     ("reads: stale", lambda run: run.answer("get", serializable=False).update(revision=2)),
     ("reads: {", lambda run: run.answer("get").update(found={"value": "other"})),
     ("reads: {", lambda run: run.answer("cas", succeeded=True).update(expect=1)),

@@ -64,12 +64,23 @@ class Writer(User):
     pause_seconds = 0.1
 
     def __init__(
-        self, evidence: Evidence, members: Members, protocol: str, number: int, seed: int
+        self,
+        evidence: Evidence,
+        members: Members,
+        protocol: str,
+        number: int,
+        seed: int,
+        gives_up: bool = False,
     ) -> None:
+        """One that `gives_up` stays with one member, and waits only briefly. So it leaves failed
+        writes there during a fault, while the other writers change the same keys elsewhere."""
         super().__init__(f"{protocol}-{number}", evidence)
-        self.caller = NativeCaller(
-            members.urls[protocol], number % 3, 10, **members.login(protocol, "writer")
-        )
+        urls, first = members.urls[protocol], number % 3
+        login = members.login(protocol, "writer")
+        if gives_up:
+            self.caller = NativeCaller([urls[first]], first=0, timeout=1, **login)
+        else:
+            self.caller = NativeCaller(urls, first, timeout=10, **login)
         self.recorder = Recorder(number, self.caller, History(0), seed)
 
     def step(self) -> bool:
@@ -77,6 +88,8 @@ class Writer(User):
         if not self.recorder.history.lines:
             return False
         line = self.recorder.history.lines.pop()
+        if line["result"] == OPEN:
+            line["failed"] = time.monotonic_ns()
         self.evidence.add("operations", line | {"user": self.name.partition("-")[0]})
         return line["result"] == OK and line["op"] != "get"
 
