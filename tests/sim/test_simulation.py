@@ -120,7 +120,6 @@ FAST_BUGS = [
     bugs.older_read_index_accepted,
     proposal_bugs.resent_write_reported_as_failed,
     proposal_bugs.gateway_ignores_the_deadline,
-    proposal_bugs.consensus_ignores_the_deadline,
 ]
 
 

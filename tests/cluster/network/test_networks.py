@@ -12,6 +12,7 @@ from tests.support.plugins.skips import need_programs
 
 FAULTS = Path(__file__).with_name("in_networks.py")
 SLOW = Path(__file__).with_name("in_slow_networks.py")
+LATE = Path(__file__).with_name("in_late_writes.py")
 SECURE = Path(__file__).with_name("in_secure_cluster.py")
 NEMESIS = Path(__file__).parents[1] / "consistency/test_nemesis.py"
 FAR_APART = Speed(50, round_trip_ms=80)
@@ -34,6 +35,12 @@ def test_the_guide_to_a_secure_cluster() -> None:
 @pytest.mark.parametrize("name", names_in(FAULTS))
 def test_under_network_faults(name: str) -> None:
     print(inside(FAULTS, name))
+
+
+@pytest.mark.slow(seconds=40)
+@pytest.mark.parametrize("name", names_in(LATE))
+def test_no_late_write(name: str) -> None:
+    print(inside(LATE, name))
 
 
 @pytest.mark.slow(seconds=100)
