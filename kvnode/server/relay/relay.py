@@ -17,6 +17,8 @@ Invariants:
      the address with the most incoming handshakes loses its oldest one.
   6. A lookup outlives the connection that needed it, and its answer serves the next attempt. So
      DNS may be slower than libzmq's limit for a handshake.
+  7. Dials of one address back off to REDIAL_SECONDS_MAX for each of libzmq's sockets. The first
+     dial after a connection's end is not delayed, because a fast failover depends on it.
 """
 
 from __future__ import annotations
@@ -59,6 +61,7 @@ log = logging.getLogger("peers")
 
 CONNECT_SECONDS = 2.0
 HOLD_SECONDS = 1.5
+REDIAL_SECONDS_MAX = 0.5  # the same as libzmq's own back-off without TLS
 FILES_SECONDS = 1.0
 LOOKUP_SECONDS = 30.0  # for a resolver that hangs; normally it gives up earlier
 FRESH_SECONDS = 0.5  # a lookup that takes longer is replaced by the previous answer
@@ -96,6 +99,8 @@ class Relay:
         self.names = Resolver(names_of)
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
+        self.dials: dict[Address, tuple[float, float]] = {}
+        """The times of the first and the latest dial, while an address is dialed repeatedly."""
         self.last_refusal = ("", "")
         """The host and the reason of the last refusal that was logged."""
         self.last_refusal_at = -LOG_SAME_REFUSAL_SECONDS
@@ -242,6 +247,7 @@ class Relay:
     async def _dial(self, local: socket.socket, address: Address) -> None:
         """Connects one of libzmq's sockets to a member, and logs a failure."""
         with local:
+            await self._back_off(address)
             try:
                 await self._connect(local, address)
             except ConnectionError:
@@ -252,6 +258,23 @@ class Relay:
                     log.warning(f"no connection to {address.netloc}: {why}")
                 self.failures[address] = why
                 await asyncio.sleep(HOLD_SECONDS)
+
+    async def _back_off(self, address: Address) -> None:
+        """Waits for as long as the address has been dialed repeatedly, which doubles each pause.
+
+        libzmq does not back off here, because its connection to the relay always succeeds. It does
+        not matter why the dials repeat: a peer may also accept each one, and then close it.
+        """
+        now = self.loop.time()
+        self.dials = {
+            dialed: (first, latest)
+            for dialed, (first, latest) in self.dials.items()
+            if now - latest < REDIAL_SECONDS_MAX
+        }
+        first, _ = self.dials.get(address, (now, now))
+        pause = min(now - first, REDIAL_SECONDS_MAX)
+        self.dials[address] = first, now + pause
+        await asyncio.sleep(pause)
 
     async def _connect(self, local: socket.socket, address: Address) -> None:
         """Relays between `local` and a member until one of them closes. Errors: OSError."""

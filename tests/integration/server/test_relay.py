@@ -17,10 +17,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import uvloop
 
+from kvnode.base.connections.ports import SCHEMES, parse_url
 from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.net.listening_sockets import open_sockets
 from kvnode.net.peers.peer_endpoints import PeerEndpoints, open_requests, router_path
@@ -317,6 +319,48 @@ def test_exited_member_is_reported_and_can_reconnect(
     back = nets.start(2, *flags)
     send(one, 2, b"y")
     assert wait(back)[0].payload == b"y" and not one.gone
+
+
+@pytest.mark.parametrize("accepts", [False, True], ids=["node is down", "consensus is down"])
+def test_dials_of_a_member_that_is_down_back_off(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch, accepts: bool
+) -> None:
+    """A busy machine only makes the dials rarer."""
+    lookups: list[float] = []
+
+    def look_up(_: str) -> DnsAnswer:
+        lookups.append(time.monotonic())
+        return DnsAnswer(["127.0.0.1"])
+
+    monkeypatch.setattr(relay, "addresses_of", look_up)
+    flags = ca.peer_flags()
+    if accepts:
+        nets.endpoints(2, *flags)
+    sender = nets.start(1, *flags)
+    sender.set_members({2: [f"https://localhost:{nets.port(2)}"]})
+    wait_until(lambda: lookups and lookups[-1] > lookups[0] + 1)
+    assert len(lookups) <= 18
+    receiver = nets.start(2, *flags)
+    send(sender, 2, b"x")
+    assert wait(receiver)[0].payload == b"x"
+
+
+def test_the_back_off_doubles_up_to_its_limit_and_starts_anew(
+    ca: Authority, nets: Nets, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = load(f"--listen-peer-urls={nets.urls[1][0]}", *ca.peer_flags()).config.peer_tls
+    dialer = relay.Relay(options, "")
+    monkeypatch.setattr(asyncio, "sleep", sleep := AsyncMock())
+
+    def pause_at(now: float, host: str = "a") -> float:
+        dialer.loop = Mock(time=lambda: now)
+        asyncio.run(dialer._back_off(parse_url(f"https://{host}:1", SCHEMES)))
+        return sleep.call_args.args[0]
+
+    assert [pause_at(now) for now in (0, 0.1, 0.2, 0.4, 0.8, 1.4)] == [0, 0.1, 0.2, 0.4, 0.5, 0.5]
+    assert pause_at(1.4, host="b") == 0
+    assert pause_at(2.5) == 0, "the last connection has worked, and its member may have exited"
+    assert len(dialer.dials) == 1
 
 
 def test_a_closed_connection_is_freed_at_once(
