@@ -6,8 +6,8 @@ from kvnode._core.net.socket_set cimport SocketSet
 from kvnode._core.net.zmq_io cimport SocketIO
 
 cdef class _PeerConnections:
-    cdef public SocketIO urgent, bulk, monitor
-    cdef public object urls, named, series, reached, lost_us
+    cdef public SocketIO urgent, bulk, urgent_monitor, bulk_monitor
+    cdef public object urls, named, series, health, lost_us
     cdef public object rounds
     cdef object _endpoints, _dialed, _open, _held, _held_bytes, _sockets
 

@@ -19,6 +19,7 @@ Invariants:
      Such a newcomer is forgotten when its PINGs stop, so made-up ones don't keep the slots.
   6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq sees life only in complete
      parts of a message, so a large payload is sent in parts.
+  7. A blocked link (link_health.py) carries no Raft message in either direction.
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
@@ -49,6 +50,7 @@ from kvnode.base.system.clock import monotonic_us, wall_us
 from kvnode.base.tuples import new_tuple
 from kvnode.net.listening_sockets import listen_all
 from kvnode.net.members import Member, decode_members, encode_members
+from kvnode.net.peers.link_health import LinkHealth
 from kvnode.net.peers.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
 from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header, split_reply
@@ -76,6 +78,9 @@ ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
 ROUND_TRIP_US_MAX = 600_000_000
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _EVENT = struct.Struct("=H")
+_MESSAGE = int(PeerFrame.MESSAGE)
+# A probe is an ordinary PING, so every release answers it. The name fills even a jumbo packet.
+_PROBE = Ping(sent_us=0, table=encode_members([Member(1, "x" * 9000, ())]))
 
 
 class _PeerConnections:
@@ -100,11 +105,11 @@ class _PeerConnections:
         self.bulk = SocketIO(library, self._socket(context), self.series)
         self._held: deque[tuple[zmq.MessageTracker, int]] = deque()
         self._held_bytes = 0
-        events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
-        self.monitor = SocketIO(library, self.urgent.socket.get_monitor_socket(events))
-        self.monitor.receive()  # Its descriptor signals only after a read has found nothing.
         self._sockets = self.urgent.socket, self.bulk.socket
-        # The monitor must exist first, or it would miss these connections.
+        self.urgent_monitor = _monitor(library, self.urgent)
+        self.bulk_monitor = _monitor(library, self.bulk)
+        self.health = LinkHealth(member, urls[:URLS_MAX])
+        # The monitors must exist first, or they would miss these connections.
         _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
         self._set_reached(reached=False)
         self.lost_us = 0  # when the connection closed; 0 once the next attempt has finished
@@ -163,11 +168,22 @@ class _PeerConnections:
         sock.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         return sock
 
-    def handle_events(self) -> bool:
-        """Handles the monitor's events. Returns whether the peer's port refused a connection right
-        after the previous one closed."""
+    def handle_bulk_events(self) -> bool:
+        """Returns whether a bulk connection has opened or closed."""
+        changed = False
+        while parts := self.bulk_monitor.receive():
+            changed = True
+            (event,) = _EVENT.unpack_from(parts[0])
+            if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                self.health.on_bulk_opened(parts[1])
+            else:
+                self.health.on_bulk_closed(parts[1])
+        return changed
+
+    def handle_urgent_events(self) -> bool:
+        """Returns whether the port refused a connection right after the previous one closed."""
         refused = False
-        while parts := self.monitor.receive():
+        while parts := self.urgent_monitor.receive():
             (event,) = _EVENT.unpack_from(parts[0])
             if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 self.lost_us = 0
@@ -178,28 +194,37 @@ class _PeerConnections:
             if 0 < len(self._open) < len(self.urls):
                 continue  # another URL still works
             self._open.clear()  # `dial` closes a connection without an event
-            if self.reached:
+            if self.health.reached:
                 metrics.PEER_DISCONNECTS.add(1, self.series)
                 self._set_reached(reached=False)
                 self.lost_us = monotonic_us()
-            elif self.lost_us:
+                continue
+            self.health.on_failed_dial()
+            if self.lost_us:
                 # An attempt failed. Without any response it would have taken CONNECT_TIMEOUT_MS.
                 refused = monotonic_us() - self.lost_us < REFUSED_US
                 self.lost_us = 0
         return refused
 
     def _set_reached(self, reached: bool) -> None:
-        self.reached = reached  # an urgent connection is established
+        self.health.set_reached(reached)
         metrics.PEER_ACTIVE.set(reached, self.series)
         if not reached:
             metrics.PEER_CLOCK_SKEW.set(0, self.series)
 
     def close(self) -> None:
-        if not self.urgent.socket.closed:
-            self.urgent.socket.disable_monitor()
-        self.monitor.socket.close(linger=0)
-        self.urgent.socket.close(linger=0)
-        self.bulk.socket.close(linger=0)
+        for sock in self._sockets:
+            if not sock.closed:
+                sock.disable_monitor()
+        for io in (self.urgent_monitor, self.bulk_monitor, self.urgent, self.bulk):
+            io.socket.close(linger=0)
+
+
+def _monitor(library: Callable[[str], int | None], io: SocketIO) -> SocketIO:
+    events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
+    monitor = SocketIO(library, io.socket.get_monitor_socket(events))
+    monitor.receive()  # Its descriptor signals only after a read has found nothing.
+    return monitor
 
 
 def _connect(
@@ -323,7 +348,8 @@ class PeerSockets(SocketSet):
             peer = self._peers.pop(member)
             self.remove(peer.urgent)
             self.remove(peer.bulk)
-            self.poll.unregister(peer.monitor.socket.FD)
+            self.poll.unregister(peer.urgent_monitor.socket.FD)
+            self.poll.unregister(peer.bulk_monitor.socket.FD)
             peer.close()
         meters.set_peers(wanted)
         for member, peer_urls in wanted.items():
@@ -334,7 +360,8 @@ class PeerSockets(SocketSet):
                 self._peers[member] = peer
                 self.add(peer.urgent)
                 self.add(peer.bulk)
-                self.poll.register(peer.monitor.socket.FD, select.EPOLLIN)
+                self.poll.register(peer.urgent_monitor.socket.FD, select.EPOLLIN)
+                self.poll.register(peer.bulk_monitor.socket.FD, select.EPOLLIN)
                 self._start_lookups(peer)
         self._endpoints.keep(url for urls in wanted.values() for url in urls)
 
@@ -354,7 +381,7 @@ class PeerSockets(SocketSet):
         except BlockingIOError:
             return
         for peer in self._peers.values():
-            if peer.reached:
+            if peer.health.reached:
                 continue
             for url, host in peer.named.items():
                 answer = self._resolver.last(host)
@@ -374,13 +401,14 @@ class PeerSockets(SocketSet):
 
     def reached(self) -> list[int]:
         """Returns the members that are connected."""
-        return [member for member, sockets in self._peers.items() if sockets.reached]
+        return [member for member, peer in self._peers.items() if peer.health.reached]
 
     # --- sending --------------------------------------------------------------------------------
 
     def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
-        """Queues a frame. Returns False if the peer is unknown, disconnected or its queue full."""
-        if (peer := self._peers.get(member)) is None:
+        """Queues a frame. Returns False if the peer is unknown, cut off or its queue full."""
+        peer = self._peers.get(member)
+        if peer is None or (peer.health.blocked and kind == _MESSAGE):
             return False
         if (header := self._headers.get((member, kind))) is None:
             fields = PeerHeader(kind, self.cluster, self.member, member, self.incarnation)
@@ -412,14 +440,22 @@ class PeerSockets(SocketSet):
         """Sends PING to each connected member, to measure round trips and clock skew. Looks up
         the names of the others again, because they may have moved. Call it once a second."""
         self._forget_silent_newcomers()
-        for peer in self._peers.values():
-            if not peer.reached:
+        own = Member(self.member, "", tuple(self._urls.get(self.member, ())))
+        for member, peer in self._peers.items():
+            peer.health.on_round(own.peer_urls)
+            self._probe_if_blocked(member, peer)
+            if not peer.health.reached:
                 peer.on_unreached_round()
                 self._start_lookups(peer)
-        own = Member(self.member, "", tuple(self._urls.get(self.member, ())))
         ping = Ping(monotonic_us(), encode_members([own])).encode()
         for member in self.reached():
             self.send(member, PeerFrame.PING, ping, urgent=True)
+
+    def _probe_if_blocked(self, member: int, peer: _PeerConnections) -> None:
+        if peer.health.blocked:
+            peer.bulk.on_activity()
+            peer.bulk.pending()  # without a query, libzmq may not know of a new connection yet
+            self.send(member, PeerFrame.PING, _PROBE.encode())
 
     def _forget_silent_newcomers(self) -> None:
         self._missed_pings = {m: self._missed_pings.get(m, 0) + 1 for m in self._newcomers}
@@ -450,16 +486,20 @@ class PeerSockets(SocketSet):
         return (*self._urls[sender.id], *new) if new else ()
 
     def on_pong(self, frame: ReceivedFrame) -> None:
-        """Records a round-trip time, and the skew between the two wall clocks."""
+        """Records a probe's success, or a round-trip time and the skew between the wall clocks."""
         pong = Pong.decode(frame.payload)
+        if (peer := self._peers.get(frame.sender)) is None:
+            return
         now_us = wall_us()
         took = monotonic_us() - pong.sent_us
-        if 0 <= took <= ROUND_TRIP_US_MAX:
-            series = meters.peer_series(frame.sender)
-            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, series=series)
+        if pong.sent_us == _PROBE.sent_us:
+            peer.health.on_probe_passed()
+        elif 0 <= took <= ROUND_TRIP_US_MAX:
+            metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, series=peer.series)
             # The peer read its clock at some time during the trip, so a slow link is no skew.
             skew_us = max(0, pong.wall_us - now_us, now_us - took - pong.wall_us)
-            metrics.PEER_CLOCK_SKEW.set(skew_us, series)
+            metrics.PEER_CLOCK_SKEW.set(skew_us, peer.series)
+            peer.health.on_response(skew_us)
 
     # --- receiving ------------------------------------------------------------------------------
 
@@ -480,10 +520,12 @@ class PeerSockets(SocketSet):
                 header = self._check(route, parts)
             if header is None:
                 continue
-            fields = header.sender, header.kind, parts[1], route, header.sender_format
-            frames.append(new_tuple(ReceivedFrame, fields))
             if (peer := self._peers.get(header.sender)) is not None:
                 metrics.PEER_RECEIVED_BYTES.add(len(parts[0]) + len(parts[1]), peer.series)
+                if peer.health.blocked and header.kind == _MESSAGE:
+                    continue
+            fields = header.sender, header.kind, parts[1], route, header.sender_format
+            frames.append(new_tuple(ReceivedFrame, fields))
         if self.take_wakeup():
             self._on_lookup()
             for member, peer in self._peers.items():
@@ -492,17 +534,20 @@ class PeerSockets(SocketSet):
 
     def _on_monitor(self, member: int, peer: _PeerConnections) -> None:
         """Notices if a connection to a member has opened or closed."""
-        was_reached = peer.reached
-        port_refused = peer.handle_events()
+        was_reached = peer.health.reached
+        # The bulk one goes first, so that the loss of both connections leaves no block.
+        if peer.handle_bulk_events():
+            self._probe_if_blocked(member, peer)
+        port_refused = peer.handle_urgent_events()
         if port_refused:
             self.gone.add(member)
-        if peer.reached and not was_reached:
+        if peer.health.reached and not was_reached:
             # This is etcd's text. The scripts of a widely used etcd image wait for it.
             log.info(
                 "established TCP streaming connection with remote peer",
                 extra={"fields": {"remote-peer-id": f"{member:x}"}},
             )
-        elif was_reached and not peer.reached:
+        elif was_reached and not peer.health.reached:
             log.warning(
                 "lost TCP streaming connection with remote peer",
                 extra={"fields": {"remote-peer-id": f"{member:x}"}},
@@ -520,6 +565,8 @@ class PeerSockets(SocketSet):
         if header.kind == PeerFrame.REFUSED:
             why = parts[1][:200].decode(errors="replace")
             self._warn_once(f"member {header.sender:x} refuses this member: {why}")
+            if (peer := self._peers.get(header.sender)) is not None:
+                peer.health.on_response()
             return None
         # Anyone may send CLUSTER_REQUEST under any id, so those headers must not fill the cache.
         if header.kind != PeerFrame.CLUSTER_REQUEST and len(self.accepted) < ACCEPTED_MAX:

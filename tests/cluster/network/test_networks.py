@@ -13,6 +13,7 @@ from tests.support.plugins.skips import need_programs
 FAULTS = Path(__file__).with_name("in_networks.py")
 SLOW = Path(__file__).with_name("in_slow_networks.py")
 LATE = Path(__file__).with_name("in_late_writes.py")
+GRAY = Path(__file__).with_name("in_gray_networks.py")
 SECURE = Path(__file__).with_name("in_secure_cluster.py")
 NEMESIS = Path(__file__).parents[1] / "consistency/test_nemesis.py"
 FAR_APART = Speed(50, round_trip_ms=80)
@@ -41,6 +42,12 @@ def test_under_network_faults(name: str) -> None:
 @pytest.mark.parametrize("name", names_in(LATE))
 def test_no_late_write(name: str) -> None:
     print(inside(LATE, name))
+
+
+@pytest.mark.slow(seconds=40)
+@pytest.mark.parametrize("name", names_in(GRAY))
+def test_gray_failures(name: str) -> None:
+    print(inside(GRAY, name))
 
 
 @pytest.mark.slow(seconds=100)

@@ -144,6 +144,17 @@ class Net:
                 self.cut(one, other)
                 self.cut(other, one)
 
+    def drop_large(self, sender: int, receiver: int) -> None:
+        """Drops the full-sized packets in one direction without an ICMP error, like a wrong MTU."""
+        self.faults += 1
+        large = "-m", "length", "--length", "1401:65535"
+        self._rule(receiver, "-s", self.address(sender), *large, "-j", "DROP")
+
+    def close_port(self, member: int, port: int) -> None:
+        """Drops the packets to a member's port, like a firewall. The member can still dial out."""
+        self.faults += 1
+        self._rule(member, "-p", "tcp", "--dport", str(port), "-j", "DROP")
+
     def hide(self, member: int) -> None:
         """Makes a member unreachable for clients."""
         self.faults += 1

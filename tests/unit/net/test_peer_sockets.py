@@ -163,6 +163,7 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
 def test_clock_skew(
     pair: Pair,
     monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
     ahead_seconds: int,
     trip_seconds: int,
     least: int,
@@ -181,6 +182,8 @@ def test_clock_skew(
     monkeypatch.setattr(metrics, "PEER_CLOCK_SKEW", gauge := Mock())
     one.on_pong(pong)
     assert least * 10**6 <= gauge.set.call_args.args[0] <= most * 10**6
+    one.on_pong(pong)
+    assert caplog.text.count("the clock of member 2 differs") == (1 if least else 0)
 
 
 def test_newcomers_that_stop_pinging_give_up_their_slots(

@@ -7,6 +7,7 @@ import os
 import select
 import time
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 import zmq
@@ -76,6 +77,45 @@ def test_heartbeats_bypass_a_stalled_bulk_path(
     assert proxy.stuck == 1, "only the bulk path should be stalled"
     proxy.stalls = False
     assert [len(got.payload) for got in wait(two, 9)] == [len(entry)] + [len(chunk)] * 8
+
+
+class CuttingProxy(TcpProxy):
+    """Closes each connection that carries a large frame, until `cuts` is false."""
+
+    cuts = True
+
+    async def forward(self, flow: Flow) -> None:
+        while data := await flow.read():
+            if self.cuts and b"x" * 2000 in data:
+                raise ConnectionResetError
+            await flow.write(data)
+
+
+def test_raft_messages_stop_with_the_bulk_path_until_a_probe_passes() -> None:
+    """No round of pings runs here, because a mere reset must not cost a second."""
+    ports = free_ports(2)
+    urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
+    near, far = (PeerSockets(CLUSTER, m, FIRST_START, urls[m]) for m in (1, 2))
+
+    def sends_heartbeats() -> bool:
+        for frame in far.receive():
+            if frame.kind == PeerFrame.PING:
+                far.on_ping(frame)
+        for frame in near.receive():
+            near.on_pong(frame)
+        return near.send(2, PeerFrame.MESSAGE, b"beat", urgent=True)
+
+    with CuttingProxy(ports[1]) as proxy, closing(near), closing(far):
+        near.set_members({2: [f"http://{proxy.address}"]})
+        far.set_members(urls)
+        wait_until(lambda: sends_heartbeats() and near.reached())
+        send(near, 2, b"x" * 5000)
+        wait_until(lambda: not sends_heartbeats() and proxy.connections > 4, "failed probes")
+        send(far, 1, b"vote", urgent=True)
+        far.send(1, PeerFrame.REPORT, b"", urgent=True)
+        assert [frame.kind for frame in wait(near)] == [PeerFrame.REPORT]
+        proxy.cuts = False
+        wait_until(sends_heartbeats)
 
 
 def test_time_critical_raft_messages_use_the_urgent_path() -> None:

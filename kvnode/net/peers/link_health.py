@@ -1,0 +1,125 @@
+"""Judges the link to one peer from the events of its two connections, and logs what is wrong.
+
+Heartbeats are small, and have a connection of their own. So they can pass while entries don't, as
+with a wrong MTU, and Raft would keep a leader that can't replicate. The bulk connection shows that
+fault: libzmq closes it after 4 to 5 s without progress, while the urgent one stays open. The link
+is then *blocked*. It carries no Raft messages in either direction, so Raft sees an ordinary
+partition. A *probe* ends that: a PING on the bulk connection that fills a whole packet.
+
+A slow link that keeps its connections is never blocked, and disks play no part. If the bulk
+connection was only reset, the probe passes at once, and the block is too short for an election.
+
+Time is counted in rounds of pings, which take a second each.
+
+Invariants:
+  1. Only the link to a reached peer is blocked. A peer that has restarted needs no probe.
+  2. Each warning is logged at most once in REPEAT_ROUNDS, however often its fault comes and goes.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+log = logging.getLogger("peers")
+
+RECONNECT_ROUNDS = 3  # a working link is back sooner
+SILENT_ROUNDS = 7  # a frozen peer loses its connections sooner
+REPEAT_ROUNDS = 60
+SKEW_US_MAX = 1_000_000  # etcd warns at the same difference
+
+_REFUSES = (
+    "member %x refuses connections at %.200r: check that it is running, and that no firewall or "
+    "route rejects them"
+)
+_UNREACHABLE = "member %x can't be reached at %.200r: check its machine, and the network to it"
+_SILENT = (
+    "member %x accepts connections, but sends nothing: it probably can't connect to this member "
+    "at %.200r. Each member must be able to dial every other: check the firewall, and that "
+    "member's log"
+)
+_BLOCKED = (
+    "member %x at %.200r answers small messages, but large ones don't reach it, so it counts as "
+    "cut off: check the MTU of the network between the two members"
+)
+_SKEWED = (
+    "the clock of member %x differs from this member's by at least %.1f s: check the time service "
+    "on both machines"
+)
+
+
+class LinkHealth:
+    """The state of the link to `member`, which is dialed at `urls`."""
+
+    def __init__(self, member: int, urls: Sequence[str]) -> None:
+        self.member = member
+        self.urls = urls
+        self.reached = False  # an urgent connection is established
+        self.blocked = False
+        self._bulk_open: set[bytes] = set()  # the endpoints with an established bulk connection
+        self._unreached_rounds = 0
+        self._failed_dials = 0  # in those rounds
+        self._silent_rounds = 0  # since the last response to a PING
+        self._bulk_down_rounds = 0
+        self._quiet_rounds: dict[str, int] = {}  # until each warning may be repeated
+
+    def set_reached(self, reached: bool) -> None:
+        """Notes that the urgent connection has opened or closed."""
+        self.reached = reached
+        self.blocked = self.blocked and reached
+        self._unreached_rounds = self._failed_dials = 0
+        self._silent_rounds = self._bulk_down_rounds = 0
+
+    def on_failed_dial(self) -> None:
+        self._failed_dials += 1
+
+    def on_bulk_opened(self, endpoint: bytes) -> None:
+        self._bulk_open.add(endpoint)
+
+    def on_bulk_closed(self, endpoint: bytes) -> None:
+        if endpoint in self._bulk_open:  # otherwise a dial has failed, and another URL may work
+            self._bulk_open.remove(endpoint)
+            self.blocked = self.reached
+
+    def on_probe_passed(self) -> None:
+        self.blocked = False
+        self._bulk_down_rounds = 0
+
+    def on_response(self, skew_us: int = 0) -> None:
+        """Notes that the peer has answered or refused a PING, and how far the clocks differ."""
+        self._silent_rounds = 0
+        if skew_us > SKEW_US_MAX:
+            self._warn(_SKEWED, skew_us / 1e6)
+
+    def on_round(self, own_urls: Sequence[str]) -> None:
+        """Advances the time by a round. Call it before the round's PING is sent."""
+        self._quiet_rounds = {text: n - 1 for text, n in self._quiet_rounds.items() if n > 1}
+        if not self.reached:
+            self._check_dials()
+            return
+        self._check_bulk()
+        self._silent_rounds += 1
+        if self._silent_rounds >= SILENT_ROUNDS:
+            self._warn(_SILENT, ",".join(own_urls))
+
+    def _check_dials(self) -> None:
+        self._unreached_rounds += 1
+        if self._unreached_rounds == RECONNECT_ROUNDS:
+            # libzmq doesn't say why a dial has failed. But a refused one is repeated twice a
+            # second, and one without a response takes two seconds.
+            refuses = self._failed_dials > RECONNECT_ROUNDS * len(self.urls)
+            self._warn(_REFUSES if refuses else _UNREACHABLE, ",".join(self.urls))
+            self._unreached_rounds = self._failed_dials = 0
+
+    def _check_bulk(self) -> None:
+        works = self._bulk_open and not self.blocked
+        self._bulk_down_rounds = 0 if works else self._bulk_down_rounds + 1
+        if self._bulk_down_rounds >= RECONNECT_ROUNDS:
+            self.blocked = True  # also if the bulk connection has never opened
+            if not self._silent_rounds:
+                self._warn(_BLOCKED, ",".join(self.urls))
+
+    def _warn(self, text: str, detail: object) -> None:
+        if text not in self._quiet_rounds:
+            self._quiet_rounds[text] = REPEAT_ROUNDS
+            log.warning(text, self.member, detail)

@@ -1,0 +1,98 @@
+"""Tests when the link to a peer is blocked, and what the log says about it."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.net.peers.link_health import (
+    RECONNECT_ROUNDS,
+    REPEAT_ROUNDS,
+    SILENT_ROUNDS,
+    SKEW_US_MAX,
+    LinkHealth,
+)
+
+Log = pytest.LogCaptureFixture
+ENDPOINT = b"tcp://peer"
+
+
+@pytest.fixture
+def link() -> LinkHealth:
+    health = LinkHealth(0xAB, ["http://peer"])
+    health.set_reached(True)
+    health.on_bulk_opened(ENDPOINT)
+    return health
+
+
+def run_rounds(link: LinkHealth, count: int, responds: bool = True) -> None:
+    for _ in range(count):
+        link.on_round(["http://own"])
+        if responds:
+            link.on_response()
+
+
+def test_a_working_link_with_a_dead_second_url_is_left_alone(link: LinkHealth, caplog: Log) -> None:
+    link.on_bulk_closed(b"tcp://second")
+    run_rounds(link, 100)
+    assert not link.blocked and not caplog.messages
+
+
+def test_only_a_probe_ends_a_block(link: LinkHealth, caplog: Log) -> None:
+    link.on_bulk_closed(ENDPOINT)
+    link.on_bulk_opened(ENDPOINT)
+    run_rounds(link, RECONNECT_ROUNDS - 1)
+    assert link.blocked and not caplog.messages
+    run_rounds(link, 1)
+    assert "check the MTU" in caplog.text
+    link.on_probe_passed()
+    run_rounds(link, RECONNECT_ROUNDS)
+    assert not link.blocked
+
+
+@pytest.mark.parametrize("bulk_first", [False, True])
+def test_after_a_restart_only_a_missing_bulk_connection_blocks(
+    link: LinkHealth, bulk_first: bool
+) -> None:
+    if bulk_first:
+        link.on_bulk_closed(ENDPOINT)
+    link.set_reached(False)
+    link.on_bulk_closed(ENDPOINT)
+    link.set_reached(True)
+    run_rounds(link, RECONNECT_ROUNDS - 1)
+    assert not link.blocked
+    run_rounds(link, 1)
+    assert link.blocked
+
+
+@pytest.mark.parametrize(("dials", "text"), [(2, "refuses connections"), (1, "can't be reached")])
+def test_a_peer_that_is_down_is_named_once_a_minute(
+    link: LinkHealth, caplog: Log, dials: int, text: str
+) -> None:
+    link.set_reached(False)
+    counts = []
+    for _ in range(RECONNECT_ROUNDS + REPEAT_ROUNDS):
+        for _ in range(dials):
+            link.on_failed_dial()
+        run_rounds(link, 1, responds=False)
+        counts.append(caplog.text.count(f"member ab {text} at 'http://peer'"))
+    assert counts == [0] * (RECONNECT_ROUNDS - 1) + [1] * REPEAT_ROUNDS + [2]
+
+
+def test_a_silent_peer_is_not_blamed_on_the_mtu(link: LinkHealth, caplog: Log) -> None:
+    link.on_bulk_closed(ENDPOINT)
+    run_rounds(link, SILENT_ROUNDS - 1, responds=False)
+    assert not caplog.messages
+    run_rounds(link, 1, responds=False)
+    (message,) = caplog.messages
+    assert "can't connect to this member at 'http://own'" in message
+
+
+def test_a_wrong_clock_is_named_once_although_the_link_flaps(link: LinkHealth, caplog: Log) -> None:
+    link.on_response(SKEW_US_MAX)
+    assert not caplog.messages
+    for _ in range(REPEAT_ROUNDS):
+        link.set_reached(False)
+        link.set_reached(True)
+        run_rounds(link, 1)
+        link.on_response(SKEW_US_MAX + 1)
+    assert len(caplog.messages) == 1
