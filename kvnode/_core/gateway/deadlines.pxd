@@ -6,11 +6,11 @@ cimport cython
 @cython.final
 cdef class Deadlines:
     cdef:
-        object clock
+        object clock, call_later
         double timeout
         double running_at  # when the gateway was last seen running
-        double backlog_since  # the requests that are read before `backlog_until` may be this old
-        double backlog_until
+        double backlog_age  # the requests in the sockets may be this old; 0 without a backlog
+        double backlog_since
         double last_result_at
         double results_since  # since then, no pause between two results has exceeded the timeout
         object resumed  # the deadline of the request that `keeping` is resuming, or None

@@ -4,23 +4,30 @@ A deadline is a time on the machine's monotonic clock, in seconds. It is one req
 the gateway has read the request. Two cases need more care:
 
   - The gateway has not read its sockets for a while, for example because it was frozen. A request
-    in them may have failed long ago, so it counts as read when the gateway stopped reading.
+    in them may have failed long ago, so all count as that old until this *backlog* has been read.
   - A request has waited in one of the gateway's queues. If results kept arriving, the cluster is
     only busy, and the timeout counts from the last result. So a long burst is served.
 """
 
 cimport cython
 
+from kvnode._core.shared.work cimport work_done
+
 STANDSTILL_SECONDS = 2.0  # a running gateway calls `tick` twice in this time
-BACKLOG_SECONDS = 1.0  # enough to read what has piled up in the sockets
+
+cdef enum:
+    BACKLOG_SECONDS_MIN = 1  # libzmq's thread, and the clients' kernels, deliver what they hold
+    BACKLOG_SECONDS_MAX = 10  # a saturated gateway is never idle, and must take writes again
+    IDLE_ITERATIONS = 20  # of the event loop; a new connection needs a few until its first request
 
 
 @cython.final
 cdef class Deadlines:
-    """`clock()` returns the monotonic time. `timeout` is in seconds, and may be infinite."""
+    """`clock` and `call_later` are the event loop's. `timeout` is in seconds, or infinite."""
 
-    def __cinit__(self, clock, double timeout):
+    def __cinit__(self, clock, call_later, double timeout):
         self.clock = clock
+        self.call_later = call_later
         self.timeout = timeout
         self.running_at = clock()
 
@@ -32,20 +39,36 @@ cdef class Deadlines:
         if self.resumed is not None:
             return self.resumed
         self.tick()
-        cdef bint is_backlog = self.running_at < self.backlog_until
-        return (self.backlog_since if is_backlog else self.running_at) + self.timeout
+        return self.running_at + (self.timeout - self.backlog_age)
 
     cpdef tick(self):
         """Notices if the gateway has stood still. Call it at least once a second."""
         cdef double now = self.clock()
         if now - self.running_at > <double> STANDSTILL_SECONDS:
-            self.expect_backlog(since=self.running_at)
+            self.expect_backlog(age=now - self.running_at)
         self.running_at = now
 
-    def expect_backlog(self, double since) -> None:
-        """Records that the next requests may have been in the sockets from `since` on."""
-        self.backlog_since = since
-        self.backlog_until = self.clock() + BACKLOG_SECONDS
+    def expect_backlog(self, double age) -> None:
+        """Records that the next requests may have been in the sockets for `age` seconds."""
+        if not self.backlog_age:
+            self.call_later(BACKLOG_SECONDS_MIN, self.maybe_end_backlog, work_done(), 0)
+        self.backlog_age = max(self.backlog_age, age)
+        self.backlog_since = self.clock()
+
+    def maybe_end_backlog(self, work_before, int idle_iterations) -> None:
+        """Runs in each iteration of the loop, until several in a row have found nothing to do.
+
+        A fixed time would not do, because thousands of connections take seconds to read.
+        """
+        self.tick()
+        cdef double seconds = self.running_at - self.backlog_since
+        idle_iterations = idle_iterations + 1 if work_done() == work_before else 0
+        if self.running_at < self.backlog_since + BACKLOG_SECONDS_MIN:  # another one has begun
+            self.call_later(BACKLOG_SECONDS_MIN - seconds, self.maybe_end_backlog, work_done(), 0)
+        elif idle_iterations < IDLE_ITERATIONS and seconds < BACKLOG_SECONDS_MAX:
+            self.call_later(0, self.maybe_end_backlog, work_done(), idle_iterations)
+        else:
+            self.backlog_age = 0
 
     def on_result(self, double now) -> None:
         """Records that the cluster has executed a write of this gateway."""

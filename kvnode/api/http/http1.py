@@ -480,6 +480,9 @@ class Http1Exchange:
         undelimited = self.awaits_continue or not (has_length or self.chunked)
         if headers.pop(b"connection", None) or self.connection.draining or undelimited:
             self.keep_alive = False
+        if head["status"] in (503, 504) and self.connection.pipelined_bytes:
+            # This request may have timed out. The next ones are as old, but would count as new.
+            self.keep_alive = False
         if self.chunked:
             headers[b"transfer-encoding"] = b"chunked"
         keeps_alive_by_default = not self.http10

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
+import socket
 import subprocess
 import time
 import urllib.request
@@ -81,6 +82,18 @@ def must_fail(request: Callable[..., object]) -> None:
         request(timeout=PATIENCE_SECONDS)
 
 
+def wait_for_late_writes(client: Client) -> None:
+    client.put("healed", "")
+    time.sleep(OVERDUE.longest + 2)  # by then, its member has noticed each copy that was lost
+
+
+def fill_with_failed_puts(site: Site) -> None:
+    put, request = site.raw_put(site.follower), pb.PutRequest(key=b"k", value=bytes(100_000))
+    for _ in range(11):
+        calls = [put.future(request, timeout=PATIENCE_SECONDS) for _ in range(100)]
+        assert all(call.exception() for call in calls)
+
+
 def check_failed_requests(site: Site, victim: Node, fault: AbstractContextManager[None]) -> None:
     """Lets deletes and a role's grant fail on `victim`, and later writes on another member."""
     native, over_grpc = site.client(victim.endpoint), site.client(f"http://{victim.address}")
@@ -99,8 +112,7 @@ def check_failed_requests(site: Site, victim: Node, fault: AbstractContextManage
         elsewhere.role_add("role")
         for prefix in PREFIXES:
             elsewhere.put(prefix + "new", "")
-    native.put("healed", "")
-    time.sleep(OVERDUE.longest + 2)  # by then, the member has noticed each copy that was lost
+    wait_for_late_writes(native)
     assert [prefix for prefix in PREFIXES if not elsewhere.get(prefix + "new")] == []
     assert not elsewhere.user_get("user").roles
 
@@ -123,6 +135,46 @@ def test_a_frozen_follower(site: Site) -> None:
 
 def test_a_frozen_consensus(site: Site) -> None:
     check_failed_requests(site, site.follower, suspended(site.follower, "consensus"))
+
+
+def check_abandoned_puts(
+    site: Site, fault: AbstractContextManager[None], connections: int, pipelined: int = 1
+) -> None:
+    """Sends JSON puts of the key "k" to the follower, from clients that don't wait for them."""
+    put = b'POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 15\r\n\r\n{"key": "aw=="}'
+    host, _, port = site.follower.address.partition(":")
+    elsewhere, clients = site.client(site.healthy.endpoint), []
+    for _ in range(connections):
+        clients.append(site.stack.enter_context(socket.create_connection((host, int(port)), 60)))
+        clients[-1].sendall(put)
+    assert all(b"200 OK" in client.recv(1000) for client in clients)
+    with fault:
+        for client in clients:
+            client.sendall(pipelined * put)
+            client.shutdown(socket.SHUT_WR)
+        time.sleep(GUARANTEE_SECONDS)
+        elsewhere.put("k", "new")
+    wait_for_late_writes(site.client(site.follower.endpoint))
+    assert elsewhere.get("k").value == b"new"
+
+
+@pytest.mark.usefixtures("many_files")
+def test_a_backlog_that_takes_long_to_read(site: Site) -> None:
+    check_abandoned_puts(site, suspended(site.follower), connections=3000)
+
+
+def test_pipelined_requests(site: Site) -> None:
+    check_abandoned_puts(site, site.cut_off(site.follower), connections=1, pipelined=5)
+
+
+def test_a_gateway_that_is_full_while_consensus_is_frozen(site: Site) -> None:
+    @contextmanager
+    def fault() -> Iterator[None]:
+        with suspended(site.follower, "consensus"):
+            fill_with_failed_puts(site)
+            yield
+
+    check_abandoned_puts(site, fault(), connections=1)
 
 
 def test_the_queue_of_a_rate_limit(site: Site) -> None:
@@ -152,11 +204,8 @@ def test_cancelled_puts_are_not_repeated_before_their_deadline(site: Site) -> No
 
 
 def test_failed_writes_free_their_memory(site: Site) -> None:
-    put, reader = site.raw_put(site.follower), site.client(f"http://{site.follower.address}")
-    request = pb.PutRequest(key=b"large", value=bytes(100_000))
+    reader = site.client(f"http://{site.follower.address}")
     with site.cut_off(site.follower, until_noticed=True):
-        for _ in range(11):
-            calls = [put.future(request, timeout=PATIENCE_SECONDS) for _ in range(100)]
-            assert all(call.exception() for call in calls)
+        fill_with_failed_puts(site)
         assert reader.get("connected", serializable=True)
         assert reader.status().leader == 0

@@ -6,7 +6,7 @@ cdef dict armed
 cdef object _PROPOSE, _encode_deadline
 
 cdef class OpenProposal:  # in the order of the dataclass
-    cdef public object batch, deadline, sent_at, times_overdue
+    cdef public object batch, deadline, opened_at, sent_at, times_overdue
     cdef public bint clients_wait, repeated
 
 cdef class OpenProposals:  # in the order of the dataclass

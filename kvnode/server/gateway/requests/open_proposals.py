@@ -57,6 +57,7 @@ _encode_deadline = DEADLINE.pack
 class OpenProposal:
     batch: bytes
     deadline: float
+    opened_at: float
     sent_at: float
     times_overdue: int = 0
     clients_wait: bool = True
@@ -92,7 +93,7 @@ class OpenProposals:
             if not self.open:
                 self.progress_at = now
             deadline = self.proposer.deadlines.after_wait(deadline)  # for the session's window
-            self.open[number] = OpenProposal(batch, deadline, sent_at=now)
+            self.open[number] = OpenProposal(batch, deadline, opened_at=now, sent_at=now)
             if not (armed and hit("proposal")):
                 self._send(number)
             if armed:
@@ -102,7 +103,7 @@ class OpenProposals:
         """Send an open proposal, or end it if invariant 2 forbids that."""
         proposal = self.open[number]
         is_abandoned = proposal.repeated and not self.proposer.is_wanted(proposal.batch)
-        if is_abandoned or self.turns.loop.time() > proposal.deadline:
+        if is_abandoned or self.turns.loop.time() >= proposal.deadline:
             self._end(number, Code.TIMEOUT)
         else:
             self.consensus.send(_PROPOSE, _encode_deadline(proposal.deadline), proposal.batch)
@@ -110,7 +111,13 @@ class OpenProposals:
     def _end(self, number: int, code: int) -> None:
         """Answer a proposal's callers with `code`, and free it. Later results are dropped."""
         self.maybe_lost.discard(number)
-        self.proposer.refuse(self.open.pop(number).batch, code)
+        proposal = self.open.pop(number)
+        has_expired_here = proposal.opened_at < proposal.deadline < self.turns.loop.time()
+        if has_expired_here and self.is_full():
+            # It has kept the gateway from reading, so the writes in the sockets may have failed
+            # too. Each batch of them would otherwise fill the memory for another timeout.
+            self.proposer.deadlines.expect_backlog(age=self.cluster.timeout)
+        self.proposer.refuse(proposal.batch, code)
         self.turns.soon()
 
     def on_results(self, results: bytes) -> None:
@@ -213,10 +220,6 @@ class OpenProposals:
             if now > proposal.deadline:
                 self._give_up(proposal, Code.TIMEOUT)
                 if self._is_hopeless(proposal):
-                    if self.is_full():
-                        # No client was read. Without this, each batch of failed writes in the
-                        # sockets would fill the memory for another timeout.
-                        self.proposer.deadlines.expect_backlog(since=now - self.cluster.timeout)
                     self._end(number, Code.TIMEOUT)
         self.forget_finished()
 
@@ -255,7 +258,7 @@ class OpenProposals:
             self.maybe_lost = set(self.open)
             self.empty_number, batch = self.proposer.take_empty()
             self.open[self.empty_number] = OpenProposal(
-                batch, deadline=inf, sent_at=now, clients_wait=False
+                batch, deadline=inf, opened_at=now, sent_at=now, clients_wait=False
             )
             self._send(self.empty_number)
 

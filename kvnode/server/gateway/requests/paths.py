@@ -98,7 +98,7 @@ def create_paths(
     config = context.config
     counters = cluster.counters
     admission = Admission()
-    deadlines = Deadlines(turns.loop.time, cluster.request_timeout())
+    deadlines = Deadlines(turns.loop.time, turns.loop.call_later, cluster.request_timeout())
     accounts = create_accounts(config)
     http2 = create_http2(config, accounts, admission)
 

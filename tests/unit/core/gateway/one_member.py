@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from math import inf
+from typing import Any
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.admission.memory_accounts import MemoryAccounts
@@ -25,6 +26,7 @@ from kvnode._core.storage.store import Store
 from kvnode.base.codes import Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.ext.memory_store import MemStore
+from tests.support.in_memory.manual_loop import ManualLoop
 
 MEMBER, CLUSTER, TERM, SESSION, INCARNATION = 11, 12, 3, 77, 78
 
@@ -65,6 +67,7 @@ class OneMember:
         self.machine = Machine(self.store, MEMBER, CLUSTER)
         self.reader = RangeReader(self.store)
         self.index = self.machine.applied_index
+        self.loop: Any = ManualLoop()
         self.asked = 0
         self.proposals = 0
         self.sinks = ResponseWriters(accounts)
@@ -87,7 +90,7 @@ class OneMember:
             self.freed,
             self.reads,
             self.admission,
-            Deadlines(self.time, timeout=inf),
+            Deadlines(self.loop.time, self.loop.call_later, timeout=inf),
             member=MEMBER,
             incarnation=INCARNATION,
             max_request_bytes=max_request_bytes,
@@ -109,9 +112,6 @@ class OneMember:
         self.write()
         assert [code for _, code, _ in self.own.take_responses()] == [Code.OK]
         self.front.set_session(SESSION)
-
-    def time(self) -> float:
-        return 0.0
 
     def wake(self) -> None:
         """Requests another turn."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvnode._core.gateway.deadlines import Deadlines
+from kvnode._core.shared.work import count_python_task
 from kvnode.base.codes import Kind
 from tests.oracle.requests import Put
 from tests.unit.core.gateway.one_member import OneMember
@@ -11,22 +12,17 @@ from tests.unit.core.gateway.one_member import OneMember
 class TimedMember(OneMember):
     """It starts at the time 100, and has a timeout of 7 seconds."""
 
-    now = 100.0
-
     def __init__(self) -> None:
         super().__init__()
         self.deadlines: Deadlines = self.front.deadlines
         self.deadlines.set_timeout(7)
 
-    def time(self) -> float:
-        return self.now
-
     def wait(self, seconds: int, with_results: bool = False) -> None:
         for _ in range(seconds):
-            self.now += 1
+            self.loop.advance(1)
             self.deadlines.tick()
             if with_results:
-                self.deadlines.on_result(self.now)
+                self.deadlines.on_result(self.loop.now)
 
     def put(self) -> None:
         self.front.propose(1, Kind.PUT, Put(b"k", b"v").encode())
@@ -34,10 +30,21 @@ class TimedMember(OneMember):
 
 def test_the_backlog_of_a_standstill_counts_from_its_start() -> None:
     member = TimedMember()
-    member.now += 5
+    member.loop.advance(5)
     assert member.deadlines.current() == 107
     member.wait(1)
     assert member.deadlines.current() == 113
+
+
+def test_a_backlog_lasts_while_the_gateway_is_busy_but_not_for_ever() -> None:
+    member = TimedMember()
+    loop = member.loop
+    loop.advance(20)
+    while member.deadlines.current() < loop.now:
+        loop.now += 0.01  # one iteration, with a request
+        count_python_task()
+        loop.timers.pop().run()
+    assert round(loop.now) == 130
 
 
 def test_a_wait_counts_only_without_results() -> None:
@@ -46,7 +53,7 @@ def test_a_wait_counts_only_without_results() -> None:
     assert member.deadlines.after_wait(107) == 127
     member.wait(10)
     member.wait(1, with_results=True)
-    assert member.deadlines.after_wait(107) < member.now
+    assert member.deadlines.after_wait(107) < member.loop.now
 
 
 def test_a_resumed_write_keeps_its_deadline_and_does_not_shorten_others() -> None:

@@ -25,7 +25,7 @@ class Follower:
         self.numbers = itertools.count(1)
         self.proposer: Any = SimpleNamespace(
             own_open_count=0,
-            deadlines=Deadlines(lambda: self.now, timeout=inf),
+            deadlines=Deadlines(lambda: self.now, lambda *_: None, timeout=inf),
             is_wanted=lambda _: True,
             take_finished=list,
             give_up=lambda *_: None,

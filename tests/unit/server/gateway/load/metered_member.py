@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import partial
-from typing import Any
-
 from google.protobuf.message import Message
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
@@ -21,38 +16,6 @@ from kvnode.server.gateway.turns import TurnScheduler
 from tests.unit.core.gateway.one_member import OneMember
 
 HOST = "10.0.0.1"
-
-
-@dataclass
-class Timer:
-    due: float
-    run: Callable[[], object]
-
-    def cancel(self) -> None:
-        self.run = lambda: None
-
-
-class ManualLoop:
-    def __init__(self) -> None:
-        self.now = 100.0
-        self.timers: list[Timer] = []
-        self.call_soon = partial(self.call_later, 0)
-
-    def time(self) -> float:
-        return self.now
-
-    def call_later(self, seconds: float, work: Callable[..., object], *arguments: object) -> Timer:
-        self.timers.append(Timer(self.now + seconds, partial(work, *arguments)))
-        return self.timers[-1]
-
-    def advance(self, seconds: float) -> None:
-        end = self.now + seconds
-        while due := [timer for timer in self.timers if timer.due <= end]:
-            timer = min(due, key=lambda timer: timer.due)
-            self.timers.remove(timer)
-            self.now = timer.due
-            timer.run()
-        self.now = end
 
 
 class ClientCall:
@@ -82,7 +45,6 @@ class MeteredMember(OneMember):
     def __init__(
         self, queue_bytes: int = RATE_LIMIT_QUEUE_BYTES, accounts: MemoryAccounts | None = None
     ) -> None:
-        self.loop: Any = ManualLoop()
         super().__init__(accounts=accounts)
         self.turns = TurnScheduler(self.loop, self.run)
         self.watches = WatchCalls(WatchHub(self.http2))
@@ -98,9 +60,6 @@ class MeteredMember(OneMember):
             count_watches=self.watches.census,
             clock=self.loop.time,
         )
-
-    def time(self) -> float:
-        return self.loop.now
 
     def read(self) -> bool:
         has_events = self.watches.turn(self.reader, 1)
