@@ -38,8 +38,13 @@ CHAIN = "FAULT"
 INSIDE = "KVNODE_INSIDE_NETNS"
 SPEED = "KVNODE_NETNS_SPEED"
 FAST = Speed(100_000)
-_TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
+TUNSETIFF, _TUN_WITHOUT_HEADER = 0x400454CA, 0x1001
 _SETUP = 'mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && exec "$@"'
+UNSHARE = (
+    "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
+    "sh", "-c", _SETUP, "sh",
+)  # fmt: skip
+"""Runs the command that follows it in new namespaces."""
 
 
 def missing() -> str:
@@ -69,9 +74,7 @@ def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None
     With a `speed`, the test's clusters run on `shared_net`, and all links have that speed.
     """
     words = [
-        "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc",
-        "sh", "-c", _SETUP, "sh",
-        sys.executable, "-m", "pytest", "-q", "-s", "--timeout", str(seconds),
+        *UNSHARE, sys.executable, "-m", "pytest", "-q", "-s", "--timeout", str(seconds),
         f"{file.relative_to(ROOT)}::{name}",
     ]  # fmt: skip
     done = subprocess.run(
@@ -227,7 +230,7 @@ class Net:
         """Gives each host a TUN device, and routes its packets there instead of to the bridge."""
         for address, prefix in (*self.hosts, (HUB, ())):
             self._devices[address] = device = os.open("/dev/net/tun", os.O_RDWR)
-            fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"wire", _TUN_WITHOUT_HEADER))
+            fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"wire", _TUN_WITHOUT_HEADER))
             if prefix:
                 run("ip", "link", "set", "wire", "netns", prefix[-1])
             run(*prefix, "ip", "link", "set", "wire", "up")

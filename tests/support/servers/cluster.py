@@ -98,13 +98,15 @@ class Cluster:
 
         `authority` signs for the clients. The peers get another one, in the same folder.
         """
-        server = authority.member("server")  # etcd's JSON gateway also uses it as a client
+        hosts = sorted({"localhost", "127.0.0.1", *(address for address, _ in self.hosts)})
+        server = authority.member("server", hosts=hosts)  # etcd's JSON gateway is a client with it
+        peers = Authority(authority.folder, "peers")
         flags = [
             f"--cert-file={server.cert}",
             f"--key-file={server.key}",
             "--client-cert-auth",
             f"--trusted-ca-file={authority.root.cert}",
-            *Authority(authority.folder, "peers").peer_flags(),
+            *peers.peer_flags(peers.member(hosts=hosts)),
         ]
         for node in self.nodes:
             node.peer_url = node.peer_url.replace("http://", "https://")
@@ -195,9 +197,20 @@ class Cluster:
 class EtcdCluster(Cluster):
     """A cluster of etcd members that can be started, killed and queried like a Cluster."""
 
-    def __init__(self, folder: Path, count: int = 3, *flags: str, scheme: str = "http") -> None:
+    def __init__(
+        self,
+        folder: Path,
+        count: int = 3,
+        *flags: str,
+        hosts: Sequence[tuple[str, Sequence[str]]] = (),
+        scheme: str = "http",
+    ) -> None:
         self.folder = folder
-        urls = {f"n{i}": f"{scheme}://127.0.0.1:{port}" for i, port in enumerate(free_ports(count))}
+        self.hosts = list(hosts) or [("127.0.0.1", ())] * count
+        urls = {
+            f"n{i}": f"{scheme}://{self.hosts[i][0]}:{port}"
+            for i, port in enumerate(free_ports(count))
+        }
         members = ",".join(f"{name}={url}" for name, url in urls.items())
         self.nodes = [  # type: ignore[assignment]
             Etcd(
@@ -208,8 +221,10 @@ class EtcdCluster(Cluster):
                 member=name,
                 peer_url=url,
                 cluster=members,
+                host=host,
+                prefix=prefix,
             )
-            for name, url in urls.items()
+            for (name, url), (host, prefix) in zip(urls.items(), self.hosts, strict=False)
         ]
 
 

@@ -13,6 +13,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -126,6 +127,7 @@ class Etcd(Server):
     """A restartable etcd with its default fsync setting and a raised quota.
 
     `cluster` is its --initial-cluster. If that is empty, it runs as a single member.
+    `host` and `prefix` are as for `Node`.
     """
 
     name = "etcd"
@@ -137,17 +139,20 @@ class Etcd(Server):
         member: str = "peer",
         peer_url: str = "",
         cluster: str = "",
+        host: str = "127.0.0.1",
+        prefix: Sequence[str] = (),
     ) -> None:
         program = find("etcd")
         if program is None:
             raise RuntimeError(why_missing())
         self.data_dir = data_dir
         self.port, peer = free_ports(2)
-        self.endpoint = self.address = f"127.0.0.1:{self.port}"
+        self.endpoint = self.address = f"{host}:{self.port}"
         client_url = f"http://{self.endpoint}"
-        self.peer_url = peer_url = peer_url or f"http://127.0.0.1:{peer}"
+        self.peer_url = peer_url = peer_url or f"http://{host}:{peer}"
         super().__init__(
             [
+                *prefix,
                 str(program),
                 "--name",
                 member,
