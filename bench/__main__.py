@@ -28,7 +28,7 @@ from bench.harness.servers import stop_filled
 def measure(groups: Mapping[str, Group], options: Options, results: Path) -> list[str]:
     """Runs all measurements, also after one has failed. Returns the groups with a failure."""
     conditions = (
-        f"{describe_run(options.other_build)}, "
+        f"{describe_run(options.other_build, options.own_build)}, "
         f"`--keys {options.keys} --seconds {options.seconds:g} --rounds {options.rounds}"
         f"{''.join(f' --node-flag={flag}' for flag in options.node_flags)}`"
     )

@@ -20,6 +20,7 @@ from bench.comparisons import (
     sizing,
     storage,
 )
+from bench.harness.network import DISTANCES
 from bench.harness.rows import Options, Row
 
 
@@ -69,7 +70,6 @@ LARGE = {
     "etcd_benchmark": Group(
         "etcd's own `benchmark`, on an empty store without a watch", [etcd_benchmark.whole_curve]
     ),
-    "distant": Group("A round trip of 2 ms between the members", [ordinary.distant_members]),
     "tls": Group("TLS between the members", [clusters.tls]),
     "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),
     "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
@@ -107,7 +107,16 @@ LARGE = {
 BY_NAME = {
     "beyond_memory": Group("One member with more data than memory", [storage.beyond_memory]),
 }
-PUBLISHED = USUAL | LARGE | BY_NAME
+AT_A_DISTANCE = {
+    name: Group(
+        f"Three {name}: a round trip of {distance.round_trip_ms} ms, "
+        f"syncs of {distance.sync_ms} ms",
+        [partial(production.at_a_distance, distance=distance)],
+    )
+    for name, distance in DISTANCES.items()
+}
+"""These need root, and belong to `make bench-network`."""
+PUBLISHED = USUAL | AT_A_DISTANCE | LARGE | BY_NAME
 BUILDS = {
     "builds": Group(
         "Two builds", [partial(requests.ends_of_curves, members=count) for count in (1, 3)]
@@ -131,4 +140,4 @@ FOR_DEVELOPERS = {
     "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
     "console": Group("The console", [console.rows]),
 }
-GROUPS = PUBLISHED | BUILDS | FOR_DEVELOPERS
+GROUPS = USUAL | LARGE | BY_NAME | BUILDS | FOR_DEVELOPERS

@@ -1,4 +1,4 @@
-"""An ordinary day: a cluster that is idle or lightly loaded, or whose members are far apart."""
+"""An ordinary day: a cluster that is idle or lightly loaded."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from bench.comparisons.requests import curve
 from bench.harness.rows import Options, Row
 from bench.harness.servers import Pair, Side, both_running, cpu_row, latency_row, ordinary_cluster
 
 IDLE_KEYS = 1000
 SETTLE_SECONDS = 3.0  # after a pause, timers are overdue
-ROUND_TRIP_SECONDS = 0.002
 
 
 def idle_cpu(options: Options) -> Iterator[Row]:
@@ -45,10 +43,3 @@ def light_load(options: Options) -> Iterator[Row]:
         for percentile in (50, 99):
             yield latency_row(name, results, operation, percentile)
     yield cpu_row(results, seconds)
-
-
-def distant_members(options: Options) -> Iterator[Row]:
-    with both_running(options, 3, round_trip=ROUND_TRIP_SECONDS) as sides:
-        pair = Pair(options.scaled(0.1), sides)
-        yield from curve(pair, "put", (1, 100))
-        yield from curve(pair, "read", (1,))

@@ -10,9 +10,11 @@ import json
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from bench.comparisons.requests import IN_FLIGHT, point_name
+from bench.harness.network import Distance
 from bench.harness.rows import Options, Row
 from bench.harness.servers import KEY_SET, WARM_UP_PART, Pair, Side, production_cluster
 from tests.support.servers.etcd import find
@@ -46,6 +48,13 @@ def quiet_cluster(options: Options) -> Iterator[Row]:
         for percentile in (50, 99):
             yield _latency_row(kind.capitalize(), reports, kind, percentile)
     yield _cpu_row("Puts and reads", reports)
+
+
+def at_a_distance(options: Options, distance: Distance) -> Iterator[Row]:
+    """Measures a quiet cluster and the ends of the curves, on an imitated network."""
+    options = replace(options, distance=distance)
+    yield from quiet_cluster(options)
+    yield from curves(options, (IN_FLIGHT[0], IN_FLIGHT[-1]))
 
 
 def _run(pair: Pair, seconds: float, **load: Any) -> list[list[Report]]:

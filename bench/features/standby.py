@@ -1,20 +1,18 @@
 """Checks that a learner 100 ms away does not slow the voters: `python -m bench.features.standby`.
 
-Two clusters of three voters alternate. Each has a learner behind a proxy, so both take the same
-share of this machine. Only one of the proxies delays.
+Two clusters of three voters alternate. Each has a learner, so both take the same share of this
+machine. Only one of the learners is far away. The imitated network needs root.
 """
 
 from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from statistics import median
-from tempfile import TemporaryDirectory
 
-from bench.harness.delay import delayed_peers
+from bench.harness.network import DISTANCES, MEMORY_FOLDER, imitated_network, isolate
 from bench.harness.rows import Options
 from bench.harness.servers import PUTS, Side, alternate, running, urls_of
 from kvnode.loadgen.workload import build_workload
@@ -26,31 +24,35 @@ SLOWDOWN_MAX = 1.15  # measurements of one cluster differ by about a tenth
 @contextmanager
 def with_learner(options: Options, round_trip: float) -> Iterator[Side]:
     """Starts three voters and a learner. The load goes only to the voters, the leader first."""
-    with running(options, "kvnode", 3) as side:
+    with (
+        imitated_network(4, DISTANCES["zones"]) as network,
+        running(options, "kvnode", 3, hosts=network.hosts) as side,
+    ):
+        *voters, standby = network.members
+        network.set_between(voters, [standby], delay_seconds=round_trip / 2)
         side.target.urls = urls_of([side.cluster.leader(), *side.cluster.followers()])
         learner = side.cluster.new_node("standby")
         with side.target.client(side.target.urls[0]) as client:
             client.member_add([learner.peer_url], learner=True)
-        # The learner responds on its own connections. So the way there has to take all the time.
-        with delayed_peers([learner], 2 * round_trip):
-            learner.start()
-            yield side
-            side.cluster.settle()
+        learner.start()
+        yield side
+        side.cluster.settle()
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main() -> int:
     """Prints a table in Markdown. Returns 1 if the distant learner slows the voters."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=4, help="of a measurement (default: 4)")
     parser.add_argument("--rounds", type=int, default=3)
-    args = parser.parse_args(argv)
+    args = parser.parse_args()
+    isolate()
     missed = False
     print(
         "| clients | median put, ms: learner near | 100 ms away | puts/s: near | 100 ms away "
         f"| slowdown, at most {SLOWDOWN_MAX} |\n|---|---|---|---|---|---|"
     )
-    with TemporaryDirectory() as folder, ExitStack() as stack:
-        options = Options(0, args.seconds, args.rounds, Path(folder) / "run")
+    with ExitStack() as stack:
+        options = Options(0, args.seconds, args.rounds, MEMORY_FOLDER / "run")
         sides = [
             stack.enter_context(with_learner(options, round_trip))
             for round_trip in (0, ROUND_TRIP_SECONDS)

@@ -1,1 +1,1 @@
-"""What all benchmarks share: servers, rows of results, charts and a second build."""
+"""What all benchmarks share: servers, a network, rows of results, charts and a second build."""

@@ -13,9 +13,9 @@ from bench.harness.rows import ROOT
 from kvnode.loadgen.results import describe_machine
 
 
-def describe_run(other: Path | None = None) -> str:
-    """Returns one line. `other` is a built checkout that is the baseline."""
-    builds = _describe_build(ROOT, Path(sys.executable))
+def describe_run(other: Path | None = None, own: Path | None = None) -> str:
+    """Returns one line. `other` is the baseline's checkout, and `own` one that replaces this."""
+    builds = _describe_build(own or ROOT, own / other_build.PYTHON if own else Path(sys.executable))
     if other:
         builds += f" against {_describe_build(other, other / other_build.PYTHON)}"
     return f"{time.strftime('%Y-%m-%d')}, commit {builds}, {describe_machine()}"

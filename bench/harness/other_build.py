@@ -1,4 +1,4 @@
-"""Builds another version of kvnode, so that `--against` can use it as the baseline."""
+"""Builds another version of kvnode, so that a benchmark can run it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,8 @@ def describe(folder: Path) -> str:
 def switch_to(folder: Path, node: Node) -> None:
     """Makes a node run the code in `folder`, and never that in the current directory."""
     # The tests' own launcher may have another path in that version.
-    node.argv[: len(CLI)] = [str(folder / PYTHON), "-m", "kvnode"]
+    start = node.argv.index(CLI[0])
+    node.argv[start : start + len(CLI)] = [str(folder / PYTHON), "-m", "kvnode"]
     node.env |= {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
 
 

@@ -12,6 +12,7 @@ from statistics import median
 
 import msgspec
 
+from bench.harness.network import Distance
 from kvnode.loadgen.output.summary import ratios, spread
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -30,6 +31,10 @@ class Options:
     node_flags: tuple[str, ...] = ()
     other_build: Path | None = None
     """A built checkout of kvnode that is the baseline, instead of etcd."""
+    own_build: Path | None = None
+    """A built checkout that is measured, instead of this one."""
+    distance: Distance | None = None
+    """With this, `both_running` gives each side an imitated network, instead of loopback."""
 
     def scaled(self, part: float) -> Options:
         """Returns these options with `part` times as many keys."""

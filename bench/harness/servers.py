@@ -26,7 +26,7 @@ from typing import Any, NamedTuple, TypeVar
 import numpy as np
 
 from bench.harness import other_build
-from bench.harness.delay import delayed_peers
+from bench.harness.network import Distance, Hosts, imitated_network
 from bench.harness.rows import Options, Row
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
@@ -164,16 +164,23 @@ def device_bytes(folder: Path) -> int:
 
 @contextmanager
 def unstarted(
-    options: Options, name: str, members: int = 1, flags: Sequence[str] = (), scheme: str = "http"
+    options: Options,
+    name: str,
+    members: int = 1,
+    flags: Sequence[str] = (),
+    scheme: str = "http",
+    hosts: Hosts = (),
 ) -> Iterator[Cluster]:
     """Yields the members for `running`. Afterwards, it kills them and removes their data."""
     is_etcd = name != "kvnode" and not options.other_build
     kind, own_flags = (EtcdCluster, QUIET_ETCD) if is_etcd else (Cluster, options.node_flags)
     with TemporaryDirectory(dir=options.folder.parent) as folder:
-        cluster = kind(Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme)
-        if name == "baseline" and options.other_build:
+        cluster = kind(
+            Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme, hosts=hosts
+        )
+        if build := options.own_build if name == "kvnode" else options.other_build:
             for node in cluster.nodes:
-                other_build.switch_to(options.other_build, node)
+                other_build.switch_to(build, node)
         try:
             yield cluster
         finally:
@@ -187,19 +194,17 @@ def running(
     members: int = 1,
     flags: Sequence[str] = (),
     scheme: str = "http",
-    round_trip: float = 0.0,
+    hosts: Hosts = (),
     mutual_tls: bool = False,
 ) -> Iterator[Side]:
     """Starts an empty "baseline" or "kvnode".
 
-    `scheme` and `round_trip`, in seconds, are those of the connections between the members.
-    `mutual_tls` secures those and the clients' connections.
+    `scheme` is that of the connections between the members.
+    `mutual_tls` secures those and the clients' connections. `hosts` are those of a `Network`.
     """
-    with unstarted(options, name, members, flags, scheme) as cluster, ExitStack() as stack:
+    with unstarted(options, name, members, flags, scheme, hosts) as cluster, ExitStack() as stack:
         if mutual_tls:
             cluster.use_mutual_tls(Authority(cluster.folder))
-        if round_trip:
-            stack.enter_context(delayed_peers(cluster.nodes, round_trip))
         cluster.start()
         side = Side("etcd" if isinstance(cluster, EtcdCluster) else name, cluster)
         stack.enter_context(side.clients)
@@ -212,7 +217,13 @@ def running(
 def both_running(options: Options, members: int = 1, **how: Any) -> Iterator[list[Side]]:
     """Starts both sides. The arguments are those of `running`."""
     with ExitStack() as stack:
-        yield [stack.enter_context(running(options, name, members, **how)) for name in SIDES]
+        sides = []
+        for name in SIDES:
+            hosts: Hosts = ()
+            if options.distance:
+                hosts = stack.enter_context(imitated_network(members, options.distance)).hosts
+            sides.append(stack.enter_context(running(options, name, members, hosts=hosts, **how)))
+        yield sides
 
 
 def alternate(rounds: int, sides: Sequence[Any], measure: Callable[[Any], T]) -> list[list[T]]:
@@ -362,12 +373,12 @@ def cpu_row(results: list[list[Metered]], seconds: float) -> Row:
 
 
 _shared = ExitStack()
-_pairs: dict[tuple[int, int, bool], Pair] = {}
+_pairs: dict[tuple[int, int, bool, Distance | None], Pair] = {}
 
 
 def filled(options: Options, members: int = 1, mutual_tls: bool = False) -> Pair:
     """Returns both sides with keys. Filling is slow, so they stay until others are needed."""
-    set_up = options.keys, members, mutual_tls
+    set_up = options.keys, members, mutual_tls, options.distance
     if set_up not in _pairs:
         stop_filled()
         sides = _shared.enter_context(both_running(options, members, mutual_tls=mutual_tls))
