@@ -14,10 +14,11 @@ from statistics import median
 
 from bench.comparisons.clusters import FROZEN, KILLED
 from bench.comparisons.requests import IN_FLIGHT, point_name
-from bench.crowd import figures
+from bench.crowd.figures import TITLES as CROWD_TITLES
 from bench.groups import PUBLISHED
 from bench.harness.chart import chart
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
+from bench.network.figures import TITLES as FAULT_TITLES
 
 PANELS = {
     title: [("production", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
@@ -34,7 +35,7 @@ QUIET_PUT = "quiet", "Put: p50"
 README_ROWS = {QUIET_PUT, *FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
 README_PYTHON = "Debian's Python"
 """The container image has this build."""
-TITLES = {name: group.title for name, group in PUBLISHED.items()} | figures.TITLES
+TITLES = {name: group.title for name, group in PUBLISHED.items()} | CROWD_TITLES | FAULT_TITLES
 
 
 def tables(rows: list[Row]) -> str:

@@ -1,0 +1,1 @@
+"""`make bench-network`: kvnode and etcd in zones and regions, and under network faults."""

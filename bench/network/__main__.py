@@ -1,0 +1,141 @@
+"""Runs kvnode and etcd through the same network, with mutual TLS and etcd's Go client.
+
+    make bench-network                                   everything, in about 15 minutes
+    make bench-network ARGS="--parts zones"              only latency and throughput in three zones
+    make bench-network ARGS="--parts faults --seed 7"    other scenarios
+    make bench-network ARGS="--faults mtu --build main"  one fault, on another build of kvnode
+
+It fails on a late write that breaks the guarantee, and on a repeatable outage of over twice etcd's
+plus 2 s. It needs root. docs/design/networks.md has the details.
+
+A run without options, or with only --parts, saves its rows for `make bench-publish`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import traceback
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+from bench.__main__ import measure
+from bench.groups import AT_A_DISTANCE
+from bench.harness import other_build
+from bench.harness.conditions import describe_run
+from bench.harness.network import MEMORY_FOLDER, isolate
+from bench.harness.rows import FULL_KEYS, ROOT, Options, results_path, save_rows
+from bench.harness.servers import SIDES, stop_filled
+from bench.network.faults import (
+    DEFAULT_TIMERS,
+    FAULTS,
+    INSTALLERS_TIMERS,
+    ROLES,
+    Scenario,
+    draw_scenarios,
+)
+from bench.network.figures import TRIALS_HEAD, fault_rows, trial_line
+from bench.network.trial import run_trial
+from bench.network.verdict import Round, find_failures, needs_another_round
+from tests.support.servers import etcd
+
+PARTS = (*AT_A_DISTANCE, "faults")
+LOGS = ROOT / "build" / "bench" / "network"
+
+
+def run_scenario(options: Options, scenario: Scenario) -> list[Round]:
+    """Runs both products side by side, as often as the verdict needs, and prints each trial."""
+    rounds: list[Round] = []
+    while needs_another_round(scenario, rounds):
+        with ThreadPoolExecutor(len(SIDES)) as pool:
+            rounds.append(Round(*pool.map(partial(run_trial, options, scenario), SIDES)))
+        lines = ""
+        for product, outcome in rounds[-1]._asdict().items():
+            lines += trial_line(scenario, product, outcome) + "\n"
+            name = f"{scenario.fault}-{scenario.role}-{scenario.timers}-{product}-{len(rounds)}"
+            (LOGS / f"{name}.log").write_text(outcome.log)
+        print(lines, end="", flush=True)
+    return rounds
+
+
+def search(
+    scenarios: Sequence[Scenario], options: Options, args: argparse.Namespace, results: Path
+) -> list[str]:
+    """Runs all scenarios, also after one has failed, and saves their rows. Returns the failures."""
+    conditions = f"{describe_run(own=options.own_build)}, `--seed {args.seed} --jobs {args.jobs}`"
+    print(f"\n## Faults\n\n{conditions}\n\n{TRIALS_HEAD}", flush=True)
+    LOGS.mkdir(parents=True, exist_ok=True)
+    rounds, failures = {}, []
+    with ThreadPoolExecutor(args.jobs) as pool:
+        runs = {scenario: pool.submit(run_scenario, options, scenario) for scenario in scenarios}
+        for scenario, run in runs.items():
+            if error := run.exception():
+                traceback.print_exception(error)
+                found = ["a trial did not finish: its error is above"]
+            else:
+                rounds[scenario] = run.result()
+                found = list(find_failures(scenario, rounds[scenario]))
+            failures += (f"{scenario}: {failure}" for failure in found)
+    rows = list(fault_rows(rounds))
+    for row in rows:
+        row.conditions = conditions
+    save_rows(results, rows)
+    return failures
+
+
+def make_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        "bench.network", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    timers = (DEFAULT_TIMERS, *INSTALLERS_TIMERS)
+    add = parser.add_argument
+    add("--parts", nargs="+", choices=PARTS, help="default: all, or with --faults only those")
+    add("--faults", nargs="+", choices=FAULTS, metavar="FAULT", help=", ".join(FAULTS))
+    add("--roles", nargs="+", choices=ROLES, default=ROLES, help="only scenarios with this victim")
+    add("--timers", nargs="+", choices=timers, default=timers, help="only scenarios with these")
+    add("--seed", type=int, default=0)
+    add("--build", metavar="COMMIT|FOLDER", help="runs this build of kvnode instead")
+    add("--jobs", type=int, default=3, help="the scenarios that run side by side")
+    add("--seconds", type=float, default=4.0, help="of a measurement of speed, as in `make bench`")
+    add("--rounds", type=int, default=3, help="of each measurement of speed")
+    add("--minutes", type=float, default=20, help="the run fails and ends after this time")
+    return parser
+
+
+def main() -> int:
+    """Prints tables in Markdown. Returns 1 after a failure."""
+    parser = make_parser()
+    args = parser.parse_args()
+    parts = args.parts or (["faults"] if args.faults else PARTS)
+    scenarios = [
+        scenario
+        for scenario in draw_scenarios(args.seed)
+        if scenario.fault in (args.faults or FAULTS)
+        and scenario.role in args.roles
+        and scenario.timers in args.timers
+    ]
+    if not scenarios:
+        parser.error("this seed draws no such scenario: try another one")
+    # Building may need the real network.
+    if not all(map(etcd.find, ("etcd", "caller", "prober"))):
+        parser.error(etcd.why_missing())
+    build = other_build.checkout(args.build) if args.build else None
+    isolate(60 * args.minutes)
+
+    is_usual_run = vars(args) | {"parts": None} == vars(parser.parse_args([]))
+    results = results_path(FULL_KEYS, "etcd" if is_usual_run else "network-trial")
+    options = Options(FULL_KEYS, args.seconds, args.rounds, MEMORY_FOLDER / "run", own_build=build)
+    failures = []
+    if groups := {name: group for name, group in AT_A_DISTANCE.items() if name in parts}:
+        failures += (f"{name}: rows are missing" for name in measure(groups, options, results))
+        stop_filled()
+    if "faults" in parts:
+        failures += search(scenarios, options, args, results)
+    print("", *failures, f"Failures: {len(failures)}", sep="\n")
+    return int(bool(failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Tests of the benchmarks that need no server."""
