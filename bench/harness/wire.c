@@ -57,7 +57,20 @@ static uint16_t checksum(const void *data, size_t size, uint32_t sum) {
     return htons(~sum);
 }
 
-// Replaces a packet with the reset that answers it.
+// Swaps the two ends of a packet, as in its response.
+static void turn_around(struct packet *packet) {
+    struct iphdr ip = packet->ip;
+    struct tcphdr tcp = packet->tcp;
+    packet->ip.saddr = ip.daddr;
+    packet->ip.daddr = ip.saddr;
+    packet->tcp.source = tcp.dest;
+    packet->tcp.dest = tcp.source;
+    packet->tcp.seq = tcp.ack_seq;
+    packet->tcp.ack_seq = tcp.seq;
+    // Checksums are sums, so they stay valid.
+}
+
+// Replaces a packet with a reset at the same place in its connection.
 static void turn_into_reset(struct packet *packet) {
     struct iphdr ip = packet->ip;
     struct tcphdr tcp = packet->tcp;
@@ -68,17 +81,16 @@ static void turn_into_reset(struct packet *packet) {
         .tot_len = htons(sizeof ip + sizeof tcp),
         .ttl = IPDEFTTL,
         .protocol = IPPROTO_TCP,
-        .saddr = ip.daddr,
-        .daddr = ip.saddr,
+        .saddr = ip.saddr,
+        .daddr = ip.daddr,
     };
     packet->tcp = (struct tcphdr){
-        .source = tcp.dest,
-        .dest = tcp.source,
-        .seq = tcp.ack_seq,
-        .ack_seq = htonl(ntohl(tcp.seq) + 1),
+        .source = tcp.source,
+        .dest = tcp.dest,
+        .seq = tcp.seq,
+        .ack_seq = tcp.ack_seq,
         .doff = sizeof tcp / 4,
         .rst = 1,
-        .ack = !tcp.ack,
     };
     packet->ip.check = checksum(&packet->ip, sizeof ip, 0);
     // TCP's checksum also covers the protocol, the length, and the addresses before its header.
@@ -108,13 +120,17 @@ static void route(int from, struct packet *packet) {
     bool is_dial = packet->tcp.syn && !packet->tcp.ack;
     if (is_dial) {
         link->dials++;
+        if (link->blocks_dials)
+            return;
         dialed_at[from][from_port] = now();
     }
     // Servers listen below the ephemeral range, so the end with the higher port has dialed.
     double opened_at = from_port > to_port ? dialed_at[from][from_port] : dialed_at[to][to_port];
-    if (opened_at < link->forgotten_before || (is_dial && link->blocks_dials)) {
+    if (opened_at < link->forgotten_before) {
         if (link->sends_resets && !packet->tcp.rst) {
             turn_into_reset(packet);
+            transmit(from, to, packet);
+            turn_around(packet);
             transmit(to, from, packet);
         }
         return;
