@@ -9,7 +9,8 @@ state but its open connections. When it dies, libzmq reconnects and waits for th
 Invariants:
   1. If a connection is refused or closes, libzmq's end closes at once. libzmq then reconnects, and
      `PeerSockets.gone` works as it does without TLS. After any other failure, such as a timeout or
-     a rejected certificate, libzmq's end stays open for HOLD_SECONDS to limit the retry rate.
+     a rejected certificate, libzmq's end stays open until HOLD_SECONDS after the dial began. That
+     limits the retry rate, and adds no pause after a timeout, in which the network may heal.
   2. libzmq receives no byte from a member before its certificate is accepted.
   3. Reloaded files apply only to new connections. Established connections stay open.
   4. Handshakes run in threads, so strangers do not delay heartbeats.
@@ -248,6 +249,7 @@ class Relay:
         """Connects one of libzmq's sockets to a member, and logs a failure."""
         with local:
             await self._back_off(address)
+            hold_until = self.loop.time() + HOLD_SECONDS
             try:
                 await self._connect(local, address)
             except ConnectionError:
@@ -257,7 +259,7 @@ class Relay:
                 if self.failures.get(address) != why:
                     log.warning(f"no connection to {address.netloc}: {why}")
                 self.failures[address] = why
-                await asyncio.sleep(HOLD_SECONDS)
+                await asyncio.sleep(hold_until - self.loop.time())
 
     async def _back_off(self, address: Address) -> None:
         """Waits for as long as the address has been dialed repeatedly, which doubles each pause.
