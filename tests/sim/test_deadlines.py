@@ -17,6 +17,7 @@ from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.limits import OPEN_SCANS_MAX
 from kvnode.net.members import Member as MemberRow
 from kvnode.net.members import MemberOp
+from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.proto import rpc_pb2 as pb
 from tests.sim.calm import Calm, calm
 from tests.sim.member import Member
@@ -224,3 +225,13 @@ def test_a_member_may_start_long_before_the_others(sim: Calm) -> None:
     sim.wait(3 * TIMEOUT)
     sim.others[0].start()
     sim.until(lambda: sim.first.gateway.paths.availability.session_ready, 10)
+
+
+def test_a_keep_alive_passes_a_link_that_is_blocked_for_raft(sim: Calm) -> None:
+    grant_lease(sim)
+    sim.wait(1)
+    follower = sim.others[0]
+    del follower.consensus.members.handlers[PeerFrame.MESSAGE]
+    sim.until(lambda: not follower.gateway.cluster.reported_leader, 5)
+    kept = call(follower, Kind.LEASE_KEEP_ALIVE, KEEP_ALIVE)
+    sim.until(lambda: kept.messages, 0.3)

@@ -7,7 +7,10 @@ its own database has applied it.
 Invariants:
   1. A follower forwards a request each time that its gateway sends it, until its deadline. It never
      repeats one by itself, because only the gateway knows whether a caller still waits.
-  2. All requests are dropped when the leader changes, and none is queued without a leader.
+  2. All requests are dropped when the leader changes. None waits for the next leader.
+  3. A member that has lost its leader still asks that one. Small frames pass a link that loses
+     entries (net/peers/link_health.py), and the clients' leases should not expire over that.
+     This is safe, because only a leader responds, and only after a quorum has confirmed it.
 """
 
 from collections.abc import Callable
@@ -73,6 +76,7 @@ class LeaseRequests:
         self.size = 0  # of the open requests, in bytes
         self.by_token: dict[tuple[Peer | int, int], LeaseRequest] = {}  # and by origin
         self.last_number = 0
+        self.last_leader = 0  # 0 if that was this member
         members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response
 
@@ -82,13 +86,15 @@ class LeaseRequests:
         query = LeaseQuery.decode(encoded)
         if repeated := self.by_token.get((gateway, query.token)):
             repeated.is_forwarded = False
-        elif self.node.leader and now <= deadline:
+        elif (self.node.leader or self.last_leader) and now <= deadline:
             self.last_number += 1
             self.add(LeaseRequest(gateway, kind, query, self.last_number, deadline))
 
     def on_leader(self) -> None:
         """Drop all requests. The gateways send those that are still wanted to the next leader."""
         self.keep(lambda _: False)
+        if leader := self.node.leader:
+            self.last_leader = 0 if leader == self.node.id else leader
 
     def add(self, request: LeaseRequest) -> None:
         """Queue a request. If the queue is full, it is dropped and its sender retries."""
@@ -110,7 +116,7 @@ class LeaseRequests:
 
     def forward(self, now: float) -> None:
         """On a follower, send the new and repeated requests to the leader."""
-        leader = self.node.leader
+        leader = self.node.leader or self.last_leader
         if not leader or self.node.role == Role.LEADER:
             return
         self.keep(lambda request: now <= request.deadline and not request.is_from_member)
