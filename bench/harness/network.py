@@ -57,7 +57,10 @@ class Link(ctypes.Structure):
         ("mtu", ctypes.c_int),  # larger packets vanish, unless it is 0
         ("dials", ctypes.c_int),  # counts SYN packets, including those that TCP repeats
         ("blocks_dials", ctypes.c_bool),
-        ("sends_resets", ctypes.c_bool),  # to both ends of a forgotten connection, at its next packet
+        (
+            "sends_resets",
+            ctypes.c_bool,
+        ),  # to both ends of a forgotten connection, at its next packet
     )
 
 

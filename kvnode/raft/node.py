@@ -103,6 +103,13 @@ class RaftNode(RaftState):
         """Report which other members are in quarantine. None of them is chosen as a successor."""
         self.quarantined_peers = set(members)
 
+    def report_reconnected(self, member: MemberID) -> None:
+        """Report that messages to or from a member may be lost, and that new ones will arrive."""
+        if self.role == LEADER:
+            self.send_heartbeats()  # the responses confirm open rounds, and reveal lost entries
+        elif member == self.leader:
+            reads.repeat_forwarded(self)
+
     def mute(self, muted: bool) -> None:
         """Stop or resume a leader's heartbeats and APPENDs. The others replace a muted leader."""
         self.muted = muted

@@ -149,6 +149,12 @@ def _forward(r: RaftState) -> None:
         reads.waiting = []
 
 
+def repeat_forwarded(r: RaftState) -> None:
+    """On a follower with a leader, repeat all unanswered batches now, because they may be lost."""
+    for number, (_, contexts) in r.reads.forwarded.items():
+        _send_batch(r, number, contexts)
+
+
 def _send_batch(r: RaftState, number: int, contexts: list[object]) -> None:
     r.reads.forwarded[number] = (r.now, contexts)
     r.send_to_leader(types.READ_INDEX, log_term=r.term, context=number)

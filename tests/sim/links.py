@@ -74,6 +74,7 @@ class Net:
         self.senders = SenderCheck(CLUSTER_ID, member.id)
         self.inbox: list[ReceivedFrame] = []
         self.gone: set[int] = set()
+        self.reconnected: set[int] = set()
         member.net = self
 
     def fileno(self) -> int:

@@ -18,6 +18,7 @@ from kvnode.base.limits import OPEN_SCANS_MAX
 from kvnode.net.members import Member as MemberRow
 from kvnode.net.members import MemberOp
 from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.proto import rpc_pb2 as pb
 from tests.sim.calm import Calm, calm
 from tests.sim.member import Member
@@ -235,3 +236,25 @@ def test_a_keep_alive_passes_a_link_that_is_blocked_for_raft(sim: Calm) -> None:
     sim.until(lambda: not follower.gateway.cluster.reported_leader, 5)
     kept = call(follower, Kind.LEASE_KEEP_ALIVE, KEEP_ALIVE)
     sim.until(lambda: kept.messages, 0.3)
+
+
+@pytest.mark.parametrize("loses_response", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "message"),
+    [(Kind.PUT, PUT), (Kind.RANGE, pb.RangeRequest(key=b"k")), (Kind.LEASE_KEEP_ALIVE, KEEP_ALIVE)],
+)
+def test_a_lost_request_is_repeated_as_soon_as_the_leader_is_connected_again(
+    sim: Calm, kind: Kind, message: Message, loses_response: bool
+) -> None:
+    grant_lease(sim)
+    follower, leader = sim.others[0], sim.first
+    sim.network.cut.add((leader.id, follower.id) if loses_response else (follower.id, leader.id))
+    lost = call(follower, kind, message)
+    sim.wait(0.1)
+    assert not lost.messages
+    sim.network.cut.clear()
+    if loses_response:
+        follower.net.inbox.append(ReceivedFrame(leader.id, PeerFrame.PING, b"", b"new route"))
+    else:
+        follower.net.reconnected.add(leader.id)
+    sim.until(lambda: lost.messages, 0.35)  # the earliest timer needs 0.5 s in all

@@ -63,6 +63,11 @@ class LinkHealth:
         self._bulk_down_rounds = 0
         self._quiet_rounds: dict[str, int] = {}  # until each warning may be repeated
 
+    @property
+    def works(self) -> bool:
+        """Whether every kind of frame can be sent."""
+        return self.reached and bool(self._bulk_open) and not self.blocked
+
     def set_reached(self, reached: bool) -> None:
         """Notes that the urgent connection has opened or closed."""
         self.reached = reached
@@ -112,8 +117,7 @@ class LinkHealth:
             self._unreached_rounds = self._failed_dials = 0
 
     def _check_bulk(self) -> None:
-        works = self._bulk_open and not self.blocked
-        self._bulk_down_rounds = 0 if works else self._bulk_down_rounds + 1
+        self._bulk_down_rounds = 0 if self.works else self._bulk_down_rounds + 1
         if self._bulk_down_rounds >= RECONNECT_ROUNDS:
             self.blocked = True  # also if the bulk connection has never opened
             if not self._silent_rounds:

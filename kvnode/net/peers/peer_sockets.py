@@ -23,6 +23,7 @@ Invariants:
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
+In the same way, `reconnected` collects the members to which frames can be sent again.
 
 There are no retries and no ordering between the two connections. For TLS, see peer_endpoints.py.
 """
@@ -323,6 +324,7 @@ class PeerSockets(SocketSet):
         self.accepted: dict[bytes, PeerHeader] = {}  # incoming ones, by their bytes
         self.dropped = 0
         self.gone: set[int] = set()
+        self.reconnected: set[int] = set()
         self._resolver = Resolver(addresses_of, self._wake)
         self._answered, self._answering = socket.socketpair()  # a byte for each finished lookup
         self.poll.register(self._answered, select.EPOLLIN)
@@ -494,6 +496,7 @@ class PeerSockets(SocketSet):
         took = monotonic_us() - pong.sent_us
         if pong.sent_us == _PROBE.sent_us:
             peer.health.on_probe_passed()
+            self.reconnected.add(frame.sender)
         elif 0 <= took <= ROUND_TRIP_US_MAX:
             metrics.PEER_ROUND_TRIP_TIME.observe(took * 1000, series=peer.series)
             # The peer read its clock at some time during the trip, so a slow link is no skew.
@@ -534,13 +537,15 @@ class PeerSockets(SocketSet):
 
     def _on_monitor(self, member: int, peer: _PeerConnections) -> None:
         """Notices if a connection to a member has opened or closed."""
-        was_reached = peer.health.reached
+        was_reached, worked = peer.health.reached, peer.health.works
         # The bulk one goes first, so that the loss of both connections leaves no block.
         if peer.handle_bulk_events():
             self._probe_if_blocked(member, peer)
         port_refused = peer.handle_urgent_events()
         if port_refused:
             self.gone.add(member)
+        if peer.health.works and not worked:
+            self.reconnected.add(member)
         if peer.health.reached and not was_reached:
             # This is etcd's text. The scripts of a widely used etcd image wait for it.
             log.info(

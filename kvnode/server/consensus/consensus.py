@@ -27,7 +27,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, TERM
 from kvnode.base.codes import Code
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskError
-from kvnode.base.integer_types import Index
+from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
     DEADLINE,
@@ -116,7 +116,7 @@ class Consensus:
         self.leader = 0
         self.quota = QuotaMonitor(config.quota_backend_bytes, context.member, self.is_absent)
         self.applier = applier = ApplierLink(server, loop, config.buffers.queue)
-        self.members = members = MemberLinks(loop, io.peers, node.report_gone)
+        self.members = members = MemberLinks(loop, io.peers, node.report_gone, self.on_reconnected)
         self.handover = Handover(node, loop)
         folder = io.snapshots()
         self.incoming_snapshots = IncomingSnapshots(
@@ -292,6 +292,13 @@ class Consensus:
             log.info("member %x is the leader in term %d", leader, self.node.term)
         else:
             log.info("this member has no leader")
+
+    def on_reconnected(self, member: MemberID) -> None:
+        """Repeat what a broken connection may have lost, before any timer does."""
+        self.node.report_reconnected(member)
+        if member == self.leader:
+            for peer in self.gateways:
+                self.send_leader(peer)
 
     def send_to_gateways(self, kind: int, payload: bytes) -> None:
         for peer in self.gateways:

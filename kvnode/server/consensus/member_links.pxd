@@ -2,8 +2,8 @@
 
 cdef class MemberLinks:
     cdef public dict handlers, last_seen
-    cdef public set admitted
+    cdef public set admitted, routes
     cdef public object net
-    cdef public object loop, create_net, on_gone, listening_since
+    cdef public object loop, create_net, on_gone, on_reconnected, listening_since
 
     cpdef send(self, member, kind, payload, urgent=*)

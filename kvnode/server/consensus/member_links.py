@@ -22,6 +22,7 @@ from kvnode.server.loop import Loop
 if TYPE_CHECKING:
     from kvnode.net.peers.peer_sockets import PeerSockets
 
+ROUTES_MAX = 1000
 PING_SECONDS = 1.0
 _MESSAGE = int(PeerFrame.MESSAGE)  # an enum is slow to look up and to hash
 Handler = Callable[[ReceivedFrame], None]
@@ -37,15 +38,22 @@ class MemberLinks:
     """Each part of consensus registers the frames that it receives in `handlers`."""
 
     def __init__(
-        self, loop: Loop, create_net: Callable[[], PeerSockets], on_gone: Callable[[MemberID], None]
+        self,
+        loop: Loop,
+        create_net: Callable[[], PeerSockets],
+        on_gone: Callable[[MemberID], None],
+        on_reconnected: Callable[[MemberID], None],
     ) -> None:
+        """`on_reconnected` follows a new connection in either direction: frames may be lost."""
         self.loop = loop
         self.create_net = create_net
         self.on_gone = on_gone
+        self.on_reconnected = on_reconnected
         self.net: PeerSockets | None = None
         self.handlers: dict[int, Handler] = {}  # by PeerFrame
         self.last_seen: dict[int, float] = {}  # the loop's time of each member's latest frame
         self.admitted: set[int] = set()  # the members that Raft may talk to
+        self.routes: set[bytes] = set()  # the connections on which members have sent frames
         self.listening_since = 0.0
 
     def set_members(self, urls: Mapping[int, Sequence[str]], listen: bool = False) -> None:
@@ -80,11 +88,13 @@ class MemberLinks:
         return member in self.admitted and self.send(member, _MESSAGE, payload, urgent)
 
     def receive(self) -> None:
-        """Dispatch the received frames, and report the members that have exited."""
+        """Dispatch the received frames, and report the members that have exited or are back."""
         assert self.net is not None
         for frame in self.net.receive():
             if frame.sender in self.last_seen:  # anyone can invent senders
                 self.last_seen[frame.sender] = self.loop.now
+                if frame.route and frame.route not in self.routes:
+                    self.on_new_route(frame)
             handler = self.handlers.get(frame.kind)
             if handler is not None:
                 try:
@@ -94,6 +104,15 @@ class MemberLinks:
                     connection_errors.report(PeerError(text))
         while self.net.gone:
             self.on_gone(MemberID(self.net.gone.pop()))
+        while self.net.reconnected:
+            self.on_reconnected(MemberID(self.net.reconnected.pop()))
+
+    def on_new_route(self, frame: ReceivedFrame) -> None:
+        """Report a member that has dialed again. Its responses may have been lost before."""
+        if len(self.routes) >= ROUTES_MAX:
+            self.routes.clear()  # most are closed, and a needless report does no harm
+        self.routes.add(frame.route)
+        self.on_reconnected(MemberID(frame.sender))
 
     def seen_within(self, member: int, seconds: float) -> bool:
         """Return whether a frame from `member` has arrived in the last `seconds`."""

@@ -374,12 +374,14 @@ def test_exited_peer_is_reported_as_gone_once(
         assert one.receive() == []
     assert one.gone == {2}
     one.gone.clear()
+    one.reconnected.clear()
     # Further refused connections are not reported, and the restarted peer is reachable.
     back = PeerSockets(CLUSTER, 2, incarnation_of(2, 1), urls[2])
     back.set_members(urls)
     send(one, 2, b"y", urgent=True)
     assert wait(back)[0].payload == b"y"
     assert one.receive() == [] and not one.gone
+    wait_until(lambda: not one.receive() and one.reconnected == {2}, "the report of its return")
     back.close()
 
 

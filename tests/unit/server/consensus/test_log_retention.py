@@ -34,7 +34,7 @@ class Retention:
         self.now = 100.0
         wal: Any = SimpleNamespace(first_index=1, sizes=lambda _: ())
         loop: Any = self
-        members = MemberLinks(loop, lambda: None, lambda _: None)  # type: ignore[arg-type,return-value]
+        members = MemberLinks(loop, lambda: None, lambda _: None, lambda _: None)  # type: ignore[arg-type,return-value]
         self.clock_us = lambda: int(self.now * 1e6)
         members.net = object()  # type: ignore[assignment]
         members.last_seen[2] = self.now

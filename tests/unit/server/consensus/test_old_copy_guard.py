@@ -41,7 +41,7 @@ class Network:
             return True
 
         self.stop(member)
-        links = MemberLinks(self.loop, Mock(), Mock())
+        links = MemberLinks(self.loop, Mock(), Mock(), Mock())
         links.net = Mock(
             send=send,
             reached=lambda: [m for m in self.up if m != member],
