@@ -64,6 +64,7 @@ CONNECT_SECONDS = 2.0
 HOLD_SECONDS = 1.5
 REDIAL_SECONDS_MAX = 0.5  # the same as libzmq's own back-off without TLS
 FILES_SECONDS = 1.0
+REDIAL_SECONDS_MIN = 0.01  # after a reset, the second of a peer's two connections waits this long
 LOOKUP_SECONDS = 30.0  # for a resolver that hangs; normally it gives up earlier
 FRESH_SECONDS = 0.5  # a lookup that takes longer is replaced by the previous answer
 VOUCHES_SECONDS = 60.0  # how long an answer can vouch for a peer's address
@@ -101,7 +102,7 @@ class Relay:
         self.failures: dict[Address, str] = {}
         """The last logged reason why a connection to each member failed."""
         self.dials: dict[Address, tuple[float, float]] = {}
-        """The times of the first and the latest dial, while an address is dialed repeatedly."""
+        """The next pause and the time of the latest dial, while an address is dialed repeatedly."""
         self.last_refusal = ("", "")
         """The host and the reason of the last refusal that was logged."""
         self.last_refusal_at = -LOG_SAME_REFUSAL_SECONDS
@@ -262,20 +263,20 @@ class Relay:
                 await asyncio.sleep(hold_until - self.loop.time())
 
     async def _back_off(self, address: Address) -> None:
-        """Waits for as long as the address has been dialed repeatedly, which doubles each pause.
+        """Waits before a repeated dial of an address. Each pause is twice the one before.
 
         libzmq does not back off here, because its connection to the relay always succeeds. It does
         not matter why the dials repeat: a peer may also accept each one, and then close it.
         """
         now = self.loop.time()
         self.dials = {
-            dialed: (first, latest)
-            for dialed, (first, latest) in self.dials.items()
+            dialed: (pause, latest)
+            for dialed, (pause, latest) in self.dials.items()
             if now - latest < REDIAL_SECONDS_MAX
         }
-        first, _ = self.dials.get(address, (now, now))
-        pause = min(now - first, REDIAL_SECONDS_MAX)
-        self.dials[address] = first, now + pause
+        pause, _ = self.dials.get(address, (0, now))
+        next_pause = min(max(2 * pause, REDIAL_SECONDS_MIN), REDIAL_SECONDS_MAX)
+        self.dials[address] = next_pause, now + pause
         await asyncio.sleep(pause)
 
     async def _connect(self, local: socket.socket, address: Address) -> None:

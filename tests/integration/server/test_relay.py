@@ -357,7 +357,8 @@ def test_the_back_off_doubles_up_to_its_limit_and_starts_anew(
         asyncio.run(dialer._back_off(parse_url(f"https://{host}:1", SCHEMES)))
         return sleep.call_args.args[0]
 
-    assert [pause_at(now) for now in (0, 0.1, 0.2, 0.4, 0.8, 1.4)] == [0, 0.1, 0.2, 0.4, 0.5, 0.5]
+    pauses = [pause_at(now) for now in (0, 0.3, 0.32, 0.35, 0.4, 0.5, 0.7, 1.1, 1.4)]
+    assert pauses == [0, 0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.5, 0.5]
     assert pause_at(1.4, host="b") == 0
     assert pause_at(2.5) == 0, "the last connection has worked, and its member may have exited"
     assert len(dialer.dials) == 1
