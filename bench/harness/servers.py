@@ -28,6 +28,8 @@ import numpy as np
 from bench.harness import other_build
 from bench.harness.network import Distance, Hosts, imitated_network
 from bench.harness.rows import Options, Row
+from kvnode import Client
+from kvnode.base.errors import KvnodeError
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.recorder import Errors, Recorder
@@ -37,6 +39,7 @@ from kvnode.loadgen.workload import Workload, build_workload
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, EtcdCluster
 from tests.support.servers.process import Server
+from tests.support.waiting import wait_until
 
 T = TypeVar("T")
 
@@ -94,12 +97,15 @@ class Side:
             send_signal(node, signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Lets all processes go on, and waits until every member serves a linearizable read."""
+        """Lets all processes go on, and waits until every member takes a write.
+
+        After a long pause, kvnode fails all writes for a second, because they may be old.
+        """
         for node in self.cluster.nodes:
             send_signal(node, signal.SIGCONT)
         for url in self.target.urls:
             with self.target.client(url) as client:
-                client.get("any")
+                wait_until(partial(_write_nothing, client), "a write", retry_on=KvnodeError)
         leader = self.cluster.leader()
         self.target.urls = urls_of(sorted(self.cluster.nodes, key=lambda node: node is not leader))
 
@@ -140,6 +146,11 @@ class Side:
 
     def _cpu_seconds(self) -> float:
         return sum(node.cpu_seconds() for node in self.cluster.nodes if node.running())
+
+
+def _write_nothing(client: Client) -> bool:
+    client.delete("no such key")
+    return True
 
 
 def urls_of(nodes: Sequence[Server]) -> list[str]:
