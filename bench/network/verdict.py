@@ -7,7 +7,7 @@ from math import inf
 from typing import NamedTuple
 
 from bench.network.faults import DEFAULT_TIMERS, FAULTS, Scenario
-from bench.network.records import SERVICES
+from bench.network.records import SERVICES, Outages
 from bench.network.trial import RECOVERY_SECONDS_MAX, Outcome
 
 ROUNDS_MAX = 3
@@ -15,6 +15,8 @@ ROUNDS_MAX = 3
 MTU_SECONDS_MAX = 8
 """With the default timers, the others must serve again this soon after a member's large packets
 begin to vanish. etcd is no measure here: it mostly needs 3 s, but sometimes the whole fault."""
+START_SECONDS = 2
+"""A member of kvnode starts this much slower, which is a listed difference."""
 _IN_ALL = "in all"
 _VICTIM = "the victim"
 _PLACES = (_VICTIM, "the better of the others", "the worse of the others")
@@ -61,11 +63,18 @@ def _long_outages(scenario: Scenario, etcd: Outcome, kvnode: Outcome) -> Iterato
         ("after the fault", etcd.outages_after_fault, kvnode.outages_after_fault),
     ):
         for service in SERVICES:
-            baseline = _by_place(of_etcd[service])
+            baseline = _by_place(_baseline(scenario, of_etcd, service))
             for place, seconds in _by_place(of_kvnode[service]).items():
                 if seconds > _limit(scenario, place, period, baseline[place]):
                     figures = f"{seconds:g} s (etcd {baseline[place]:g})"
                     yield f"no {service} on {place}, {period}", figures
+
+
+def _baseline(scenario: Scenario, of_etcd: Outages, service: str) -> list[float]:
+    """Allows for a listed difference: only kvnode's keep-alives wait for a quorum, as reads do."""
+    if service == "lease" and scenario.role == "leader":
+        return list(map(max, of_etcd["lease"], of_etcd["read"]))
+    return of_etcd[service]
 
 
 def _limit(scenario: Scenario, place: str, period: str, etcd_seconds: float) -> float:
@@ -74,6 +83,8 @@ def _limit(scenario: Scenario, place: str, period: str, etcd_seconds: float) -> 
     limit = 2 * etcd_seconds + 2
     if (scenario.fault, scenario.timers) == ("mtu", DEFAULT_TIMERS) and place != _VICTIM:
         return min(limit, MTU_SECONDS_MAX)
+    if scenario.fault == "down" and place == _VICTIM and period != _IN_ALL:
+        return limit + START_SECONDS
     return limit
 
 

@@ -87,6 +87,19 @@ def test_a_listed_difference_excuses_only_the_victim_during_the_fault() -> None:
     assert fails(outcome(), outcome((23, 0, 0), after=(3, 0, 0)), fault="closed_port")
 
 
+def test_a_start_may_take_two_seconds_more() -> None:
+    assert not fails(outcome(), outcome(after=(4, 0, 0)), fault="down")
+    assert fails(outcome(), outcome(after=(4.25, 0, 0)), fault="down")
+    assert fails(outcome(), outcome(after=(0, 4, 0)), fault="down")
+
+
+def test_keep_alives_may_wait_for_the_leaders_quorum_as_etcds_reads_do() -> None:
+    etcd = outcome((5, 5, 5), service="read")
+    assert not fails(etcd, outcome((12, 12, 12), service="lease"))
+    assert fails(etcd, outcome((13, 0, 0), service="lease"))
+    assert fails(etcd, outcome((3, 0, 0), service="lease"), role="follower")
+
+
 def test_etcds_bad_luck_does_not_excuse_a_leader_that_cannot_replicate() -> None:
     etcd = outcome((20, 20, 20))
     assert not fails(etcd, outcome((20, 8, 8)), fault="mtu")
