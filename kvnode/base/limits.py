@@ -10,7 +10,6 @@ GIB = 1 << 30
 # Connections
 CLIENT_BYTES_DEFAULT = 64 * MIB  # --max-client-bytes
 CLIENTS_BYTES_DEFAULT = GIB  # --max-all-clients-bytes
-PENDING_BYTES_MAX = 96 * MIB  # requests in execution; above this no client is read
 CONNECTION_BYTES = 32 * KIB  # charged for an idle connection
 TLS_CONNECTION_BYTES = 72 * KIB  # the same with TLS
 RESERVED_CONNECTIONS = 16  # per gateway, for the metrics port of a node that is full
@@ -94,7 +93,6 @@ HTTP_QUEUE_BYTES = 256 * KIB  # output queued for a stream before the call pause
 GRPC_OVERHEAD_BYTES = 512 * KIB  # what etcd adds to --max-request-bytes for gRPC
 
 # Watches
-CLIENTS_BYTES_PER_WATCHER = 256  # --max-all-clients-bytes allows one watcher for each of these
 WATCH_SLICE_WORK = 10_000  # about 1 ms of the watch hub, in units of 100 ns
 WATCH_SLICE_BYTES = 256 * KIB  # events per slice; the current revision is completed
 
@@ -117,7 +115,6 @@ LOAD_NAMES_MAX = 32  # that it tells apart for one user at one address
 LOAD_ROWS_PER_COLUMN = 100  # a report has the largest rows of each column
 RATE_LIMITS_MAX = 64
 RATE_LIMIT_DAYS_MAX = 365
-RATE_LIMIT_QUEUE_BYTES = 4 * MIB  # of each limit
 RATE_LIMIT_REQUEST_BYTES = 4 * KIB  # what a request takes in that queue, besides its message
 RATE_LIMIT_UNIT_BYTES = 16 * KIB  # this much data counts as one more request
 RATE_LIMIT_UNIT_WORK = 1000  # and so does this much work (_core/shared/work)

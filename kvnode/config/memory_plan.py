@@ -1,7 +1,7 @@
 """Divides a node's memory among its buffers. docs/guides/size-a-node.md has examples.
 
 The processes themselves take a fixed amount. If the rest is too small for all buffers at their
-usual sizes, each of them shrinks by the same factor.
+usual sizes, each of them shrinks by the same factor. `GatewayBudget` divides the clients' part.
 """
 
 from __future__ import annotations
@@ -12,9 +12,11 @@ from kvnode.base.limits import (
     CLIENT_BYTES_DEFAULT,
     CLIENTS_BYTES_DEFAULT,
     FLUSH_PAGES_BYTES,
+    KIB,
     MEMTABLE_BYTES_DEFAULT,
     MIB,
     QUEUE_BYTES,
+    RESPONSE_BYTES_MAX,
 )
 
 NODE_BYTES = 64 * MIB  # the supervisor, consensus, the applier and a copier
@@ -57,3 +59,102 @@ def buffers_within(size: int) -> BufferSizes:
     usual = BufferSizes()
     total = min(max(size, BUFFERS_BYTES_MIN), usual.total)
     return BufferSizes(*(part * total // usual.total for part in usual))
+
+
+class GatewayBudget:
+    """Every threshold of a gateway's memory, in bytes. No other module scales a limit.
+
+    `deletes` is the memory for a delete, or 0 without a memory limit. docs/design/memory.md has
+    the rules. `make data-rewrite` copies each threshold and its comment into the reference.
+    """
+
+    def __init__(
+        self,
+        total: int = CLIENTS_BYTES_DEFAULT,
+        client: int = CLIENT_BYTES_DEFAULT,
+        deletes: int = 0,
+    ) -> None:
+        # What all clients may add to the gateway.
+        self.total = total
+        # At this measured growth, the largest clients are disconnected.
+        self.evict_at = total * 95 // 100
+        # They are disconnected down to this, so that the next request doesn't start another round.
+        self.evict_to = total * 4 // 5
+        # Above this growth, free memory is returned to the system, so nobody is evicted for it.
+        self.collect_at = total // 2
+        # The free memory that malloc may keep, because returning it takes time.
+        self.slack = total // 16
+        # Evicting clients that hold less than this in all can't help.
+        self.negligible = total // 100
+        # Above this charge, clients may be waiting, so the guard's timer runs often.
+        self.busy = total // 32
+        # Clients can fill this much between two measurements of a quiet gateway.
+        self.unmeasured = total * 5 // 256
+        # The connections themselves. They leave a quarter for their messages.
+        self.connections = total * 3 // 4
+        # Above this, new TLS connections use small records, which saves each up to 32 KiB.
+        self.many_connections = self.connections // 16
+        # Requests in execution. Above this no client is read, because the log is behind.
+        self.executing = min(total // 8, 96 * MIB)
+        # Above this they are refused. It is higher, because many uploads can end in one turn.
+        self.executing_max = max(total * 3 // 8, 160 * MIB)
+        # A native response. It is copied once, and both copies must fit.
+        self.native_response = min(total * 3 // 8, RESPONSE_BYTES_MAX)
+        # The keys of all sorted reads. One sort may need all of it.
+        self.sorts = min(total * 5 // 8, 256 * MIB)
+        # Above this, sorts run one at a time, so that each can finish.
+        self.parallel_sorts = self.sorts // 8
+        # The events of one revision, which can't be split. The guard evicts nobody for this much.
+        self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
+        # The keys of all watches. The watches themselves need the other half.
+        self.watched_keys = total // 2
+        # The number of watches. Each takes about 160 bytes.
+        self.watches = total // 256
+        # What one client may hold. Above this, its calls are refused.
+        self.client = client
+        # Above this, a client is slowed down, so that it doesn't reach its limit.
+        self.client_busy = client // 2
+        # A client's large requests that arrive at once. Its open calls need the rest.
+        self.uploads = client // 4
+        # A client may send this much before it learns that it must wait.
+        self.window = min(client // 8, 8 * MIB)
+        # Above this much data in queued calls, they get no window, so that open calls keep theirs.
+        self.queued_data = self.window // 4
+        # Above this much unread output, a client's streams queue only a little each.
+        self.unread_step = client // 8
+        # Above this, its requests wait. They need the rest of its memory.
+        self.unread = min(client - client // 4, total * 5 // 32)
+        # Above this, its writes that return values wait, because their size is unknown.
+        self.unread_for_writes = self.unread // 2
+        # The queue of a rate limit. It leaves a limited client memory for its keep-alives.
+        self.rate_limit_queue = min(client // 8, 4 * MIB)
+        # The same for the later messages of a client's limited streams.
+        self.rate_limited = client * 3 // 4
+        # A unary response in a WebSocket. Its JSON takes several times as much.
+        self.websocket_response = client // 4
+        # A native client's unparsed messages. Only one that ignores its credit gets this far.
+        self.native_input = client * 3
+        # A native client's responses of one turn. One long read may exceed the client's limit.
+        self.native_output = client * 4
+        # A response up to this size is small. It costs about as much as a connection.
+        self.small = 64 * KIB
+
+    def pools(self, connection_bytes: int) -> dict[str, int]:
+        """Returns the thresholds that shrink as the connections themselves take memory."""
+        # All messages. Allocators and libraries need the other three eighths for them.
+        full = (self.total - connection_bytes) * 5 // 8
+        return {
+            "full": full,
+            # Above this, streams queue only a little each.
+            "narrow": full // 2,
+            # Above this, large requests take turns, so that those under way can finish.
+            "tight": full // 3,
+            # Below this, the process is measured rarely, which saves CPU time.
+            "quiet": full // 32,
+            # Above this much unsent output, large reads wait. TLS and transports copy it.
+            "responses": full // 4,
+            # Requests lower that threshold only to this, because they may be waiting for it.
+            "responses_min": full // 8,
+            # Large reads get this much more after each stall, because some clients never read.
+            "overdraft": full // 128,
+        }

@@ -79,15 +79,14 @@ class Config(OptionValues):
         return max(0, self.memory_limit_bytes - self.fixed_memory_bytes)
 
     @property
-    def one_client_bytes(self) -> int:
-        """The memory that one client may hold. A few of the largest requests always fit."""
-        return max(self.max_client_bytes, 4 * self.max_request_bytes)
-
-    @property
-    def gateway_clients_bytes(self) -> int:
-        """The memory that clients may add to one gateway. The largest request always fits."""
+    def gateway_budget(self) -> memory_plan.GatewayBudget:
+        """The thresholds of one gateway. A few of the largest requests always fit."""
         share = self.max_all_clients_bytes // self.gateways
-        return max(share, self.max_client_bytes, 16 * self.max_request_bytes)
+        return memory_plan.GatewayBudget(
+            total=max(share, self.max_client_bytes, 16 * self.max_request_bytes),
+            client=max(self.max_client_bytes, 4 * self.max_request_bytes),
+            deletes=self.delete_bytes_max,
+        )
 
     @property
     def client_urls(self) -> tuple[str, ...]:

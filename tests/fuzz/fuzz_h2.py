@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import random
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Connection, Http2
+from kvnode.config.memory_plan import GatewayBudget
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
 from tests.support.clients.h2_client import Pair, Transport, message
 
@@ -13,7 +15,9 @@ BYTES_MAX = 40 << 20
 
 def new_server() -> Http2:
     """Returns an Http2 server with a frozen clock."""
-    server = Http2(max_message_bytes=1 << 20, header_bytes_max=16384)
+    server = Http2(
+        accounts=MemoryAccounts(GatewayBudget()), max_message_bytes=1 << 20, header_bytes_max=16384
+    )
     server.set_clock(1_000_000_000)
     methods = EchoMethods(server)
     server.route(b"/t.T/Echo", methods, ECHO)

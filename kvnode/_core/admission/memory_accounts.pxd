@@ -12,6 +12,15 @@ from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 cdef enum:
     NODE_ACCOUNT = 0  # the number of the node's own account, which has no limit
 
+# Copies of the thresholds that C code reads. config/memory_plan explains each.
+cdef struct Thresholds:
+    int64_t unmeasured, connections, executing, executing_max, sorts, parallel_sorts, small
+    int64_t client, client_busy, uploads, window, queued_data, rate_limited
+    int64_t unread_step, unread, unread_for_writes, native_input, native_output
+
+cdef struct Pools:
+    int64_t full, narrow, tight, quiet, responses, responses_min, overdraft
+
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
     uint16_t writer  # the number of its ResponseWriter
@@ -84,9 +93,10 @@ cdef class MemoryAccounts:
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
     cdef vector[Account *] backlogged  # accounts with waiting requests
-    cdef readonly int64_t one_max
-    cdef readonly int64_t all_max
-    cdef int64_t responses_max  # above this, a client's requests wait
+    cdef readonly object budget
+    cdef Thresholds limits
+    cdef Pools pools  # for the current `fixed_bytes`
+    cdef int64_t messages_max  # `pools.full` without connections
     cdef readonly int64_t in_bytes
     cdef readonly int64_t out_bytes  # not counting shared bytes
     cdef readonly int64_t shared_bytes  # counted once for each recipient
@@ -94,9 +104,7 @@ cdef class MemoryAccounts:
     cdef readonly uint32_t clients
     cdef uint64_t turn
     cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
-    cdef readonly int64_t fixed_max
-    cdef readonly int64_t pending_max  # for requests that are being executed
-    cdef readonly bint overloaded  # they exceed pending_max, so no client is read
+    cdef readonly bint overloaded  # too many requests are in execution, so no client is read
     cdef public bint exhausted  # the measured memory is at its limit
     cdef public object measure  # updates `exhausted`
     cdef uint64_t measured_ns
@@ -116,6 +124,7 @@ cdef class MemoryAccounts:
     # Called by AccountHolder.
     cdef Account *add_holder(self, AccountHolder holder) except NULL
     cdef int remove_holder(self, AccountHolder holder) except -1
+    cdef int count_fixed(self, int64_t n) except -1
     cdef int pause(self, AccountHolder holder, resume) except -1
     cdef object unpause(self, AccountHolder holder)
     cdef int on_message_done(self) except -1
@@ -151,11 +160,9 @@ cdef class MemoryAccounts:
     cdef inline void count_shared(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n
         self.shared_bytes += n
-    # The memory that the connections themselves leave for requests and responses.
-    cdef int64_t message_room(self) noexcept nogil
     cdef int64_t equal_share(self) noexcept nogil
-    # Whether all clients together use more than message_room / parts.
-    cdef bint crowded(self, int parts) noexcept nogil
+    # Whether all clients together use more than this.
+    cdef bint crowded(self, int64_t threshold) noexcept nogil
     # Whether the gateway is over its limit and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
     # Whether the client's new requests must be refused.

@@ -1,26 +1,23 @@
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from kvnode._core.load.load_meter import LoadMeter
 from kvnode.base.connections.source_address import SocketAddress
 
 class MemoryAccounts:
     load: Final[LoadMeter]
-    one_max: Final[int]
-    all_max: Final[int]
+    budget: Final[Any]
     in_bytes: Final[int]
     out_bytes: Final[int]
     shared_bytes: Final[int]
     clients: Final[int]
     fixed_bytes: Final[int]
-    fixed_max: Final[int]
     has_waiting_requests: Final[bool]
-    pending_max: Final[int]
     overloaded: Final[bool]
     exhausted: bool
     measure: Callable[[], None] | None
     holders: Final[set[AccountHolder]]
-    def __init__(self, *, one_max: int = ..., all_max: int = ...) -> None: ...
+    def __init__(self, budget: Any) -> None: ...
     def attach(self, *, measure: Callable[[], None]) -> None: ...
     def on_measured(self, *, exhausted: bool) -> None: ...
     def can_connect(self) -> bool: ...

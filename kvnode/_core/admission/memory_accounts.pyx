@@ -36,7 +36,6 @@ from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of, grantor_of
-from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, PENDING_BYTES_MAX
 from kvnode.base.system.open_files import has_room_for_client
 from kvnode.base.connections.source_address import address_of
 
@@ -48,13 +47,9 @@ cdef enum:
     LONG_READS_MAX = 100  # per client; a turn reads only two slices
     LONG_READ_BYTES = 4096  # the cost of a long read besides its response
     ALLOWANCE_BYTES = 2097152  # response bytes per client and turn
-    MODEST_BYTES = 65536  # a client that holds no more is served even without free memory
     MEASURE_NS = 2000000
-    QUIET_PART = 32  # of the memory; while clients hold less, it is measured rarely
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
     STALLED_TICKS = 10  # after these, the ceiling for large responses rises
-    UNSENT_PART = 4  # of the memory for messages; above it, large responses wait
-    CEILING_STEP_PART = 128  # of the same
 
 cdef WaitingRequest EMPTY
 
@@ -65,16 +60,13 @@ cdef tuple client_of(Account *account, uint32_t user):
 
 
 cdef class MemoryAccounts:
-    """`one_max` limits the bytes held for one client, `all_max` those for all clients."""
+    """The accounts of a gateway. `budget` is its GatewayBudget (config/memory_plan)."""
 
-    def __cinit__(
-        self, *, int64_t one_max=CLIENT_BYTES_DEFAULT, int64_t all_max=CLIENTS_BYTES_DEFAULT
-    ):
-        self.one_max = one_max
-        self.all_max = all_max
-        self.responses_max = min(one_max - one_max // 4, all_max // 4)
-        self.fixed_max = all_max * 6 // 5  # this leaves a quarter in `message_room`
-        self.pending_max = min(all_max // 5, PENDING_BYTES_MAX)
+    def __cinit__(self, budget not None):
+        self.budget = budget
+        self.limits = vars(self.budget)
+        self.pools = self.budget.pools(0)
+        self.messages_max = self.pools.full
         self.load = LoadMeter()
         self.holders = set()
         self.paused = OrderedDict()
@@ -101,18 +93,24 @@ cdef class MemoryAccounts:
     cdef Account *add_holder(self, AccountHolder holder) except NULL:
         cdef Account *account = self.new_account()
         self.clients += 1
-        self.fixed_bytes += holder.fixed
+        self.count_fixed(holder.fixed)
         self.holders.add(holder)
         return account
 
     cdef int remove_holder(self, AccountHolder holder) except -1:
         """Drops the waiting requests and the reference of a connection that has closed."""
         self.clients -= 1
-        self.fixed_bytes -= holder.fixed
+        self.count_fixed(-holder.fixed)
         while not holder.account.waiting.empty():
             self.pop_waiting(holder.account)
         self.unref(holder.account)
         self.holders.remove(holder)
+        return 0
+
+    cdef int count_fixed(self, int64_t n) except -1:
+        if n:
+            self.fixed_bytes += n
+            self.pools = self.budget.pools(self.fixed_bytes)
         return 0
 
     cdef void unref(self, Account *account) noexcept nogil:
@@ -163,35 +161,31 @@ cdef class MemoryAccounts:
 
     # --- limits ---------------------------------------------------------------------------------
 
-    cdef int64_t message_room(self) noexcept nogil:
-        # all_max is five eighths of the real memory, because messages cost more than their charges.
-        return self.all_max - self.fixed_bytes * 5 // 8
-
     cdef int64_t equal_share(self) noexcept nogil:
-        return self.all_max // (self.clients + 1)
+        return self.messages_max // (self.clients + 1)
 
-    cdef bint crowded(self, int parts) noexcept nogil:
+    cdef bint crowded(self, int64_t threshold) noexcept nogil:
         cdef int64_t held = self.in_bytes + self.out_bytes + self.shared_bytes // SHARED_PART
-        return self.exhausted or held > self.message_room() // parts
+        return self.exhausted or held > threshold
 
     cdef void set_overloaded(self, bint overloaded) noexcept:
         self.overloaded = overloaded
 
     cdef bint congested(self) noexcept nogil:
-        return self.overloaded or self.crowded(parts=3)
+        return self.overloaded or self.crowded(self.pools.tight)
 
     cpdef int maybe_measure(self) except -1:
         cdef uint64_t pause_ns = MEASURE_NS
-        if not (self.overloaded or self.crowded(QUIET_PART)):
+        if not (self.overloaded or self.crowded(self.pools.quiet)):
             # Clients can fill about one byte per nanosecond.
-            pause_ns = max(pause_ns, <uint64_t> (self.all_max // QUIET_PART))
+            pause_ns = max(pause_ns, <uint64_t> self.limits.unmeasured)
         if self.measure is not None and meter_now_ns() - self.measured_ns > pause_ns:
             self.measure()
             self.measured_ns = meter_now_ns()
         return 0
 
     cdef bint above_share(self, int64_t n) noexcept nogil:
-        return self.crowded(parts=1) and n > self.equal_share()
+        return self.crowded(self.pools.full) and n > self.equal_share()
 
     cdef bint over_limit(self, const Account *account) noexcept nogil:
         return self.over_limit_without(account, excused_bytes=0)
@@ -202,16 +196,16 @@ cdef class MemoryAccounts:
         cdef int64_t held = account.in_bytes + account.out_bytes - excused_bytes
         if account.number == NODE_ACCOUNT:
             return False
-        if held > self.one_max or (self.exhausted and held > MODEST_BYTES):
+        if held > self.limits.client or (self.exhausted and held > self.limits.small):
             return True
         # A share can be smaller than one request, which waits for memory and is not refused.
-        return held > self.one_max // 4 and self.above_share(held)
+        return held > self.limits.uploads and self.above_share(held)
 
     cdef bint full(self, const Account *account) noexcept nogil:
         if account.number == NODE_ACCOUNT:
             return False
         return (
-            account.out_bytes > self.responses_max
+            account.out_bytes > self.limits.unread
             or account.long_reads >= LONG_READS_MAX
             or self.above_share(account.out_bytes)
         )
@@ -229,12 +223,11 @@ cdef class MemoryAccounts:
         return self.out_bytes + self.buffered_bytes
 
     cdef bint has_room_for_response(self) noexcept nogil:
-        # Requests reduce the room by half at most, because they may be waiting for it.
-        cdef int64_t room = max(self.message_room() - self.in_bytes, self.message_room() // 2)
-        return self.unsent_bytes() < max(room // UNSENT_PART, self.ceiling)
+        cdef int64_t room = max(self.pools.responses - self.in_bytes // 4, self.pools.responses_min)
+        return self.unsent_bytes() < max(room, self.ceiling)
 
     cdef bint admit_response(self, uint64_t size) noexcept nogil:
-        if size <= MODEST_BYTES:
+        if <int64_t> size <= self.limits.small:
             return True
         if not self.has_room_for_response():
             return False
@@ -246,7 +239,7 @@ cdef class MemoryAccounts:
 
         While responses flow, it takes that room back. Otherwise short stalls would add up.
         """
-        cdef int64_t step = self.message_room() // CEILING_STEP_PART
+        cdef int64_t step = self.pools.overdraft
         if self.stalled_ticks == 0:
             self.ceiling = max(0, self.ceiling - step // STALLED_TICKS)
         self.stalled_ticks += 1
@@ -258,7 +251,7 @@ cdef class MemoryAccounts:
 
     def can_connect(self) -> bool:
         """Returns whether there is room for another connection, and reports it if not."""
-        if self.fixed_bytes >= self.fixed_max or self.exhausted:
+        if self.fixed_bytes >= self.limits.connections or self.exhausted:
             log.warning("new connections have to wait for memory: raise --max-all-clients-bytes")
         elif has_room_for_client():
             return True
@@ -358,9 +351,9 @@ cdef class MemoryAccounts:
         if reads and account.number != NODE_ACCOUNT:
             response_bytes = account.out_bytes + account.expected + account.estimate
             # The client's further requests need room too, or they would be refused.
-            if account.out_bytes > self.responses_max // 2:
+            if account.out_bytes > self.limits.unread_for_writes:
                 return False
-            if account.expected and account.in_bytes + response_bytes > self.responses_max:
+            if account.expected and account.in_bytes + response_bytes > self.limits.unread:
                 return False
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected

@@ -11,10 +11,5 @@ class GrpcResponseWriter(ResponseWriter):
 
 class KvMethods(MethodHandler):
     def __init__(
-        self,
-        writer: GrpcResponseWriter,
-        proposer: Proposer,
-        wake: Callable[[], object],
-        *,
-        held_bytes_max: int,
+        self, writer: GrpcResponseWriter, proposer: Proposer, wake: Callable[[], object]
     ) -> None: ...

@@ -8,7 +8,7 @@ validated in this module; the proposer checks the rest.
 
 Invariants:
   1. Each call is finished exactly once, unless its client goes away first.
-  2. Calls are refused, not queued, while unanswered requests exceed `held_bytes_max`.
+  2. Calls are refused, not queued, while unanswered requests exceed `executing_max`.
 """
 
 from libc.stdint cimport uint8_t, uint64_t
@@ -127,21 +127,12 @@ cdef class KvMethods(MethodHandler):
         CallTransport calls
         Proposer proposer
         object wake
-        uint64_t held_bytes_max
 
-    def __cinit__(
-        self,
-        GrpcResponseWriter writer not None,
-        Proposer proposer not None,
-        wake,
-        *,
-        held_bytes_max,
-    ):
+    def __cinit__(self, GrpcResponseWriter writer not None, Proposer proposer not None, wake):
         self.writer = writer
         self.calls = writer.calls
         self.proposer = proposer
         self.wake = wake
-        self.held_bytes_max = held_bytes_max
 
     cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
         cdef RequestHandle ref = self.writer.handle(
@@ -155,7 +146,7 @@ cdef class KvMethods(MethodHandler):
         cdef RangeReq req
         cdef int code
         self.writer.request_turn(self.wake)
-        if self.proposer.held_bytes() + n > self.held_bytes_max:
+        if self.proposer.held_bytes() + n > <uint64_t> self.proposer.accounts.limits.executing_max:
             code = CODE_TOO_MANY_REQUESTS
         elif method == KIND_RANGE_STREAM:
             code = decode_range(p, n, &req) or check_range(&req)
@@ -166,7 +157,7 @@ cdef class KvMethods(MethodHandler):
         else:
             ref.arrived_us = self.calls.take_start(call)
             code = self.proposer.take(&ref, method, NULL, p, n)
-        if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.pending_max:
+        if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.limits.executing:
             self.proposer.accounts.set_overloaded(True)  # stop reading now, not after this turn
         if code:
             self.proposer.writers.slow.note_refusal(&ref, method, kv_slice(p, n), code)

@@ -74,7 +74,6 @@ cdef class LongReads:
     cdef int insert(self, size_t index, LongRead *read) except -1
     cdef LongRead *pop(self, size_t index) noexcept
     cdef LongRead *new_read(self, ReadStart start) except NULL
-    cdef size_t sort_bytes_max(self) noexcept nogil
     cdef bint sorts_take_turns(self) noexcept
     cdef uint64_t first_work(self, bint may_sort) noexcept
     cdef bint claim_sort(self, LongRead *read) noexcept

@@ -4,7 +4,7 @@
 `read_queue` hands over every RangeStream, and every Range that does not finish in its first slice.
 Each slice uses a new snapshot, so that no pages stay pinned. There are three modes:
 
-    LONG_WHOLE    The response is buffered, up to RESPONSE_BYTES_MAX (native clients, count_only).
+    LONG_WHOLE    The response is buffered, up to a limit (native clients, count_only).
     LONG_CHUNKED  One message of any size (a unary gRPC Range). The first pass computes its size
                   without reading values. The second sends it in chunks as the client reads them.
     LONG_STREAM   RangeStream: several messages, each in those two passes. As in etcd, the first
@@ -70,12 +70,9 @@ from kvnode._core.shared.request_meters cimport READ_ONLY_TXN, meter_long_range,
 from kvnode._core.shared.work cimport SLICE_WORK, count_work, work_done
 
 from kvnode._core.shared.refusals import report_limit
-from kvnode.base.limits import RESPONSE_BYTES_MAX
 
 cdef enum:
     SLICE_BYTES = 262144
-    SORT_BYTES_MAX = 268435456  # the memory for the items of all sorted reads together
-    SHARED_SORT_PART = 8  # of that memory, for sorts that run side by side
     SHORT_SLICE_WORK = 256
     TURN_SLICES = 2
     READS_PER_SLICE = 256  # a turn visits all reads, so it takes more slices if there are many
@@ -86,7 +83,6 @@ cdef enum:
     STEP_MESSAGES = 2  # per step, because both passes of a small message take less than a slice
     READS_PER_WORK = 8  # looking at this many reads is one unit of work
     RAISED = -100  # distinct from all REC_*: the function has raised an exception
-    LARGE_HELD_BYTES = 65536  # a read that holds less is never refused for its memory
 
 
 cdef int read_slice(
@@ -133,7 +129,7 @@ cdef bint is_sorting(const LongRead *read) noexcept:
 
 
 cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *read) noexcept:
-    return read.held > LARGE_HELD_BYTES and accounts.over_limit(accounts.of(&read.ref))
+    return read.held > accounts.limits.small and accounts.over_limit(accounts.of(&read.ref))
 
 
 cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
@@ -205,10 +201,7 @@ cdef class LongReads:
         self.writers = writers
         self.stream_bytes = stream_bytes
         self.message_bytes_max = message_bytes_max
-        # A whole response is copied once, and both copies must fit into the gateway's memory.
-        self.whole_bytes_max = min(
-            message_bytes_max, RESPONSE_BYTES_MAX, writers.accounts.all_max // 5 * 3
-        )
+        self.whole_bytes_max = min(message_bytes_max, writers.accounts.budget.native_response)
 
     def __dealloc__(self):
         for read in self.reads:
@@ -243,12 +236,9 @@ cdef class LongReads:
             lowest = min(lowest, revision) if lowest else revision
         return lowest
 
-    cdef size_t sort_bytes_max(self) noexcept nogil:
-        return min(<int64_t> SORT_BYTES_MAX, self.writers.accounts.all_max)
-
     cdef size_t sort_space(self) noexcept nogil:
         """Returns the bytes left for a sorted read: at least 1, because 0 means unlimited."""
-        cdef size_t allowed = self.sort_bytes_max()
+        cdef size_t allowed = self.writers.accounts.limits.sorts
         return allowed - self.sort_bytes if self.sort_bytes < allowed else 1
 
     cdef int insert(self, size_t index, LongRead *read) except -1:
@@ -366,7 +356,7 @@ cdef class LongReads:
         return sorts_wait or at < self.reads.size()
 
     cdef bint sorts_take_turns(self) noexcept:
-        return self.sort_bytes > self.sort_bytes_max() // SHARED_SORT_PART
+        return self.sort_bytes > <size_t> self.writers.accounts.limits.parallel_sorts
 
     cdef uint64_t first_work(self, bint may_sort) noexcept:
         """Returns the work of a read's first slice. A sort keeps those items while it waits."""
@@ -397,7 +387,7 @@ cdef class LongReads:
             return has_space and accounts.admit_response(read.left)
         if not accounts.full(accounts.of(&read.ref)):
             return True
-        if self.large == NULL and not accounts.crowded(parts=1):
+        if self.large == NULL and not accounts.crowded(accounts.pools.full):
             self.large = read
         return self.large == read
 

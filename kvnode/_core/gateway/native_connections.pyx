@@ -78,7 +78,6 @@ cdef enum:
     STREAMS_BYTES = 1048576  # a connection's streams pause above this much unsent output
     QUEUED_MAX = 1572864  # bytes in libzmq per connection; less than the high-water mark
     FAULTS_MAX = 100  # a client is disconnected after this many errors
-    OUT_LIMITS = 4  # one long read may exceed the client's limit by this factor
     IDENT_BYTES = 5  # a zero byte and the routing id
     KINDS = 256
     NO_KIND = 0
@@ -270,7 +269,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
-            if <int64_t> conn.out.n > OUT_LIMITS * self.accounts.one_max:
+            if <int64_t> conn.out.n > self.accounts.limits.native_output:
                 self.disconnect_for(conn, refusals.NO_MEMORY)
         return 0
 
@@ -344,7 +343,7 @@ cdef class NativeConnections(ResponseWriter):
                 conn.active = False
                 continue
             is_queued = self.charge(conn)
-            if conn.account.starved and conn.account.out_bytes <= self.accounts.one_max // 8:
+            if conn.account.starved and conn.account.out_bytes <= self.accounts.limits.unread_step:
                 conn.account.starved = False
                 self.caught_up.push_back(key_of(conn))
                 retry = True

@@ -83,7 +83,6 @@ cdef enum:
     HELD_BYTES = 1024  # the same for a request that waits for a rate limit
     CHECK_ITEMS = 1024  # memory is checked after this many items of a message
     RECEIVING_US = 100000  # the shortest time between two RECEIVING messages
-    SPARED_BYTES = 65536  # this much of a long message is collected even without free memory
     COSTLY_BYTES = 262144  # open requests of this size are too costly to resend on a guess
     CHEAP_BYTES = 1024  # a client with less may resend it, whatever the others have open
 
@@ -336,7 +335,7 @@ cdef class NativeRequests:
         """Adds a message to the connection's backlog."""
         cdef Backlog backlog = self.backlogs[key_of(conn)]
         backlog.push_message(message)
-        if backlog.holder.size > 3 * self.conns.accounts.one_max:  # far beyond its credit
+        if backlog.holder.size > self.conns.accounts.limits.native_input:
             self.conns.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
         return 0
 
@@ -440,7 +439,8 @@ cdef class NativeRequests:
                 b"whole message, which must fit into the credit",
             )
         connections.accounts.maybe_measure()  # a small piece can make the whole buffer move
-        if connections.accounts.exhausted and conn.long_in.n > SPARED_BYTES:
+        cdef bint is_large = <int64_t> conn.long_in.n > connections.accounts.limits.small
+        if is_large and connections.accounts.exhausted:
             return connections.fail(conn, CODE_TOO_MANY_REQUESTS, b"the gateway is out of memory")
         kv_put_bytes(&conn.long_in, p, n)
         if conn.long_in.err:
@@ -526,7 +526,7 @@ cdef class NativeRequests:
             if not in_use(conn):
                 return False  # it was disconnected at its memory limit
             at += item.size
-        cdef bint uses_half = conn.account.in_bytes > connections.accounts.one_max // 2
+        cdef bint uses_half = conn.account.in_bytes > connections.accounts.limits.client_busy
         if uses_half and connections.accounts.full(conn.account):
             # Too many of its requests are waiting for it to read responses.
             connections.disconnect_for(conn, NO_MEMORY)

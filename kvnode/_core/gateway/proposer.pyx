@@ -699,7 +699,7 @@ cdef class Proposer:
     @property
     def overloaded(self) -> bool:
         """Whether so many requests are being executed that no client may be read."""
-        return self.held_bytes() > <uint64_t> self.accounts.pending_max
+        return self.held_bytes() > <uint64_t> self.accounts.limits.executing
 
     @property
     def own_open_count(self) -> int:

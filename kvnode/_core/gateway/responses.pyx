@@ -50,8 +50,8 @@ cdef class ResponseWriter:
 cdef class ResponseWriters:
     """The writers of one gateway, by number, and the accounts of their clients."""
 
-    def __cinit__(self, MemoryAccounts accounts=None):
-        self.accounts = MemoryAccounts() if accounts is None else accounts
+    def __cinit__(self, MemoryAccounts accounts not None):
+        self.accounts = accounts
         self.slow = SlowRequests(self.accounts)
         self.writers = []
 

@@ -100,9 +100,9 @@ cdef class CallQueue:
         stream.place = place
 
     cdef bint has_free_place(self) noexcept:
-        cdef int64_t memory = self.accounts.one_max
+        cdef int64_t memory = self.accounts.limits.client
         cdef int64_t taken = self.places[<int> BRIEF] + self.places[<int> LASTING]
-        if self.accounts.crowded(parts=3):
+        if self.accounts.crowded(self.accounts.pools.tight):
             memory = min(memory, self.accounts.equal_share())
         return taken < max(memory // BYTES_PER_PLACE, <int64_t> PLACES_MIN)
 

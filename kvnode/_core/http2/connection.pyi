@@ -17,7 +17,7 @@ class Http2(InProcessStreams):
     def __init__(
         self,
         *,
-        accounts: MemoryAccounts | None = None,
+        accounts: MemoryAccounts,
         admission: Admission | None = None,
         max_streams: int = 0xFFFFFFFF,
         max_message_bytes: int = 2 << 20,

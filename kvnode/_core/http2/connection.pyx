@@ -653,7 +653,8 @@ cdef class Connection:
         return 0
 
     cdef bint uses_half_of_limit(self) noexcept:
-        return self.account.in_bytes + self.account.out_bytes > self.http2.accounts.one_max // 2
+        cdef int64_t held = self.account.in_bytes + self.account.out_bytes
+        return held > self.http2.accounts.limits.client_busy
 
     cpdef int throttle(self) except -1:
         """Pauses or resumes reading (invariants 3 and 5)."""
@@ -884,7 +885,7 @@ cdef class Connection:
         self.windows.reserve(self.session)
         self.windows.resize(self.session, self.streams, self.queue)
         kv_buf_clear(out)
-        cdef bint is_short = self.http2.accounts.crowded(parts=1)
+        cdef bint is_short = self.http2.accounts.crowded(self.http2.accounts.pools.full)
         self.write_bytes_max = SHORT_WRITE_BYTES if is_short else WRITE_BYTES
         while out.n < self.write_bytes_max:
             n = nghttp2_session_mem_send(self.session, &p)
@@ -896,7 +897,8 @@ cdef class Connection:
             self.transport.write(out.p[:out.n])
         if n < 0 or out.err:
             return self.close()
-        if self.account.starved and self.account.out_bytes <= self.http2.accounts.one_max // 8:
+        cdef bint has_caught_up = self.account.out_bytes <= self.http2.accounts.limits.unread_step
+        if self.account.starved and has_caught_up:
             self.unblock_streams()
         self.maybe_start_queued()
         if out.n >= self.write_bytes_max:

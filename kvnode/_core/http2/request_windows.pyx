@@ -21,8 +21,6 @@ from kvnode._core.http2.stream_state cimport is_open, missing_input
 
 cdef enum:
     NARROW_WINDOW = 2048
-    CONN_WINDOW = 8388608  # a client may send this much before it learns that it must wait
-    CONN_WINDOW_PART = 8  # of a client's memory, if that is less
     WINDOW_MAX = 1 << 30
 
 
@@ -74,12 +72,13 @@ cdef class RequestWindows:
 
     cdef bint has_backlog(self) noexcept:
         cdef Account *account = self.holder.account
-        return not account.waiting.empty() and account.in_bytes > self.holder.accounts.one_max // 4
+        cdef bint holds_much = account.in_bytes > self.holder.accounts.limits.uploads
+        return holds_much and not account.waiting.empty()
 
     cdef void reserve(self, nghttp2_session *session) noexcept:
         """Reserves the messages of the oldest waiting streams."""
         cdef MemoryAccounts accounts = self.holder.accounts
-        cdef int64_t reserved_max = 0 if accounts.congested() else accounts.one_max // 4
+        cdef int64_t reserved_max = 0 if accounts.congested() else accounts.limits.uploads
         while not self.waiting.empty() and self.reserved <= reserved_max and not self.has_backlog():
             stream = stream_of(session, dereference(self.waiting.begin()))
             self.end_reservation(stream)
@@ -90,11 +89,11 @@ cdef class RequestWindows:
 
     cdef void resize(self, nghttp2_session *session, Stream *first, CallQueue queue) noexcept:
         """Enforces invariants 3 to 5. `first` starts the connection's list of streams."""
-        cdef int64_t total = min(self.holder.accounts.one_max // CONN_WINDOW_PART, CONN_WINDOW)
+        cdef int64_t total = self.holder.accounts.limits.window
         cdef bint narrow = self.has_backlog() or not self.waiting.empty()
         cdef int32_t initial = NARROW_WINDOW if narrow else STREAM_WINDOW
-        cdef bint has_much_data = narrow or queue.data_bytes > total // 4
-        if not queue.calls.empty() and (has_much_data or self.initial == 0):
+        cdef bint has_much_data = queue.data_bytes > self.holder.accounts.limits.queued_data
+        if not queue.calls.empty() and (narrow or has_much_data or self.initial == 0):
             initial = 0
             # nghttp2 has not seen the queued data, and it renews a window only when half is used.
             total = min(total + 2 * queue.data_bytes, WINDOW_MAX)

@@ -17,7 +17,7 @@ class Streams(CallTransport):
     def __init__(
         self,
         *,
-        accounts: MemoryAccounts | None = None,
+        accounts: MemoryAccounts,
         admission: Admission | None = None,
         max_message_bytes: int = ...,
     ) -> None: ...

@@ -152,12 +152,12 @@ cdef class Streams(CallTransport):
     def __cinit__(
         self,
         *,
-        MemoryAccounts accounts=None,
+        MemoryAccounts accounts not None,
         Admission admission=None,
         uint64_t max_message_bytes=2 << 20,
         **_,
     ):
-        self.accounts = MemoryAccounts() if accounts is None else accounts
+        self.accounts = accounts
         self.admission = Admission() if admission is None else admission
         self.max_message_bytes = max_message_bytes
         self.has_leader = True
@@ -567,7 +567,7 @@ cdef class Streams(CallTransport):
             stream.held = True
             self.held[stream.call.number] = python_deque()
             self.on_held(stream)
-        elif message is not None and stream.account.in_bytes > self.accounts.one_max * 3 // 4:
+        elif message is not None and stream.account.in_bytes > self.accounts.limits.rate_limited:
             return self.refuse_with_code(stream, CODE_RATE_LIMITED)  # keep-alives need the rest
         self.charge(stream.call, PARKED_BYTES + len(message or b""))
         self.held[stream.call.number].append(message)
@@ -669,10 +669,11 @@ cdef class Streams(CallTransport):
         cdef int64_t limit = HIGH_BYTES
         if stream == NULL:
             return 0
-        if stream.account.out_bytes > self.accounts.one_max // 8:
+        if stream.account.out_bytes > self.accounts.limits.unread_step:
             stream.account.starved = True
-            limit = RESERVE_BYTES if stream.account.out_bytes <= self.accounts.one_max // 2 else 0
-        if self.accounts.crowded(parts=2):
+            is_busy = stream.account.out_bytes > self.accounts.limits.client_busy
+            limit = 0 if is_busy else RESERVE_BYTES
+        if self.accounts.crowded(self.accounts.pools.narrow):
             self.starved = True
             # Clients that use a lot of memory must not keep the others from getting a little.
             if self.accounts.above_share(stream.account.out_bytes):
@@ -838,9 +839,8 @@ cdef class Streams(CallTransport):
         if not stream.in_message:
             trim_output(stream, is_in_crowd=self.streams.size() - self.unused.size() > FEW_STREAMS)
         if stream.blocked:
-            self.unblock(
-                stream, RESERVE_BYTES // 2 if self.accounts.crowded(parts=2) else LOW_BYTES
-            )
+            is_narrow = self.accounts.crowded(self.accounts.pools.narrow)
+            self.unblock(stream, RESERVE_BYTES // 2 if is_narrow else LOW_BYTES)
 
     cdef void unblock(self, Stream *stream, size_t queued_max) noexcept:
         """Schedules on_space for a blocked stream that has drained to `queued_max` bytes."""
@@ -851,7 +851,7 @@ cdef class Streams(CallTransport):
     cdef bint notify_space(self) except -1:
         """Makes the on_space upcalls that are due. Returns whether any were."""
         cdef vector[Stream *] due
-        if self.starved and not self.accounts.crowded(parts=2):
+        if self.starved and not self.accounts.crowded(self.accounts.pools.narrow):
             self.starved = False
             for stream in self.streams:
                 self.unblock(stream, LOW_BYTES)
@@ -900,7 +900,8 @@ cdef class Streams(CallTransport):
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:
         count_work(WORK_PYTHON)
-        flag = "--max-all-clients-bytes" if self.accounts.crowded(parts=1) else "--max-client-bytes"
+        is_full = self.accounts.crowded(self.accounts.pools.full)
+        flag = "--max-all-clients-bytes" if is_full else "--max-client-bytes"
         report_refused_call("its client has no memory left: raise " + flag)
         return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
 

@@ -514,7 +514,7 @@ class JsonCall:
                     request = await parse(rpc.request, body, self.holder, self.site.config)
                 raw = await self.invoke(request)
                 # The response is a single message, and sending it makes six copies.
-                if len(raw) > self.holder.accounts.one_max // 4:
+                if len(raw) > self.holder.accounts.budget.websocket_response:
                     report_refused_call("its JSON response is too large: raise --max-client-bytes")
                     raise Refused(
                         Grpc.RESOURCE_EXHAUSTED,

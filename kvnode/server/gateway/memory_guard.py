@@ -22,17 +22,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.limits import GIB, KIB, MIB
 from kvnode.base.system import malloc
-from kvnode.config.node_config import Config
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
-
-# Fractions of --max-all-clients-bytes.
-ACCOUNTED = 0.625  # for the accounts; requests in execution may take another 0.125
-COLLECT_AT = 0.5  # free memory is returned to the system
-COLLECT_AGAIN = 1 / 16  # the growth between two collections
-NEGLIGIBLE = 1 / 100  # evicting clients that hold less than this in all can't help
-EVICT_AT = 0.95
-EVICT_TO = 0.8
-BUSY_AT = 1 / 32  # below the least charge at which the accounts make a client wait
 
 TICK_SECONDS = 0.01  # while clients hold much memory, and for BUSY_SECONDS after that
 BUSY_SECONDS = 1.0
@@ -43,11 +33,6 @@ GROWTH_BYTES = 4 * MIB
 SMALL_BYTES = 256 * KIB
 PATIENCE_SECONDS = 0.25  # clients below SMALL_BYTES are spared for this long
 GIVE_UP_SECONDS = 10.0
-
-
-def create_accounts(config: Config) -> MemoryAccounts:
-    all_max = int(ACCOUNTED * config.gateway_clients_bytes)
-    return MemoryAccounts(one_max=config.one_client_bytes, all_max=all_max)
 
 
 class ProcessMemory:
@@ -68,13 +53,12 @@ class ProcessMemory:
 
 
 class MemoryGuard:
-    """Evicts clients once the process has grown by `limit` bytes. `discard` frees unread native
+    """Evicts clients once the process has grown by its budget. `discard` frees unread native
     messages. `request_turn` schedules a turn, which frees memory or uses the freed memory."""
 
     def __init__(
         self,
         accounts: MemoryAccounts,
-        limit: int,
         sockets: AcceptedSockets,
         discard: Callable[[], None],
         request_turn: Callable[[], None],
@@ -82,7 +66,7 @@ class MemoryGuard:
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self.accounts = accounts
-        self.limit = limit
+        self.budget = accounts.budget
         self.sockets = sockets
         self.discard = discard
         self.request_turn = request_turn
@@ -125,7 +109,8 @@ class MemoryGuard:
         if not self.sockets.count:
             return QUIET_SECONDS
         seconds = QUIET_SECONDS
-        while seconds * FILL_BYTES_PER_SECOND > self.limit - self.used and seconds > TICK_SECONDS:
+        free_bytes = self.budget.total - self.used
+        while seconds * FILL_BYTES_PER_SECOND > free_bytes and seconds > TICK_SECONDS:
             seconds /= 2
         return max(seconds, TICK_SECONDS)
 
@@ -147,14 +132,14 @@ class MemoryGuard:
         self.used_at_recount = min(self.used_at_recount, self.used)
         self.used_at_collect = min(self.used_at_collect, self.used)
         accounts = self.accounts
-        accounts.on_measured(exhausted=self.used > EVICT_AT * self.limit)
+        accounts.on_measured(exhausted=self.used > self.budget.evict_at)
         charged = accounts.in_bytes + accounts.out_bytes + accounts.shared_bytes
-        if charged > BUSY_AT * self.limit or accounts.overloaded or accounts.exhausted:
+        if charged > self.budget.busy or accounts.overloaded or accounts.exhausted:
             self.stay_busy()
         if self.used > self.used_at_recount + GROWTH_BYTES:
             self.used_at_recount = self.used
             self.sockets.recount()
-            if self.used > self.limit:
+            if self.used > self.budget.total:
                 self.sockets.end_above(SMALL_BYTES)
 
     def tick(self) -> None:
@@ -188,10 +173,10 @@ class MemoryGuard:
         """
         uncharged = self.uncharged_bytes()
         self.uncharged_min = min(self.uncharged_min, uncharged)
-        if uncharged < self.uncharged_min + COLLECT_AGAIN * self.limit:
+        if uncharged < self.uncharged_min + self.budget.slack:
             self.near_min_at = self.now()
         much_was_released = self.now() > self.near_min_at + RELEASED_SECONDS
-        threshold = max(COLLECT_AT * self.limit, self.used_at_collect + COLLECT_AGAIN * self.limit)
+        threshold = max(self.budget.collect_at, self.used_at_collect + self.budget.slack)
         if much_was_released or self.used > threshold:
             self.collect()
 
@@ -209,11 +194,11 @@ class MemoryGuard:
         size_min = SMALL_BYTES if exhausted_seconds < PATIENCE_SECONDS else 0
         holders = [holder for holder in self.accounts.holders if holder.size >= size_min]
         total = sum(holder.size for holder in holders)
-        if exhausted_seconds > GIVE_UP_SECONDS and total < NEGLIGIBLE * self.limit:
+        if exhausted_seconds > GIVE_UP_SECONDS and total < self.budget.negligible:
             log.error("the gateway keeps %d MiB that no client accounts for", self.used // MIB)
             self.base += self.used  # otherwise it would never serve anyone again
             return
-        excess = total * (1 - EVICT_TO * self.limit / self.used)
+        excess = total * (1 - self.budget.evict_to / self.used)
         for holder in sorted(holders, key=lambda holder: holder.size, reverse=True):
             if excess > 0 and holder.evict is not None:
                 excess -= holder.size

@@ -101,14 +101,12 @@ class ClientPorts:
 
     def run(self) -> None:
         """Start the timers. Clients are read only once the gateway is serving."""
-        limit = self.context.config.gateway_clients_bytes
         guard = MemoryGuard(
             self.paths.accounts,
-            limit,
             self.native.sockets,
             discard=self.native.discard,
             request_turn=self.turns.soon,
-            memory=ProcessMemory(spare=limit // 16),
+            memory=ProcessMemory(spare=self.paths.accounts.budget.slack),
         )
         self.native.run(on_connections=guard.hurry)
         guard.run(self.turns.loop)

@@ -22,7 +22,9 @@ import h2.errors
 import h2.events
 import h2.settings
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Connection, Http2
+from kvnode.config.memory_plan import GatewayBudget
 from tests.ext.echo_calls import CHAT, ECHO, FLOOD, LONG, SHARED, EchoMethods
 from tests.support.servers.authority import client_context
 
@@ -308,6 +310,7 @@ class Server:
     """An Http2 with echo methods that record their upcalls in `log`."""
 
     def __init__(self, **options: Any) -> None:
+        options.setdefault("accounts", MemoryAccounts(GatewayBudget()))
         self.http2 = Http2(**options)
         self.http2.set_clock(START)
         self.now = START

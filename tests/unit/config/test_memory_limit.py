@@ -47,7 +47,7 @@ def test_the_lowest_limit_of_the_own_cgroup_and_its_parents(
 def test_the_defaults_fit_the_limit(limit: int) -> None:
     config, origin, warnings = load_config([], {}, limit)
     assert not warnings and origin["memory-limit-bytes"] == "cgroup"
-    assert config.memtable_bytes + config.gateway_clients_bytes < 0.55 * limit
+    assert config.memtable_bytes + config.gateway_budget.total < 0.55 * limit
 
 
 @pytest.mark.parametrize(
@@ -82,12 +82,12 @@ def test_the_buffers_fit_the_machine_and_the_limit(limit: int, usable: int) -> N
     expected = Config(memory_limit_bytes=usable * MIB).buffers
     assert config.buffers == expected
     assert config.memtable_bytes == expected.memtable
-    assert config.gateway_clients_bytes == expected.clients
+    assert config.gateway_budget.total == expected.clients
 
 
 @pytest.mark.parametrize("machine_bytes", [64 * MIB, 512 * MIB], indirect=True)
 def test_a_small_machine_switches_on_no_refusal() -> None:
     config, _, warnings = load_config(["--gateways=4"], {})
     assert not warnings and not config.delete_bytes_max
-    assert config.one_client_bytes == Config().one_client_bytes
+    assert config.gateway_budget.client == Config().gateway_budget.client
     assert min(config.buffers) > MIB

@@ -11,6 +11,7 @@ import pytest
 from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode.base.limits import KIB, MIB
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.server.gateway.memory_guard import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
 from kvnode.server.gateway.turns import QUIET_SECONDS
 
@@ -23,13 +24,13 @@ class Process(ProcessMemory):
     def __init__(self) -> None:
         self.costs: dict[str, int] = {}
         self.seconds = 1.0
-        self.accounts = MemoryAccounts()
+        self.accounts = MemoryAccounts(GatewayBudget(LIMIT))
         self.events: list[tuple[int, bool]] = []
         sockets = AcceptedSockets(
             self.accounts, lambda: [self.events.pop()] if self.events else [], False
         )
         self.guard = MemoryGuard(
-            self.accounts, LIMIT, sockets, lambda: None, lambda: None, self, lambda: self.seconds
+            self.accounts, sockets, lambda: None, lambda: None, self, lambda: self.seconds
         )
         self.run(1)
 
@@ -101,7 +102,7 @@ def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
 
 
 def test_idle_connections_make_nobody_wait() -> None:
-    accounts = MemoryAccounts(all_max=LIMIT)
+    accounts = MemoryAccounts(GatewayBudget(LIMIT))
     while accounts.can_connect():
         last = AccountHolder(accounts, lambda: None, 64 * KIB)
     last.add(MIB)

@@ -16,22 +16,13 @@ from kvnode._core.http2.connection import Http2
 from kvnode.api.node import NodeInterface
 from kvnode.api.routes import ALWAYS_SERVED, attach
 from kvnode.base.codes import STATUS, Code, Kind
-from kvnode.base.limits import GRPC_OVERHEAD_BYTES, MIB, PUBLISH_MESSAGE_BYTES_MAX
+from kvnode.base.limits import GRPC_OVERHEAD_BYTES, PUBLISH_MESSAGE_BYTES_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.turns import QUIET_SECONDS, TurnScheduler
 
 END_STREAMS_SECONDS = 0.2
-
-
-def held_bytes_max(config: Config) -> int:
-    """Return the size of all unanswered requests above which a call is refused.
-
-    Clients are no longer read above the lower PENDING_BYTES_MAX. But incomplete messages may take
-    a fifth of the clients' memory, and they may all get their last bytes in the same turn.
-    """
-    return max(160 * MIB, config.gateway_clients_bytes * 3 // 8)
 
 
 def lease_ttl_min(config: Config) -> int:
@@ -73,11 +64,11 @@ class GrpcServices:
         self.leaderless_since: float | None = None
         self.open_local = http2.open_local
         self.request_turn = turns.soon
-        self.kv = KvMethods(writer, proposer, self.wake, held_bytes_max=held_bytes_max(config))
+        self.kv = KvMethods(writer, proposer, self.wake)
         proposer.complete_grants(random_u64(), lease_ttl_min(config))
         for path, number, streams in METHODS:
             http2.route(path, self.kv, number, server_streams=streams)
-        publish_bytes_max = min(PUBLISH_MESSAGE_BYTES_MAX, config.one_client_bytes)
+        publish_bytes_max = min(PUBLISH_MESSAGE_BYTES_MAX, config.gateway_budget.client)
         http2.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
         health = attach(http2, node, self)
         http2.keep_open(ALWAYS_SERVED)

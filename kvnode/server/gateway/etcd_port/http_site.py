@@ -145,4 +145,4 @@ class HttpSite:
         self.events_published = hub.events_sent
         metrics.GRPC_CONNECTIONS.set(self.http2.connections)
         metrics.CONNECTIONS_BYTES.set(self.accounts.fixed_bytes)
-        metrics.CONNECTIONS_LIMIT_BYTES.set(self.accounts.fixed_max)
+        metrics.CONNECTIONS_LIMIT_BYTES.set(self.accounts.budget.connections)

@@ -49,10 +49,9 @@ TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
 REFUSAL_LOG_SECONDS = 1.0
-CROWD_AT = 1 / 16  # of the memory for connections
 CROWD_RECORD_BYTES = 4096
-"""Further TLS connections read and write this much at a time. That saves each up to 32 KiB in
-OpenSSL, but a large message takes 2.4 times as long to encrypt."""
+"""In a crowd, TLS connections read and write this much at a time. That saves each up to 32 KiB
+in OpenSSL, but a large message takes 2.4 times as long to encrypt."""
 
 Http1Handler = Callable[[asyncio.Transport, bytes], None]
 """Takes over a connection, given its transport and the bytes already read."""
@@ -152,7 +151,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             await linger(self.sock)
             raise
         accounts = self.holder.accounts
-        is_in_crowd = accounts.fixed_bytes > CROWD_AT * accounts.fixed_max
+        is_in_crowd = accounts.fixed_bytes > accounts.budget.many_connections
         record_bytes = CROWD_RECORD_BYTES if is_in_crowd else RECORD_BYTES
         buffer = self.listener.http2.short_buffer[:record_bytes]
         return TlsTransport(handshake, self, buffer, record_bytes, accounts)

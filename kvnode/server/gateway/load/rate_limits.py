@@ -69,7 +69,7 @@ def _address_of(caller: Caller) -> bytes:
 def queue_bytes_max(config: Config) -> int:
     """Return a size that leaves a limited connection memory and streams for its keep-alives."""
     for_streams = config.max_concurrent_streams // 2 * limits.RATE_LIMIT_REQUEST_BYTES
-    return min(limits.RATE_LIMIT_QUEUE_BYTES, config.one_client_bytes // 8, for_streams)
+    return min(config.gateway_budget.rate_limit_queue, for_streams)
 
 
 class RateLimit:

@@ -179,7 +179,7 @@ class HelloExchange(Caller):
         self.charges.remove((self.conn, self.generation), self)
         config = self.member.context.config
         cluster = self.member.cluster
-        credit = min(Limit.CREDIT_BYTES, config.one_client_bytes)
+        credit = min(Limit.CREDIT_BYTES, config.gateway_budget.client)
         body = kvnodepb.HelloOk(
             version=VERSION,
             server_version=__version__,

@@ -25,7 +25,6 @@ from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.etcd_port.grpc_services import create_http2
 from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.maintenance.hash_queue import HashQueue
-from kvnode.server.gateway.memory_guard import create_accounts
 from kvnode.server.gateway.requests.admin_requests import AdminRequests
 from kvnode.server.gateway.requests.lease_service import LeaseService
 from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
@@ -99,7 +98,7 @@ def create_paths(
     counters = cluster.counters
     admission = Admission()
     deadlines = Deadlines(turns.loop.time, turns.loop.call_later, cluster.request_timeout())
-    accounts = create_accounts(config)
+    accounts = MemoryAccounts(config.gateway_budget)
     http2 = create_http2(config, accounts, admission)
 
     writers = ResponseWriters(accounts)

@@ -16,12 +16,7 @@ from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import TERM
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import STATUS, Code
-from kvnode.base.limits import (
-    CLIENTS_BYTES_PER_WATCHER,
-    GRPC_OVERHEAD_BYTES,
-    WATCH_SLICE_BYTES,
-    WATCH_SLICE_WORK,
-)
+from kvnode.base.limits import GRPC_OVERHEAD_BYTES, WATCH_SLICE_BYTES, WATCH_SLICE_WORK
 from kvnode.base.system.clock import monotonic_us, random_u64
 from kvnode.config.node_config import Config
 from kvnode.server.gateway.cluster_view import ClusterView
@@ -36,14 +31,6 @@ PROGRESS_SECONDS_MIN = 0.1
 def progress_seconds(seconds: float) -> float:
     """Return the progress interval. As in etcd, 0 means the default and 100 ms is the minimum."""
     return max(PROGRESS_SECONDS_MIN, seconds) if seconds > 0 else PROGRESS_SECONDS_DEFAULT
-
-
-def revision_bytes_max(config: Config) -> int:
-    """Return the memory for the events of one revision. Their response takes as much again."""
-    size = config.gateway_clients_bytes * 3 // 4  # the memory guard evicts nobody for this much
-    if config.delete_bytes_max:
-        size = min(size, config.delete_bytes_max // 3)
-    return size
 
 
 class WatchService:
@@ -61,19 +48,20 @@ class WatchService:
         self.turns = turns
         self.view = view
         self.counters = cluster.counters
+        budget = config.gateway_budget
         self.hub = WatchHub(
             http2,
             seed=random_u64(),
             slice_work=WATCH_SLICE_WORK,
             slice_bytes=WATCH_SLICE_BYTES,
-            revision_bytes_max=revision_bytes_max(config),
+            revision_bytes_max=budget.revision,
             fragment_bytes=config.max_request_bytes + GRPC_OVERHEAD_BYTES,
-            watchers_max=config.gateway_clients_bytes // CLIENTS_BYTES_PER_WATCHER,
-            interest_bytes_max=config.gateway_clients_bytes // 2,
+            watchers_max=budget.watches,
+            interest_bytes_max=budget.watched_keys,
             progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
         )
         self.hub.identify(cluster.id, cluster.member)
-        self.calls = WatchCalls(self.hub, admission, inbox_max=config.one_client_bytes // 2)
+        self.calls = WatchCalls(self.hub, admission, inbox_max=budget.client_busy)
         self.hub_has_work = False
         self.timer_due_us: int | None = None
         http2.route(WATCH, self.calls, number=0, client_streams=True, server_streams=True)

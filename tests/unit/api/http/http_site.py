@@ -17,6 +17,7 @@ from kvnode.api.errors import Refused
 from kvnode.api.http.server import HttpServer
 from kvnode.api.node import MemberFacts
 from kvnode.api.rpc_table import RPCS
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2
 
@@ -73,7 +74,7 @@ class FakeSite:
 
     def __init__(self, **flags: Any) -> None:
         self.config = Config(**flags)
-        self.accounts = MemoryAccounts()
+        self.accounts = MemoryAccounts(GatewayBudget())
         self.handlers: dict[str, Any] = {}
         self.calls: list[FakeCall] = []
         self.metadata: list[dict[str, str] | None] = []

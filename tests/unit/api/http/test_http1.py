@@ -21,6 +21,7 @@ from kvnode.api.http.json_gateway import PATHS, may_be_large, parse
 from kvnode.api.rpc_table import RPCS
 from kvnode.base import limits
 from kvnode.base.codes import Code, Grpc
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.waiting import async_wait_until
@@ -247,7 +248,7 @@ def test_a_large_body_waits_while_memory_is_short() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[PUT] = lambda request: rpcpb.PutResponse()
         other = AccountHolder(site.accounts, lambda: None)
-        other.add(site.accounts.all_max // 2)
+        other.add(site.accounts.budget.total // 3)
         large = asyncio.create_task(
             served.ask("POST", "/v3/kv/put", b'{"key":"%s"}' % (b"A" * 1_000_000))
         )
@@ -637,7 +638,7 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
 
 
 def test_the_large_body_of_a_closed_connection_is_not_parsed() -> None:
-    holder = AccountHolder(MemoryAccounts(), lambda: None)
+    holder = AccountHolder(MemoryAccounts(GatewayBudget()), lambda: None)
     holder.close()
     with pytest.raises(DisconnectedError):
         asyncio.run(parse(rpcpb.PutRequest, b"{}".ljust(100_000), holder, FakeSite().config))

@@ -18,6 +18,7 @@ from kvnode._core.shared import metrics
 from kvnode.api.http import json_gateway, json_mapping
 from kvnode.api.http.websocket import STALL_INTERVALS
 from kvnode.base import limits
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2
 from tests.support.clients.websocket import frame, upgrade
 from tests.support.waiting import async_wait_until
@@ -205,7 +206,7 @@ def test_a_client_above_its_limit_is_dropped_and_counted(
     monkeypatch.setattr(metrics, "CLIENTS_ENDED", ended)
 
     async def case(served: Served) -> None:
-        served.site.accounts = MemoryAccounts(one_max=30_000)
+        served.site.accounts = MemoryAccounts(GatewayBudget(client=30_000))
         if over_websocket:
             reader, writer = await opened(served)
             writer.write(frame(b" " * 40_000, last=False))

@@ -24,6 +24,7 @@ from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base.codes import Code, Kind
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.ext.memory_store import MemStore
 from tests.support.in_memory.manual_loop import ManualLoop
@@ -58,7 +59,6 @@ class OneMember:
         *,
         max_request_bytes: int = 1_572_864,
         max_txn_ops: int = 128,
-        held_bytes_max: int = 96 << 20,
         message_bytes_max: int = 0x7FFFFFFF,
         counters: SharedCounters | None = None,
         accounts: MemoryAccounts | None = None,
@@ -70,7 +70,7 @@ class OneMember:
         self.loop: Any = ManualLoop()
         self.asked = 0
         self.proposals = 0
-        self.sinks = ResponseWriters(accounts)
+        self.sinks = ResponseWriters(accounts or MemoryAccounts(GatewayBudget()))
         self.own = OwnResponses()
         self.freed = CompactionWaiters(self.sinks)
         self.sinks.add(self.own)
@@ -103,7 +103,7 @@ class OneMember:
         )
         sink = GrpcResponseWriter(self.http2)
         self.sinks.add(sink)
-        self.kv = KvMethods(sink, self.front, self.wake, held_bytes_max=held_bytes_max)
+        self.kv = KvMethods(sink, self.front, self.wake)
         self.front.complete_grants(5, 2)
         for path, number, streams in METHODS:
             self.http2.route(path, self.kv, number, False, streams)

@@ -8,12 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.calls import status_of
 from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.shared.counters import SHORTAGE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_STAMPS
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
 from kvnode.storage.disk.disk_space import Shortage
@@ -211,7 +213,9 @@ def test_sorted_and_filtered_streams_match_the_range(order: int, target: int) ->
 
 
 def test_overload_is_refused_instead_of_queued() -> None:
-    member = OneMember(held_bytes_max=100_000)
+    budget = GatewayBudget()
+    budget.executing_max = 100_000
+    member = OneMember(accounts=MemoryAccounts(budget))
     body = rpcpb.PutRequest(key=b"k", value=bytes(10_000)).SerializeToString()
     calls = [member.start("KV/Put", body) for _ in range(20)]
     member.run()

@@ -13,6 +13,7 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.local_calls import LocalCalls
 from tests.ext.memory_store import MemStore
@@ -58,7 +59,7 @@ def test_sorts_wait_for_memory_unless_they_can_never_fit(
     store: MemStore, method: str, mib: float, error: str
 ) -> None:
     """Each sort takes 1 MB."""
-    member = OneMember(store, accounts=MemoryAccounts(all_max=int(mib * 2**20)))
+    member = OneMember(store, accounts=MemoryAccounts(GatewayBudget(int(mib * 2**20) * 8 // 5)))
     read = pb.RangeRequest(key=b"a/", range_end=b"a0", limit=1, sort_order="DESCEND")
     request = read if method == "Range" else pb.TxnRequest(success=[{"request_range": read}])
     calls = [member.start(f"KV/{method}", request.SerializeToString()) for _ in range(12)]

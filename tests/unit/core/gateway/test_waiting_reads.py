@@ -6,6 +6,7 @@ import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.base.limits import MIB
+from kvnode.config.memory_plan import GatewayBudget
 from tests.oracle.requests import Put, Range, Txn
 from tests.support.clients.h2_client import Pair, message
 from tests.unit.core.gateway.one_member import Call, OneMember
@@ -24,7 +25,7 @@ READS = {
 
 @pytest.fixture
 def member() -> OneMember:
-    member = OneMember(accounts=MemoryAccounts(all_max=ALL_BYTES))
+    member = OneMember(accounts=MemoryAccounts(GatewayBudget(ALL_BYTES * 8 // 5)))
     for number in range(4):
         member.call("KV/Put", Put(b"k%d" % number, bytes(150_000)).encode())
     return member

@@ -11,6 +11,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.python_calls import PythonCall
 from kvnode._core.shared.work import count_python_task, work_done
 from kvnode.base.limits import KIB, MIB
+from kvnode.config.memory_plan import GatewayBudget
 from tests.ext.echo_calls import ECHO, EchoMethods
 from tests.faults.memory.hoarder import data, h2_frame, head, literal
 from tests.support.clients.h2_client import SECOND, Pair, Server, message
@@ -22,7 +23,7 @@ RESOURCE_EXHAUSTED = 8
 
 @pytest.fixture
 def server() -> Server:
-    return Server(accounts=MemoryAccounts(one_max=CLIENT_BYTES))
+    return Server(accounts=MemoryAccounts(GatewayBudget(client=CLIENT_BYTES)))
 
 
 def echo(pair: Pair, body: bytes) -> int:

@@ -17,6 +17,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Connection
 from kvnode._core.shared import meters, metrics
 from kvnode.api.metrics import render
+from kvnode.config.memory_plan import GatewayBudget
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
 from tests.support.clients.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
@@ -118,7 +119,7 @@ def test_a_long_stream_does_not_starve_small_ones(server: Server) -> None:
 @pytest.mark.parametrize(("watches", "served"), [(1, range(15, 19)), (2, range(4, 8))])
 def test_the_events_of_one_watch_refuse_no_other_call(watches: int, served: range) -> None:
     """A watch queues a whole revision, however large. All other responses still count."""
-    server = Server(accounts=MemoryAccounts(one_max=1 << 20))
+    server = Server(accounts=MemoryAccounts(GatewayBudget(client=1 << 20)))
     pair, writer = Pair(server.http2, ack_data=False), Pair(server.http2)
     for _ in range(watches):
         pair.open("/t.T/Shared")

@@ -11,7 +11,9 @@ from typing import Any
 import uvloop
 
 from kvnode._core.admission.admission import Admission
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Http2
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.net.tls.certificates import Certificates
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
@@ -25,7 +27,7 @@ class Running:
         self.runner = asyncio.Runner(loop_factory=uvloop.new_event_loop)
         self.loop = self.runner.get_loop()
         self.admission = Admission()
-        self.http2 = Http2(admission=self.admission)
+        self.http2 = Http2(accounts=MemoryAccounts(GatewayBudget()), admission=self.admission)
         self.http2.on_work = lambda: self.loop.call_soon(self.http2.flush)
         methods = EchoMethods(self.http2)
         self.http2.route(b"/t.T/Echo", methods, ECHO)

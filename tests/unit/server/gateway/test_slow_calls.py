@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Http2
+from kvnode.config.memory_plan import GatewayBudget
 
 UNARY, STREAM = "/x.S/Unary", "/x.S/Stream"
 RECORDED_MAX = 64
@@ -16,7 +18,7 @@ class Server:
     """A server with a fake clock and two methods whose calls the test finishes."""
 
     def __init__(self) -> None:
-        self.http2 = Http2()
+        self.http2 = Http2(accounts=MemoryAccounts(GatewayBudget()))
         self.now = 1_000_000
         self.http2.set_clock(self.now)
         self.calls: list[Any] = []

@@ -15,6 +15,7 @@ from kvnode._core.shared.counters import APPLIED, COMMIT
 from kvnode.base.codes import Kind
 from kvnode.base.wire import protos
 from kvnode.client.messages import batch, op_txn, put_request, txn_request
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.server.gateway.requests import slow_log
 from kvnode.server.gateway.requests.log_fields import key_fields
 from kvnode.server.gateway.requests.slow_log import SlowLog, StageSampler
@@ -63,8 +64,8 @@ def test_the_largest_stage_is_named_and_lines_are_bounded(
 ) -> None:
     world = World(monkeypatch)
     world.run(10, commits=1)
-    requests = Mock(spec=SlowRequests(MemoryAccounts()), take_missed=lambda: 0)
-    log = SlowLog(1, requests, Http2(), world.stages, str)
+    requests = Mock(spec=SlowRequests(MemoryAccounts(GatewayBudget())), take_missed=lambda: 0)
+    log = SlowLog(1, requests, Http2(accounts=MemoryAccounts(GatewayBudget())), world.stages, str)
     report = requests.start.call_args.args[1]
     for times in [
         (0, 0, 12_000, 12_000),

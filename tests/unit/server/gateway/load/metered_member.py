@@ -8,7 +8,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.gateway.watch_calls import WatchCalls
 from kvnode._core.watch.watch_hub import WatchHub
 from kvnode.base.codes import Kind
-from kvnode.base.limits import RATE_LIMIT_QUEUE_BYTES
+from kvnode.base.limits import MIB
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.load.rate_limits import RateLimits
 from kvnode.server.gateway.load.tables import LoadTables
@@ -42,9 +42,7 @@ class ClientCall:
 class MeteredMember(OneMember):
     """The user with the number N is called userN."""
 
-    def __init__(
-        self, queue_bytes: int = RATE_LIMIT_QUEUE_BYTES, accounts: MemoryAccounts | None = None
-    ) -> None:
+    def __init__(self, queue_bytes: int = 4 * MIB, accounts: MemoryAccounts | None = None) -> None:
         super().__init__(accounts=accounts)
         self.turns = TurnScheduler(self.loop, self.run)
         self.watches = WatchCalls(WatchHub(self.http2))

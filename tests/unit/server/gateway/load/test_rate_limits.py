@@ -11,6 +11,7 @@ from kvnode.base.codes import GO_RETRY_TEXT, Code, Grpc, Kind
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.limits import KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
+from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.load.rate_limits import Target
@@ -129,7 +130,7 @@ def test_open_watches_and_revokes_go_on_beside_a_full_queue() -> None:
 
 
 def test_waiting_calls_leave_the_places_of_their_connection_free() -> None:
-    member = limited(accounts=MemoryAccounts(one_max=128 * KIB))  # eight places
+    member = limited(accounts=MemoryAccounts(GatewayBudget(client=128 * KIB)))  # eight places
     pair = Pair(member.http2, peer=(HOST, 1))
     for _ in range(12):
         pair.send(pair.open(Kind.PUT.request.rpc), message(PUT.SerializeToString()), end=True)
