@@ -145,9 +145,7 @@ class GatewayBudget:
         full = (self.total - connection_bytes) * 5 // 8
         return {
             "full": full,
-            # Above this, streams queue only a little each.
-            "narrow": full // 2,
-            # Above this, large requests take turns, so that those under way can finish.
+            # Above this, large requests take turns and streams queue little, so that all fit.
             "tight": full // 3,
             # Below this, the process is measured rarely, which saves CPU time.
             "quiet": full // 32,

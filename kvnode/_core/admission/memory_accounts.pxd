@@ -11,6 +11,13 @@ from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work
 
 cdef enum:
     NODE_ACCOUNT = 0  # the number of the node's own account, which has no limit
+    STREAM_ROOM = 524288  # the output that a stream may queue
+    NARROW_ROOM = 32768  # the same while memory is short
+
+cdef enum Verdict:
+    GO
+    WAIT
+    REFUSE
 
 # Copies of the thresholds that C code reads. config/memory_plan explains each.
 cdef struct Thresholds:
@@ -19,7 +26,7 @@ cdef struct Thresholds:
     int64_t unread_step, unread, unread_for_writes, native_input, native_output
 
 cdef struct Pools:
-    int64_t full, narrow, tight, quiet, responses, responses_min, overdraft
+    int64_t full, tight, quiet, responses, responses_min, overdraft
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -72,7 +79,7 @@ cdef cppclass Account:
     uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
     uint32_t long_reads  # in progress
-    bint starved  # one of its streams was limited because of its other streams
+    bint starved  # it is in MemoryAccounts.starved
     linked_list[WaitingRequest] waiting
     vector[uint8_t] author  # of its writes (base/connections/authors)
     vector[uint8_t] grantor  # the author of its lease grants
@@ -93,6 +100,7 @@ cdef class MemoryAccounts:
     cdef vector[Account *] table
     cdef vector[uint32_t] free_numbers
     cdef vector[Account *] backlogged  # accounts with waiting requests
+    cdef vector[Account *] starved  # accounts with a stream that has got no room at all
     cdef readonly object budget
     cdef Thresholds limits
     cdef Pools pools  # for the current `fixed_bytes`
@@ -117,8 +125,6 @@ cdef class MemoryAccounts:
 
     # Calls `measure` unless it has just run. Call it after reading from a client.
     cpdef int maybe_measure(self) except -1
-    # Whether large messages are received one after the other.
-    cdef bint congested(self) noexcept nogil
     cdef int admit_next(self) except -1
     cdef void set_overloaded(self, bint overloaded) noexcept
     # Called by AccountHolder.
@@ -160,23 +166,33 @@ cdef class MemoryAccounts:
     cdef inline void count_shared(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n
         self.shared_bytes += n
-    cdef int64_t equal_share(self) noexcept nogil
-    # Whether all clients together use more than this.
-    cdef bint crowded(self, int64_t threshold) noexcept nogil
-    # Whether the gateway is over its limit and n bytes exceed an equal share of it.
+    cdef inline int64_t held_bytes(self) noexcept nogil:
+        # Shared bytes exist only once, so they count at an eighth.
+        return self.in_bytes + self.out_bytes + self.shared_bytes // 8
+    cdef inline int64_t equal_share(self) noexcept nogil:
+        return self.messages_max // (self.clients + 1)
+
+    # The verdicts. WAIT: memory is tight. REFUSE: it is full.
+    cdef Verdict for_gateway(self) noexcept nogil
+    # On a client's next request. WAIT: slow the client down.
+    cdef Verdict for_request(self, const Account *account, int64_t excused_bytes=*) noexcept nogil
+    # On a client's next response. REFUSE: it doesn't read, and too many of its requests wait.
+    cdef Verdict for_response(self, const Account *account) noexcept nogil
+    # Whether the gateway is full, and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
-    # Whether the client's new requests must be refused.
-    cdef bint over_limit(self, const Account *account) noexcept nogil
-    cdef bint over_limit_without(self, const Account *account, int64_t excused_bytes) noexcept nogil
-    # Whether the client's requests must wait until it reads responses.
-    cdef bint full(self, const Account *account) noexcept nogil
+    # The bytes of large requests above which a client may reserve no more. Negative: not even one.
+    cdef int64_t upload_room(self, const Account *account) noexcept nogil
+    # The number of unary calls that a connection may have open.
+    cdef int64_t places(self) noexcept nogil
+    # The bytes that each stream of a client may queue. After 0, `take_starved` says when to retry.
+    cdef int64_t stream_room(self, Account *account) noexcept nogil
+    cdef bint take_starved(self, bint is_timer) noexcept nogil
     # Whether the client has had its share of this turn, so that its reads wait for the next.
     cdef bint used_allowance(self, const Account *account) noexcept nogil
 
     # Returns whether a response of this size, or its next slice, may be queued now.
     cdef bint admit_response(self, uint64_t size) noexcept nogil
     cdef int64_t unsent_bytes(self) noexcept nogil
-    cdef bint has_room_for_response(self) noexcept nogil
     cdef void move_ceiling(self) noexcept nogil
 
     # Queues a request in its account. The caller fills in the other fields of the result.

@@ -7,10 +7,10 @@ charge it for calls, incomplete messages and responses, `native_connections` for
 It is not thread-safe.
 
 A client that does not read its responses gets no more: above three quarters of its limit, its
-requests wait (`full`). When requests and responses together exceed the limit (`over_limit`), the
+requests wait (`for_response`). When requests and responses together exceed the limit, the
 server refuses further requests, and disconnects a client that keeps sending them.
 
-Large requests wait too. While the gateway is `congested`, connections with an incomplete message
+Large requests wait too. While memory is tight, connections with an incomplete message
 are paused, and finish their messages in turn (`AccountHolder.wait_if_congested`). Large reads
 wait until other responses have been sent (`admit_response`). Libraries allocate more than can be
 counted here, so `server/gateway/memory_guard` also measures the process, and evicts holders.
@@ -40,7 +40,8 @@ from kvnode.base.system.open_files import has_room_for_client
 from kvnode.base.connections.source_address import address_of
 
 cdef enum:
-    SHARED_PART = 8  # shared bytes exist only once, so they count at an eighth
+    BYTES_PER_PLACE = 16384  # of a client's memory; the rest is for requests and responses
+    PLACES_MIN = 8
     ESTIMATE_FIRST = 16 << 20  # of a transaction's response, in bytes
     ESTIMATE_MAX = 1 << 30
     ESTIMATE_MIN = 256
@@ -159,24 +160,14 @@ cdef class MemoryAccounts:
         cdef Account *account = self.table.at(number)
         return self.load.label(&account.client, user)
 
-    # --- limits ---------------------------------------------------------------------------------
-
-    cdef int64_t equal_share(self) noexcept nogil:
-        return self.messages_max // (self.clients + 1)
-
-    cdef bint crowded(self, int64_t threshold) noexcept nogil:
-        cdef int64_t held = self.in_bytes + self.out_bytes + self.shared_bytes // SHARED_PART
-        return self.exhausted or held > threshold
+    # --- verdicts -------------------------------------------------------------------------------
 
     cdef void set_overloaded(self, bint overloaded) noexcept:
         self.overloaded = overloaded
 
-    cdef bint congested(self) noexcept nogil:
-        return self.overloaded or self.crowded(self.pools.tight)
-
     cpdef int maybe_measure(self) except -1:
         cdef uint64_t pause_ns = MEASURE_NS
-        if not (self.overloaded or self.crowded(self.pools.quiet)):
+        if self.for_gateway() == GO and self.held_bytes() <= self.pools.quiet:
             # Clients can fill about one byte per nanosecond.
             pause_ns = max(pause_ns, <uint64_t> self.limits.unmeasured)
         if self.measure is not None and meter_now_ns() - self.measured_ns > pause_ns:
@@ -184,31 +175,70 @@ cdef class MemoryAccounts:
             self.measured_ns = meter_now_ns()
         return 0
 
+    cdef Verdict for_gateway(self) noexcept nogil:
+        if self.exhausted or self.held_bytes() > self.pools.full:
+            return REFUSE
+        return WAIT if self.overloaded or self.held_bytes() > self.pools.tight else GO
+
     cdef bint above_share(self, int64_t n) noexcept nogil:
-        return self.crowded(self.pools.full) and n > self.equal_share()
+        return self.for_gateway() == REFUSE and n > self.equal_share()
 
-    cdef bint over_limit(self, const Account *account) noexcept nogil:
-        return self.over_limit_without(account, excused_bytes=0)
-
-    cdef bint over_limit_without(
-        self, const Account *account, int64_t excused_bytes
-    ) noexcept nogil:
+    cdef Verdict for_request(self, const Account *account, int64_t excused_bytes=0) noexcept nogil:
         cdef int64_t held = account.in_bytes + account.out_bytes - excused_bytes
         if account.number == NODE_ACCOUNT:
-            return False
+            return GO
         if held > self.limits.client or (self.exhausted and held > self.limits.small):
-            return True
+            return REFUSE
         # A share can be smaller than one request, which waits for memory and is not refused.
-        return held > self.limits.uploads and self.above_share(held)
+        if held > self.limits.uploads and self.above_share(held):
+            return REFUSE
+        return WAIT if held > self.limits.client_busy else GO
 
-    cdef bint full(self, const Account *account) noexcept nogil:
-        if account.number == NODE_ACCOUNT:
-            return False
-        return (
+    cdef Verdict for_response(self, const Account *account) noexcept nogil:
+        if account.number == NODE_ACCOUNT or not (
             account.out_bytes > self.limits.unread
             or account.long_reads >= LONG_READS_MAX
             or self.above_share(account.out_bytes)
-        )
+        ):
+            return GO
+        return REFUSE if account.in_bytes > self.limits.client_busy else WAIT
+
+    cdef int64_t upload_room(self, const Account *account) noexcept nogil:
+        if account.in_bytes > self.limits.uploads and not account.waiting.empty():
+            return -1
+        return self.limits.uploads if self.for_gateway() == GO else 0
+
+    cdef int64_t places(self) noexcept nogil:
+        cdef int64_t memory = self.limits.client
+        if self.for_gateway() != GO:
+            memory = min(memory, self.equal_share())
+        return max(memory // BYTES_PER_PLACE, <int64_t> PLACES_MIN)
+
+    cdef int64_t stream_room(self, Account *account) noexcept nogil:
+        if account.out_bytes > self.limits.client_busy or self.above_share(account.out_bytes):
+            if not account.starved:
+                account.starved = True
+                self.starved.push_back(account)
+            return 0
+        if account.out_bytes > self.limits.unread_step or self.for_gateway() != GO:
+            return NARROW_ROOM
+        return STREAM_ROOM
+
+    cdef bint take_starved(self, bint is_timer) noexcept nogil:
+        """Returns whether all streams without room should ask again.
+
+        That visits every stream. So it waits for the timer, unless a client has read most of its
+        output.
+        """
+        cdef bint has_caught_up, is_due = False
+        for account in self.starved:
+            has_caught_up = account.out_bytes <= self.limits.unread_step
+            is_due |= is_timer or (has_caught_up and not self.above_share(account.out_bytes))
+        if is_due:
+            for account in self.starved:
+                account.starved = False
+            self.starved.clear()
+        return is_due
 
     cdef bint used_allowance(self, const Account *account) noexcept nogil:
         if account.number == NODE_ACCOUNT:
@@ -222,14 +252,11 @@ cdef class MemoryAccounts:
     cdef int64_t unsent_bytes(self) noexcept nogil:
         return self.out_bytes + self.buffered_bytes
 
-    cdef bint has_room_for_response(self) noexcept nogil:
-        cdef int64_t room = max(self.pools.responses - self.in_bytes // 4, self.pools.responses_min)
-        return self.unsent_bytes() < max(room, self.ceiling)
-
     cdef bint admit_response(self, uint64_t size) noexcept nogil:
         if <int64_t> size <= self.limits.small:
             return True
-        if not self.has_room_for_response():
+        cdef int64_t room = max(self.pools.responses - self.in_bytes // 4, self.pools.responses_min)
+        if self.unsent_bytes() >= max(room, self.ceiling):
             return False
         self.stalled_ticks = 0
         return True
@@ -293,7 +320,7 @@ cdef class MemoryAccounts:
         Returns whether connections are still paused. While they are, call it every 10 ms.
         """
         self.move_ceiling()
-        if not self.congested():
+        if self.for_gateway() == GO:
             for _ in range(ADMIT_MAX):
                 self.admit_next()
         elif not self.progressed:  # no admitted connection has finished its message
@@ -346,7 +373,7 @@ cdef class MemoryAccounts:
         cdef int64_t response_bytes
         cdef Account *account = self.of(ref)
         ref.expected = 0
-        if self.full(account):
+        if self.for_response(account) != GO:
             return False
         if reads and account.number != NODE_ACCOUNT:
             response_bytes = account.out_bytes + account.expected + account.estimate
@@ -405,7 +432,7 @@ cdef class AccountHolder:
     @property
     def over_limit(self) -> bool:
         """Whether it may not take more memory."""
-        return self.account != NULL and self.accounts.over_limit(self.account)
+        return self.account != NULL and self.accounts.for_request(self.account) == REFUSE
 
     @property
     def author(self) -> bytes:
@@ -479,7 +506,7 @@ cdef class AccountHolder:
         """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
         cdef MemoryAccounts accounts = self.accounts
         # A connection that has its turn goes on during congestion, and stops only for an overload.
-        cdef bint blocked = accounts.overloaded if self.admitted else accounts.congested()
+        cdef bint blocked = accounts.overloaded if self.admitted else accounts.for_gateway() != GO
         if self.account == NULL or not blocked:
             accounts.unpause(self)
             return False

@@ -43,7 +43,7 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE
 from kvnode._core.codec.kv_messages cimport decode_range, header_size, put_header, range_finish
-from kvnode._core.admission.memory_accounts cimport MemoryAccounts
+from kvnode._core.admission.memory_accounts cimport GO, REFUSE, MemoryAccounts
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
@@ -129,7 +129,8 @@ cdef bint is_sorting(const LongRead *read) noexcept:
 
 
 cdef bint holds_too_much(MemoryAccounts accounts, const LongRead *read) noexcept:
-    return read.held > accounts.limits.small and accounts.over_limit(accounts.of(&read.ref))
+    cdef bint is_large = read.held > accounts.limits.small
+    return is_large and accounts.for_request(accounts.of(&read.ref)) == REFUSE
 
 
 cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
@@ -385,9 +386,9 @@ cdef class LongReads:
                 return True
             has_space = writer.calls.request_space(call_of(&read.ref)) > 0
             return has_space and accounts.admit_response(read.left)
-        if not accounts.full(accounts.of(&read.ref)):
+        if accounts.for_response(accounts.of(&read.ref)) == GO:
             return True
-        if self.large == NULL and not accounts.crowded(accounts.pools.full):
+        if self.large == NULL and accounts.for_gateway() != REFUSE:
             self.large = read
         return self.large == read
 

@@ -75,7 +75,6 @@ cdef class NativeConnections(ResponseWriter):
         list events
         readonly RequestReports reports
         vector[uint64_t] ended  # keys of connections that closed with open streams
-        vector[uint64_t] caught_up  # keys of those whose streams are no longer starved
         size_t open_at  # where the open response starts in `out`
 
     # Starts a pass over the socket's input. Its time applies until the next one.

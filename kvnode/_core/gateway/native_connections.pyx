@@ -26,7 +26,7 @@ from libc.stdint cimport uintptr_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE
 from kvnode._core.bytes.buf cimport (
     kv_buf_free,
     kv_buf_grow,
@@ -343,10 +343,6 @@ cdef class NativeConnections(ResponseWriter):
                 conn.active = False
                 continue
             is_queued = self.charge(conn)
-            if conn.account.starved and conn.account.out_bytes <= self.accounts.limits.unread_step:
-                conn.account.starved = False
-                self.caught_up.push_back(key_of(conn))
-                retry = True
             conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
@@ -557,7 +553,7 @@ cdef class NativeConnections(ResponseWriter):
         if conn == NULL:
             return False
         self.holder_of[number].add(n)
-        return not self.accounts.over_limit(conn.account)
+        return self.accounts.for_request(conn.account) != REFUSE
 
     def remote(self, uint32_t number) -> str:
         """Returns the address of an open connection for the log, or "" before its HELLO."""

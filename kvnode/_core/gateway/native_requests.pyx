@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 from libc.errno cimport EINTR
 from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.admission.memory_accounts cimport AccountHolder, client_of
+from kvnode._core.admission.memory_accounts cimport REFUSE, AccountHolder, client_of
 from kvnode._core.bytes.buf cimport (
     kv_buf,
     kv_buf_free,
@@ -526,9 +526,7 @@ cdef class NativeRequests:
             if not in_use(conn):
                 return False  # it was disconnected at its memory limit
             at += item.size
-        cdef bint uses_half = conn.account.in_bytes > connections.accounts.limits.client_busy
-        if uses_half and connections.accounts.full(conn.account):
-            # Too many of its requests are waiting for it to read responses.
+        if connections.accounts.for_response(conn.account) == REFUSE:
             connections.disconnect_for(conn, NO_MEMORY)
         elif at != n:
             connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")
@@ -641,7 +639,7 @@ cdef class NativeRequests:
     ) except -1:
         if item.size > self.max_request_bytes:
             return self.refuse(&ref, p, CODE_REQUEST_TOO_LARGE)
-        if self.conns.accounts.over_limit(conn.account):
+        if self.conns.accounts.for_request(conn.account) == REFUSE:
             self.conns.disconnect_for(conn, NO_MEMORY)
             return 0
         self.conns.holder_of[conn.number].add(event_cost(ref.size))

@@ -17,11 +17,11 @@ Invariants:
 
 from libc.string cimport memcpy
 
+from kvnode._core.admission.memory_accounts cimport REFUSE
 from kvnode._core.codec.field_numbers cimport TAG_WATCH_PROGRESS_REQUEST
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.native_connections cimport in_use, key_of
 from kvnode._core.http2.stream_state cimport Stream
-from kvnode._core.http2.streams cimport RESERVE_BYTES
 from kvnode._core.shared.codes cimport CODE_CANCELLED, CODE_OK, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
@@ -74,7 +74,9 @@ cdef class NativeStream(LocalClient):
     cdef int ask_progress(self) except -1:
         """The same for a watch's request for progress (invariant 4)."""
         cdef Stream *stream = self.streams.find(self.call)
-        if stream == NULL or (self.asked and self.streams.accounts.over_limit(stream.account)):
+        if stream == NULL:
+            return 0
+        if self.asked and self.streams.accounts.for_request(stream.account) == REFUSE:
             return 0
         self.asked = True
         return self.streams.feed(stream, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))
@@ -86,12 +88,6 @@ cdef class NativeStream(LocalClient):
     cdef int on_space(self) except -1:
         self.waiting = False
         return self.wake()
-
-    cdef void unblock(self) noexcept:
-        """Lets its method go on, if that waited for the client to read its other responses."""
-        cdef Stream *stream = self.streams.find(self.call)
-        if stream != NULL:
-            self.streams.unblock(stream, RESERVE_BYTES // 2)
 
     cdef int drain(self, Stream *stream) except -1:
         cdef NativeConnections conns = self.table.conns
@@ -197,10 +193,6 @@ cdef class NativeStreams(ResponseWriter):
             for stream in self.open.pop(key, {}).values():
                 stream.release()
         self.conns.ended.clear()
-        for key in self.conns.caught_up:
-            for stream in self.open.get(key, {}).values():
-                stream.unblock()
-        self.conns.caught_up.clear()
         if not self.waiting:
             return False
         for key in list(self.waiting):

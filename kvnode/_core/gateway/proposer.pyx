@@ -35,7 +35,7 @@ from libc.string cimport memset
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
 
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT
+from kvnode._core.admission.memory_accounts cimport GO, NODE_ACCOUNT
 from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
 from kvnode._core.bytes.buf cimport (
     kv_arena,
@@ -433,7 +433,7 @@ cdef class Proposer:
         cdef int _, code
         cdef bint progressed = False
         for _ in range(<int> RELEASE_MAX):
-            if account.waiting.empty() or self.accounts.full(account):
+            if account.waiting.empty() or self.accounts.for_response(account) != GO:
                 break
             if work_done() >= until or self.accounts.used_allowance(account):
                 return True

@@ -22,7 +22,7 @@ from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, Account, WaitingRequest
+from kvnode._core.admission.memory_accounts cimport GO, NODE_ACCOUNT, Account, WaitingRequest
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.range_reader cimport reader_serve
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, needs_sorting, range_free, range_init
@@ -108,7 +108,7 @@ cdef class ReadQueue:
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
         cdef Account *account = self.accounts.of(ref)
-        if not account.waiting.empty() or self.accounts.full(account):
+        if not account.waiting.empty() or self.accounts.for_response(account) != GO:
             return self.postpone(ref, flags, p, n)
         return self.enqueue(ref, flags, p, n)
 
@@ -230,7 +230,7 @@ cdef class ReadQueue:
             account = self.accounts.of(&item.ref)
             before = work_done()
             had_share = self.accounts.used_allowance(account) or before >= until
-            if had_share or self.accounts.full(account):
+            if had_share or self.accounts.for_response(account) != GO:
                 self.postpone(&item.ref, item.flags, p, item.n)
                 continue
             count_work(item.n // DECODED_PER_WORK)

@@ -23,6 +23,7 @@ from collections import Counter
 
 from libc.string cimport memcpy
 
+from kvnode._core.admission.memory_accounts cimport REFUSE
 from kvnode._core.bytes.buf cimport kv_load_be32
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.stream_state cimport BRIEF, LASTING, NO_PLACE
@@ -32,8 +33,6 @@ cdef enum:
     PREFACE_BYTES = 24
     STREAM_ID_MASK = 0x7fffffff
     PIECE_BYTES = 2048
-    BYTES_PER_PLACE = 16384  # of a client's memory; the rest is for requests and responses
-    PLACES_MIN = 8
     QUEUED_CALL_BYTES = 64  # besides its frames
     WORK_FRAME = 2
     PARSED_PER_WORK = 8  # bytes of a frame other than DATA
@@ -100,14 +99,10 @@ cdef class CallQueue:
         stream.place = place
 
     cdef bint has_free_place(self) noexcept:
-        cdef int64_t memory = self.accounts.limits.client
-        cdef int64_t taken = self.places[<int> BRIEF] + self.places[<int> LASTING]
-        if self.accounts.crowded(self.accounts.pools.tight):
-            memory = min(memory, self.accounts.equal_share())
-        return taken < max(memory // BYTES_PER_PLACE, <int64_t> PLACES_MIN)
+        return self.places[<int> BRIEF] + self.places[<int> LASTING] < self.accounts.places()
 
     cdef bint is_full(self) noexcept:
-        return self.holder is not None and self.accounts.over_limit(self.holder.account)
+        return self.holder is not None and self.accounts.for_request(self.holder.account) == REFUSE
 
     cdef bint is_ready(self) noexcept:
         if not self.starting.empty():

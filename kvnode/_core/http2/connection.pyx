@@ -40,7 +40,7 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes,
     kv_slice,
 )
-from kvnode._core.admission.memory_accounts cimport Account, AccountHolder
+from kvnode._core.admission.memory_accounts cimport GO, REFUSE, Account, AccountHolder
 from kvnode._core.http2.allocator cimport sparing_allocator
 from kvnode._core.http2.call_queue cimport FRAME_HEADER_BYTES, CallQueue
 from kvnode._core.http2.flood_guard cimport FloodGuard
@@ -64,7 +64,6 @@ from kvnode._core.http2.stream_state cimport (
     Stream,
     is_open,
 )
-from kvnode._core.http2.streams cimport RESERVE_BYTES
 from kvnode._core.shared.work cimport (
     DECODED_PER_WORK,
     QUEUE_WORK,
@@ -397,6 +396,7 @@ cdef class Http2(InProcessStreams):
         """Enforces deadlines, sends keep-alive pings, closes connections. Call it periodically."""
         cdef uint64_t now = self.now()
         self.expire(now)
+        self.unblock_starved(is_timer=True)
         if now - self.swept_us >= SWEEP_US:
             self.swept_us = now
             for conn in list(self.conns):
@@ -541,7 +541,7 @@ cdef class Connection:
         """Does nothing: the constructor has received the transport."""
 
     def get_buffer(self, size_hint):
-        if self.http2.accounts.congested() and not self.holder.admitted:
+        if self.http2.accounts.for_gateway() != GO and not self.holder.admitted:
             return self.http2.short_buffer
         return self.http2.buffer
 
@@ -652,9 +652,8 @@ cdef class Connection:
             raise error
         return 0
 
-    cdef bint uses_half_of_limit(self) noexcept:
-        cdef int64_t held = self.account.in_bytes + self.account.out_bytes
-        return held > self.http2.accounts.limits.client_busy
+    cdef bint must_slow_down(self) noexcept:
+        return self.http2.accounts.for_request(self.account) != GO
 
     cpdef int throttle(self) except -1:
         """Pauses or resumes reading (invariants 3 and 5)."""
@@ -666,7 +665,7 @@ cdef class Connection:
             self.http2.accounts.overloaded
             or self.reading_us > READ_US
             or self.unread is not None
-            or (self.write_paused and self.uses_half_of_limit() and not in_burst)
+            or (self.write_paused and self.must_slow_down() and not in_burst)
         )
         if self.windows.reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.wait_if_congested((<object> self).throttle)
@@ -734,7 +733,7 @@ cdef class Connection:
             return 0
         if stream.route != NULL and stream.route.ends_soon:
             self.queue.move(stream, BRIEF)
-        elif self.uses_half_of_limit():
+        elif self.must_slow_down():
             self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
         if stream.route != NULL and waits_for_another_call(stream.route):
             self.queue.on_behind()  # a turn starts 16 Locks, so a burst would hold up keep-alives
@@ -743,7 +742,7 @@ cdef class Connection:
             return http2.open_call(stream)
         if headers.refuse_invalid(stream):
             return 0
-        if not self.uses_half_of_limit():
+        if not self.must_slow_down():
             self.flood_guard.forget_refusals()
         if headers.has_timeout:
             http2.set_timeout(stream, headers.timeout_us)
@@ -802,7 +801,7 @@ cdef class Connection:
             stream = stream.next
 
     cdef bint exceeds_limit(self) noexcept:
-        return self.http2.accounts.over_limit_without(self.account, event_bytes(self.excused))
+        return self.http2.accounts.for_request(self.account, event_bytes(self.excused)) == REFUSE
 
     cdef void excuse_largest_watch(self) noexcept:
         cdef Stream *stream = self.streams
@@ -821,7 +820,8 @@ cdef class Connection:
         self.excuse_largest_watch()
         if not self.exceeds_limit():
             return False
-        cdef bint is_not_reading = self.write_paused or self.http2.accounts.full(self.account)
+        cdef bint is_behind = self.http2.accounts.for_response(self.account) != GO
+        cdef bint is_not_reading = self.write_paused or is_behind
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
             refusals.report_ended_client(refusals.NO_MEMORY, address_of(self.peer))
             self.disconnect(b"too many unread responses")
@@ -885,7 +885,7 @@ cdef class Connection:
         self.windows.reserve(self.session)
         self.windows.resize(self.session, self.streams, self.queue)
         kv_buf_clear(out)
-        cdef bint is_short = self.http2.accounts.crowded(self.http2.accounts.pools.full)
+        cdef bint is_short = self.http2.accounts.for_gateway() == REFUSE
         self.write_bytes_max = SHORT_WRITE_BYTES if is_short else WRITE_BYTES
         while out.n < self.write_bytes_max:
             n = nghttp2_session_mem_send(self.session, &p)
@@ -897,9 +897,6 @@ cdef class Connection:
             self.transport.write(out.p[:out.n])
         if n < 0 or out.err:
             return self.close()
-        cdef bint has_caught_up = self.account.out_bytes <= self.http2.accounts.limits.unread_step
-        if self.account.starved and has_caught_up:
-            self.unblock_streams()
         self.maybe_start_queued()
         if out.n >= self.write_bytes_max:
             self.full_flush = self.http2.flushes
@@ -911,14 +908,6 @@ cdef class Connection:
         ):
             self.close()  # the final GOAWAY is written and no call is left
         return 0
-
-    cdef void unblock_streams(self) noexcept:
-        """Unblocks the streams that waited for the client to read its other responses."""
-        cdef Stream *stream = self.streams
-        self.account.starved = False
-        while stream != NULL:
-            self.http2.unblock(stream, RESERVE_BYTES // 2)
-            stream = stream.next
 
     # --- closing ----------------------------------------------------------------------------------
 

@@ -16,7 +16,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.admission.memory_accounts cimport AccountHolder, author_of_account
+from kvnode._core.admission.memory_accounts cimport REFUSE, AccountHolder, author_of_account
 from kvnode._core.http2.calls cimport (
     GRPC_INTERNAL,
     GRPC_RESOURCE_EXHAUSTED,
@@ -210,7 +210,7 @@ cdef class LocalClient:
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Sends one request message."""
         cdef uint8_t prefix[PREFIX_BYTES]
-        if self.streams.accounts.over_limit(stream.account):
+        if self.streams.accounts.for_request(stream.account) == REFUSE:
             return self.streams.refuse_for_memory(stream)
         write_prefix(prefix, n)
         self.streams.feed(stream, prefix, PREFIX_BYTES)

@@ -25,7 +25,6 @@ cdef class RequestWindows:
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1
     cdef void end_reservation(self, Stream *stream) noexcept
     cdef void reserve(self, nghttp2_session *session) noexcept
-    cdef bint has_backlog(self) noexcept
     cdef void resize(self, nghttp2_session *session, Stream *first, CallQueue queue) noexcept
     cdef void set_initial(self, nghttp2_session *session, Stream *first, int32_t initial) noexcept
     cdef int check(self, Stream *first) except -1

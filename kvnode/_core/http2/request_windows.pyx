@@ -5,7 +5,7 @@
 
 Invariants:
   1. A stream's window covers the rest of a large message only after that message is reserved.
-  2. A connection makes no further reservation above a quarter of its client's limit.
+  2. A connection makes no further reservation above the room that the accounts give it.
   3. While streams wait for a reservation, all windows are narrow, so that only small requests pass.
   4. If calls are queued too (`call_queue`), they get no window until they start. A client sends a
      little on each call in turn, so thousands of large requests would all be incomplete at once.
@@ -14,7 +14,6 @@ Invariants:
 
 from cython.operator cimport dereference
 
-from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.response_frames cimport stream_of
 from kvnode._core.http2.stream_state cimport is_open, missing_input
@@ -70,16 +69,10 @@ cdef class RequestWindows:
             stream.wants_window = False
             self.waiting.erase(stream.id)
 
-    cdef bint has_backlog(self) noexcept:
-        cdef Account *account = self.holder.account
-        cdef bint holds_much = account.in_bytes > self.holder.accounts.limits.uploads
-        return holds_much and not account.waiting.empty()
-
     cdef void reserve(self, nghttp2_session *session) noexcept:
         """Reserves the messages of the oldest waiting streams."""
-        cdef MemoryAccounts accounts = self.holder.accounts
-        cdef int64_t reserved_max = 0 if accounts.congested() else accounts.limits.uploads
-        while not self.waiting.empty() and self.reserved <= reserved_max and not self.has_backlog():
+        cdef int64_t room = self.holder.accounts.upload_room(self.holder.account)
+        while not self.waiting.empty() and self.reserved <= room:
             stream = stream_of(session, dereference(self.waiting.begin()))
             self.end_reservation(stream)
             if is_open(stream):
@@ -90,7 +83,8 @@ cdef class RequestWindows:
     cdef void resize(self, nghttp2_session *session, Stream *first, CallQueue queue) noexcept:
         """Enforces invariants 3 to 5. `first` starts the connection's list of streams."""
         cdef int64_t total = self.holder.accounts.limits.window
-        cdef bint narrow = self.has_backlog() or not self.waiting.empty()
+        cdef int64_t room = self.holder.accounts.upload_room(self.holder.account)
+        cdef bint narrow = room < 0 or not self.waiting.empty()
         cdef int32_t initial = NARROW_WINDOW if narrow else STREAM_WINDOW
         cdef bint has_much_data = queue.data_bytes > self.holder.accounts.limits.queued_data
         if not queue.calls.empty() and (narrow or has_much_data or self.initial == 0):

@@ -12,9 +12,6 @@ from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 from kvnode._core.http2.stream_state cimport Route, Stream, is_open
 
-cdef enum:
-    RESERVE_BYTES = 32768
-
 
 cdef class Streams(CallTransport):
     cdef vector[Stream *] streams  # by number
@@ -28,7 +25,6 @@ cdef class Streams(CallTransport):
     cdef list referenced
     cdef readonly MemoryAccounts accounts
     cdef readonly Admission admission
-    cdef bint starved  # a stream was limited because the gateway is crowded
     cdef readonly uint64_t max_message_bytes
     cdef readonly bint has_leader
     cdef int closed_status  # new calls are refused with this status, unless it is GRPC_OK
@@ -84,7 +80,8 @@ cdef class Streams(CallTransport):
     cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1
     cdef int queue_own(self, Stream *stream, size_t n) except -1
     cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept
-    cdef void unblock(self, Stream *stream, size_t queued_max) noexcept
+    cdef void unblock(self, Stream *stream) noexcept
+    cdef int unblock_starved(self, bint is_timer) except -1
     cdef bint notify_space(self) except -1
     # The end of a call.
     cdef int abandon(self, Stream *stream) except -1

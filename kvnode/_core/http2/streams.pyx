@@ -10,9 +10,8 @@ A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
 Invariants:
   1. A stream's output is one queue of segments. Its own bytes are in `out`, and shared bytes are
      referenced. `queued` is their total.
-  2. A stream is full at HIGH_BYTES. That drops to RESERVE_BYTES when unread responses fill an
-     eighth of its client's limit or all clients use half of theirs, and to 0 at half of the
-     client's limit. on_space follows at LOW_BYTES, or at RESERVE_BYTES / 2 while memory is short.
+  2. A stream is full when it has queued the room that the accounts give it. on_space follows once
+     three quarters of that room are free.
   3. Everything that a stream holds is charged to its client's account until it is released.
   4. on_gone follows on_open exactly once, unless the method calls `finish` first.
   5. A message that admission refuses is parked first, because this member's database may lag behind
@@ -28,7 +27,7 @@ from libc.stdint cimport UINT64_MAX
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset
 
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, client_of
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE, STREAM_ROOM, client_of
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_u8
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.admission.admission cimport is_unresolved
@@ -68,8 +67,6 @@ from kvnode._core.shared.refusals import report_limit, report_refused_call
 from kvnode.base.codes import GO_RETRY_TEXT, NEEDS, Need
 
 cdef enum:
-    HIGH_BYTES = 524288
-    LOW_BYTES = 131072
     KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
     KEEP_OUTPUT_BYTES = 65536  # the same for the output of a call that is still open
     FEW_STREAMS = 64  # with more open calls than this, their buffers are kept small
@@ -110,7 +107,7 @@ cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
 cdef void trim_output(Stream *stream, bint is_in_crowd) noexcept:
     """Frees the space of sent output, for which nobody is charged. A few streams may keep some."""
     cdef size_t unsent = stream.out.n - stream.out_at
-    cdef size_t keep = HIGH_BYTES if stream.long_left else KEEP_OUTPUT_BYTES
+    cdef size_t keep = STREAM_ROOM if stream.long_left else KEEP_OUTPUT_BYTES
     cdef uint8_t *smaller
     if unsent == 0:
         stream.out_at = 0
@@ -504,7 +501,7 @@ cdef class Streams(CallTransport):
         cdef bytes message
         # One read can hold hundreds of messages that each grow a thousandfold.
         self.accounts.maybe_measure()
-        if self.accounts.exhausted or self.accounts.over_limit(stream.account):
+        if self.accounts.exhausted or self.accounts.for_request(stream.account) == REFUSE:
             return self.refuse_for_memory(stream)
         inflate = zlib.decompressobj(wbits=GZIP_WBITS)
         try:
@@ -666,20 +663,9 @@ cdef class Streams(CallTransport):
 
     cdef int64_t request_space(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
-        cdef int64_t limit = HIGH_BYTES
         if stream == NULL:
             return 0
-        if stream.account.out_bytes > self.accounts.limits.unread_step:
-            stream.account.starved = True
-            is_busy = stream.account.out_bytes > self.accounts.limits.client_busy
-            limit = 0 if is_busy else RESERVE_BYTES
-        if self.accounts.crowded(self.accounts.pools.narrow):
-            self.starved = True
-            # Clients that use a lot of memory must not keep the others from getting a little.
-            if self.accounts.above_share(stream.account.out_bytes):
-                limit = 0
-            else:
-                limit = min(limit, <int64_t> RESERVE_BYTES)
+        cdef int64_t limit = self.accounts.stream_room(stream.account)
         if limit <= <int64_t> stream.queued:
             stream.blocked = True
         return limit - <int64_t> stream.queued
@@ -838,23 +824,26 @@ cdef class Streams(CallTransport):
             stream.segments_at = 0
         if not stream.in_message:
             trim_output(stream, is_in_crowd=self.streams.size() - self.unused.size() > FEW_STREAMS)
-        if stream.blocked:
-            is_narrow = self.accounts.crowded(self.accounts.pools.narrow)
-            self.unblock(stream, RESERVE_BYTES // 2 if is_narrow else LOW_BYTES)
+        self.unblock(stream)
 
-    cdef void unblock(self, Stream *stream, size_t queued_max) noexcept:
-        """Schedules on_space for a blocked stream that has drained to `queued_max` bytes."""
-        if stream.blocked and not stream.unblocked and stream.queued <= queued_max:
-            stream.unblocked = True
-            self.unblocked.push_back(stream)
+    cdef void unblock(self, Stream *stream) noexcept:
+        """Schedules on_space for a blocked stream, if it has drained (invariant 2)."""
+        if stream.blocked and not stream.unblocked:
+            if <int64_t> stream.queued < self.accounts.stream_room(stream.account) // 4:
+                stream.unblocked = True
+                self.unblocked.push_back(stream)
+
+    cdef int unblock_starved(self, bint is_timer) except -1:
+        """Unblocks the streams that have waited for the output of others to be read."""
+        if self.accounts.take_starved(is_timer):
+            for stream in self.streams:
+                self.unblock(stream)
+        return 0 if self.unblocked.empty() else self.request_flush()
 
     cdef bint notify_space(self) except -1:
         """Makes the on_space upcalls that are due. Returns whether any were."""
         cdef vector[Stream *] due
-        if self.starved and not self.accounts.crowded(self.accounts.pools.narrow):
-            self.starved = False
-            for stream in self.streams:
-                self.unblock(stream, LOW_BYTES)
+        self.unblock_starved(is_timer=False)
         due.swap(self.unblocked)
         for stream in due:
             stream.unblocked = False
@@ -900,7 +889,7 @@ cdef class Streams(CallTransport):
 
     cdef int refuse_for_memory(self, Stream *stream) except -1:
         count_work(WORK_PYTHON)
-        is_full = self.accounts.crowded(self.accounts.pools.full)
+        is_full = self.accounts.for_gateway() == REFUSE
         flag = "--max-all-clients-bytes" if is_full else "--max-client-bytes"
         report_refused_call("its client has no memory left: raise " + flag)
         return self.refuse(stream, GRPC_RESOURCE_EXHAUSTED, b"etcdserver: too many requests")
