@@ -54,8 +54,6 @@ class KindInfo(NamedTuple):
     """It holds many independent requests, so the size limit of batches applies."""
     batch_response: bool = False
     """Its response is a BatchResponse."""
-    returns_values: bool = False
-    """It is a write for which the gateway always expects stored values in the response."""
     may_only_read: bool = False
     """It goes through the log even if it only reads. Then it runs alone."""
     audited: bool = False
@@ -88,11 +86,11 @@ class Kind(IntEnum):
     RANGE = 2, KindInfo(_ETCD + "KV/Range", Need.KEYS, "Range", repeats=True, needs_login=True)
     DELETE_RANGE = 3, KindInfo(
         _ETCD + "KV/DeleteRange", Need.KEYS, "DeleteRange",
-        writes=True, frees_space=True, needs_login=True, returns_values=True,
+        writes=True, frees_space=True, needs_login=True,
     )
     TXN = 4, KindInfo(
         _ETCD + "KV/Txn", Need.KEYS, "Txn",
-        writes=True, needs_login=True, returns_values=True,
+        writes=True, needs_login=True,
     )
     COMPACT = 5, KindInfo(
         _ETCD + "KV/Compact", Need.ROOT, "Compaction",
@@ -108,7 +106,7 @@ class Kind(IntEnum):
     )
     TXN_BATCH = 8, KindInfo(
         "/kvnodepb/TxnBatch", Need.KEYS, "Txn",
-        writes=True, needs_login=True, batch=True, batch_response=True, returns_values=True,
+        writes=True, needs_login=True, batch=True, batch_response=True,
         may_only_read=True,
     )
     SESSION_OPEN = 16, KindInfo(needs_login=True)

@@ -84,12 +84,8 @@ class GatewayBudget:
         self.collect_at = total // 2
         # The free memory that malloc may keep, because returning it takes time.
         self.slack = total // 16
-        # Evicting clients that hold less than this in all can't help.
-        self.negligible = total // 100
-        # Above this charge, clients may be waiting, so the guard's timer runs often.
+        # Above this charge, clients may be waiting, so the process is measured often.
         self.busy = total // 32
-        # Clients can fill this much between two measurements of a quiet gateway.
-        self.unmeasured = total * 5 // 256
         # The connections themselves. They leave a quarter for their messages.
         self.connections = total * 3 // 4
         # Above this, new TLS connections use small records, which saves each up to 32 KiB.
@@ -110,32 +106,42 @@ class GatewayBudget:
         self.watched_keys = total // 2
         # The number of watches. Each takes about 160 bytes.
         self.watches = total // 256
-        # What one client may hold. Above this, its calls are refused.
+        # A client's requests, and its unread output. Above this in either, its calls are refused.
         self.client = client
         # Above this, a client is slowed down, so that it doesn't reach its limit.
         self.client_busy = client // 2
-        # A client's large requests that arrive at once. Its open calls need the rest.
+        # A client's large requests that arrive at once; also its long reads. Calls need the rest.
         self.uploads = client // 4
         # A client may send this much before it learns that it must wait.
         self.window = min(client // 8, 8 * MIB)
         # Above this much data in queued calls, they get no window, so that open calls keep theirs.
         self.queued_data = self.window // 4
-        # Above this much unread output, a client's streams queue only a little each.
-        self.unread_step = client // 8
-        # Above this, its requests wait. They need the rest of its memory.
-        self.unread = min(client - client // 4, total * 5 // 32)
-        # Above this, its writes that return values wait, because their size is unknown.
-        self.unread_for_writes = self.unread // 2
+        # The most that one call's unread output counts. Above it, its client's streams queue less.
+        self.unread_step = min(client, total // 4) // 8
+        # At this much unread output of a client, its RangeStreams wait.
+        self.unread_range_streams = 3 * self.unread_step
+        # Its watches wait. Each kind stops a step after the last, which therefore can't block it.
+        self.unread_streams = 4 * self.unread_step
+        # Its large reads wait.
+        self.unread_reads = 5 * self.unread_step
+        # Its writes that return values wait.
+        self.unread_writes = 6 * self.unread_step
+        # Its small calls wait. They stay a step below the limit, at which they would be refused.
+        self.unread_small = 7 * self.unread_step
+        # Its streams also wait above this real size, because a few huge revisions fill a gateway.
+        self.unread_real = total // 4
         # The queue of a rate limit. It leaves a limited client memory for its keep-alives.
         self.rate_limit_queue = min(client // 8, 4 * MIB)
         # The same for the later messages of a client's limited streams.
         self.rate_limited = client * 3 // 4
         # A unary response in a WebSocket. Its JSON takes several times as much.
         self.websocket_response = client // 4
+        # A native client's waiting requests. Above its credit, they are mostly bookkeeping.
+        self.native_waiting = client * 3 // 2
         # A native client's unparsed messages. Only one that ignores its credit gets this far.
         self.native_input = client * 3
         # A native client's responses of one turn. One long read may exceed the client's limit.
-        self.native_output = client * 4
+        self.native_buffer = client * 4
         # A response up to this size is small. It costs about as much as a connection.
         self.small = 64 * KIB
 
@@ -147,12 +153,8 @@ class GatewayBudget:
             "full": full,
             # Above this, large requests take turns and streams queue little, so that all fit.
             "tight": full // 3,
-            # Below this, the process is measured rarely, which saves CPU time.
-            "quiet": full // 32,
             # Above this much unsent output, large reads wait. TLS and transports copy it.
             "responses": full // 4,
-            # Requests lower that threshold only to this, because they may be waiting for it.
-            "responses_min": full // 8,
             # Large reads get this much more after each stall, because some clients never read.
             "overdraft": full // 128,
         }

@@ -133,14 +133,14 @@ class OptionValues:
     )
     max_client_bytes: int = _size(
         limits.CLIENT_BYTES_DEFAULT,
-        "Memory limit for one client's pending requests and unread "
-        "responses. Exceeding it disconnects the client.",
+        "Memory limit for one client's pending requests, and again for its unread "
+        "responses. Above it, the client's calls are refused.",
         between(4 << 20, 64 << 30),
         etcd=False,
     )
     max_all_clients_bytes: int = _size(
         limits.CLIENTS_BYTES_DEFAULT,
-        "Like --max-client-bytes, but for all clients together.",
+        "Memory limit for all clients together. At it, the largest are disconnected.",
         between(16 << 20, 1 << 40),
         etcd=False,
     )

@@ -47,7 +47,7 @@ cdef kv_slice optional_slice(bytes data):
 
 def check(int kind, bytes body not None, int64_t max_txn_ops=128, Py_ssize_t times=1):
     """Returns the code of inspect_request. Benchmarks repeat it `times` times."""
-    cdef RequestShape shape = RequestShape(0, 0, 0, 0, 0)
+    cdef RequestShape shape = RequestShape(0, 0, 0, 0, 0, 0)
     cdef Arena arena = Arena()
     cdef int code = CODE_OK
     for _ in range(times):

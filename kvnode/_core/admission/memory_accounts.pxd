@@ -19,14 +19,30 @@ cdef enum Verdict:
     WAIT
     REFUSE
 
+# The kinds of output, in the order in which they stop if their client doesn't read.
+cdef enum Output:
+    RANGE_STREAM
+    STREAM
+    LARGE_READ
+    WRITE_VALUES
+    SMALL
+    OUTPUTS
+
+# A client's requests wait in separate queues, because they wait for different things.
+cdef enum Queue:
+    READS
+    PLAIN_WRITES
+    VALUE_WRITES  # their responses can contain stored values
+    QUEUES
+
 # Copies of the thresholds that C code reads. config/memory_plan explains each.
 cdef struct Thresholds:
-    int64_t unmeasured, connections, executing, executing_max, sorts, parallel_sorts, small
+    int64_t busy, connections, executing, executing_max, sorts, parallel_sorts, small
     int64_t client, client_busy, uploads, window, queued_data, rate_limited
-    int64_t unread_step, unread, unread_for_writes, native_input, native_output
+    int64_t unread_step, unread_real, native_waiting, native_buffer
 
 cdef struct Pools:
-    int64_t full, tight, quiet, responses, responses_min, overdraft
+    int64_t full, tight, responses, overdraft
 
 # Identifies a request. It stays safe to use after the client has gone.
 cdef struct RequestHandle:
@@ -54,7 +70,7 @@ cdef struct DeleteEstimate:
     vector[uint64_t] scans  # the bytes so far for each delete or Range of that Txn, depth first
     vector[uint8_t] next_key  # of the last of those; empty if it is complete
 
-# A request that is waiting for its client to read earlier responses.
+# A request that waits for memory, or for its client's turn.
 cdef struct WaitingRequest:
     RequestHandle ref
     SessionPlace place
@@ -69,18 +85,23 @@ cdef struct WaitingRequest:
 # One client: a connection, or a call made inside the process.
 cdef cppclass Account:
     uint32_t number
+    bint is_ordered  # its responses share one byte stream, so none can wait while others pass
     uint32_t refs  # its connection, each request in progress, and `backlogged`
     int64_t in_bytes  # calls, headers, incomplete messages and waiting requests
     int64_t out_bytes  # unread responses
+    int64_t stream_excess  # the part of those beyond each stream's `unread_step`
+    int64_t unary_excess  # the same for the unary calls
+    int64_t read_bytes  # the part of in_bytes that long reads hold
     int64_t expected  # the estimated size of the responses to its open writes
     int64_t estimate  # the estimated size of the next such response
     int64_t turn_bytes  # response bytes queued during `turn`
     uint64_t turn
     uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
-    uint32_t long_reads  # in progress
+    int running_reads  # long reads that don't wait for room
     bint starved  # it is in MemoryAccounts.starved
-    linked_list[WaitingRequest] waiting
+    linked_list[WaitingRequest] waiting[<int> QUEUES]
+    size_t waiting_count  # in all queues
     vector[uint8_t] author  # of its writes (base/connections/authors)
     vector[uint8_t] grantor  # the author of its lease grants
     vector[uint8_t] address  # of its connection, for the log
@@ -103,6 +124,7 @@ cdef class MemoryAccounts:
     cdef vector[Account *] starved  # accounts with a stream that has got no room at all
     cdef readonly object budget
     cdef Thresholds limits
+    cdef vector[int64_t] unread_max  # by Output
     cdef Pools pools  # for the current `fixed_bytes`
     cdef int64_t messages_max  # `pools.full` without connections
     cdef readonly int64_t in_bytes
@@ -119,8 +141,8 @@ cdef class MemoryAccounts:
     cdef readonly set holders
     cdef object paused  # how to resume each waiting AccountHolder, oldest first
     cdef bint progressed  # an AccountHolder has finished a message since the last tick
-    cdef uint32_t long_reads  # of all clients
-    cdef int64_t ceiling  # for `unsent_bytes`; it rises above their usual limit if they stall
+    cdef int64_t read_bytes  # of all clients
+    cdef int64_t ceiling  # for unsent responses; it rises above their pool if they stall
     cdef int stalled_ticks  # since a large response was admitted
 
     # Calls `measure` unless it has just run. Call it after reading from a client.
@@ -142,6 +164,10 @@ cdef class MemoryAccounts:
     cdef inline void count_in(self, Account *account, int64_t n) noexcept nogil:
         account.in_bytes += n
         self.in_bytes += n
+    cdef inline void count_read(self, Account *account, int64_t n) noexcept nogil:
+        account.read_bytes += n
+        self.read_bytes += n
+        self.count_in(account, n)
     cdef inline void count_buffered(self, int64_t n) noexcept nogil:
         self.buffered_bytes += n
     cdef inline void count_out(self, Account *account, int64_t n) noexcept nogil:
@@ -175,9 +201,11 @@ cdef class MemoryAccounts:
     # The verdicts. WAIT: memory is tight. REFUSE: it is full.
     cdef Verdict for_gateway(self) noexcept nogil
     # On a client's next request. WAIT: slow the client down.
-    cdef Verdict for_request(self, const Account *account, int64_t excused_bytes=*) noexcept nogil
-    # On a client's next response. REFUSE: it doesn't read, and too many of its requests wait.
-    cdef Verdict for_response(self, const Account *account) noexcept nogil
+    cdef Verdict for_request(self, const Account *account) noexcept nogil
+    # On a client's next output of this kind: GO or WAIT.
+    cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil
+    # On starting a client's next read. REFUSE: too many of its requests wait already.
+    cdef Verdict for_read(self, const Account *account) noexcept nogil
     # Whether the gateway is full, and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
     # The bytes of large requests above which a client may reserve no more. Negative: not even one.
@@ -185,21 +213,20 @@ cdef class MemoryAccounts:
     # The number of unary calls that a connection may have open.
     cdef int64_t places(self) noexcept nogil
     # The bytes that each stream of a client may queue. After 0, `take_starved` says when to retry.
-    cdef int64_t stream_room(self, Account *account) noexcept nogil
+    cdef int64_t stream_room(self, Account *account, Output output) noexcept nogil
     cdef bint take_starved(self, bint is_timer) noexcept nogil
     # Whether the client has had its share of this turn, so that its reads wait for the next.
     cdef bint used_allowance(self, const Account *account) noexcept nogil
 
     # Returns whether a response of this size, or its next slice, may be queued now.
-    cdef bint admit_response(self, uint64_t size) noexcept nogil
-    cdef int64_t unsent_bytes(self) noexcept nogil
+    cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil
     cdef void move_ceiling(self) noexcept nogil
 
     # Queues a request in its account. The caller fills in the other fields of the result.
     cdef WaitingRequest *add_waiting(
-        self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
+        self, const RequestHandle *ref, Queue queue, int kind, const uint8_t *p, size_t n
     ) except NULL
-    cdef void pop_waiting(self, Account *account) noexcept nogil
+    cdef void pop_waiting(self, Account *account, int queue) noexcept nogil
     # Starts a turn, and moves the backlogged accounts to `taken`. Pass each of them to `put_back`.
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil
     cdef int put_back(self, Account *account) except -1
@@ -207,8 +234,6 @@ cdef class MemoryAccounts:
     # Counts a write, or returns False if it must wait. `reads`: its response can be large.
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil
-    cdef void start_long_read(self, const RequestHandle *ref) noexcept nogil
-    cdef void end_long_read(self, const RequestHandle *ref) noexcept nogil
 
 
 cdef class AccountHolder:

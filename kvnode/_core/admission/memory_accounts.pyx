@@ -1,28 +1,14 @@
 # distutils: language = c++
 """Counts the memory that a gateway holds for each client, and decides which clients must wait.
 
-Each connection has one account, whatever its protocol. `http2/streams` and `http2/connection`
-charge it for calls, incomplete messages and responses, `native_connections` for responses, and
-`proposer` for open writes. Requests that cannot start yet wait here until `proposer` releases them.
+Each connection has one account, whatever its protocol. A protocol charges it, and asks here for a
+verdict. docs/design/memory.md explains the model, and config/memory_plan has its thresholds.
 It is not thread-safe.
-
-A client that does not read its responses gets no more: above three quarters of its limit, its
-requests wait (`for_response`). When requests and responses together exceed the limit, the
-server refuses further requests, and disconnects a client that keeps sending them.
-
-Large requests wait too. While memory is tight, connections with an incomplete message
-are paused, and finish their messages in turn (`AccountHolder.wait_if_congested`). Large reads
-wait until other responses have been sent (`admit_response`). Libraries allocate more than can be
-counted here, so `server/gateway/memory_guard` also measures the process, and evicts holders.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
   2. A number is reused only when no RequestHandle can be charged to it any more (`refs`).
   3. NODE_ACCOUNT belongs to the node itself and has no limit.
-
-The size of a transaction's response is unknown until it is applied, and by then it uses memory in
-the applier too. It is therefore estimated from earlier responses. The first estimate is high, so a
-client's first transactions run a few at a time.
 """
 
 from collections import OrderedDict
@@ -45,8 +31,7 @@ cdef enum:
     ESTIMATE_FIRST = 16 << 20  # of a transaction's response, in bytes
     ESTIMATE_MAX = 1 << 30
     ESTIMATE_MIN = 256
-    LONG_READS_MAX = 100  # per client; a turn reads only two slices
-    LONG_READ_BYTES = 4096  # the cost of a long read besides its response
+    RUNNING_READS_MAX = 100  # per client, because the long reads of all clients take turns
     ALLOWANCE_BYTES = 2097152  # response bytes per client and turn
     MEASURE_NS = 2000000
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
@@ -60,12 +45,30 @@ cdef tuple client_of(Account *account, uint32_t user):
     return user, author_of_account(account), address
 
 
+cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept nogil:
+    """Returns the unread bytes that count against this kind of output.
+
+    A revision or a write's response is queued whole, however large. Its excess doesn't count, or
+    it would stop every other call until it is read. But large output does wait for large unary
+    responses: libraries read those without the program's help.
+    """
+    cdef int64_t excess = account.stream_excess + (account.unary_excess if output == SMALL else 0)
+    return account.out_bytes - excess
+
+
 cdef class MemoryAccounts:
     """The accounts of a gateway. `budget` is its GatewayBudget (config/memory_plan)."""
 
     def __cinit__(self, budget not None):
         self.budget = budget
         self.limits = vars(self.budget)
+        self.unread_max = [
+            budget.unread_range_streams,
+            budget.unread_streams,
+            budget.unread_reads,
+            budget.unread_writes,
+            budget.unread_small,
+        ]
         self.pools = self.budget.pools(0)
         self.messages_max = self.pools.full
         self.load = LoadMeter()
@@ -102,8 +105,10 @@ cdef class MemoryAccounts:
         """Drops the waiting requests and the reference of a connection that has closed."""
         self.clients -= 1
         self.count_fixed(-holder.fixed)
-        while not holder.account.waiting.empty():
-            self.pop_waiting(holder.account)
+        cdef int queue
+        for queue in range(<int> QUEUES):
+            while not holder.account.waiting[queue].empty():
+                self.pop_waiting(holder.account, queue)
         self.unref(holder.account)
         self.holders.remove(holder)
         return 0
@@ -133,12 +138,13 @@ cdef class MemoryAccounts:
             in_bytes += account.in_bytes
             out_bytes += account.out_bytes
             assert min(account.in_bytes, account.out_bytes, account.expected) >= 0
-            assert account.waiting.empty() or account.number in backlogged, "requests are forgotten"
+            assert not account.waiting_count or account.number in backlogged, "requests are lost"
             assert (account.refs == 0) == (account.number in unused)
             if account.refs == 0:
                 assert account.in_bytes == account.out_bytes == 0, "a free account holds bytes"
-                assert account.expected == account.long_reads == 0, "a free account has requests"
-        assert self.long_reads == sum([account.long_reads for account in self.table])
+                assert account.expected == account.read_bytes == 0, "a free account has requests"
+                assert account.stream_excess == account.unary_excess == 0
+        assert self.read_bytes == sum([account.read_bytes for account in self.table])
         assert in_bytes == self.in_bytes
         assert out_bytes == self.out_bytes + self.shared_bytes
         assert self.clients == len(held) == len(self.holders)
@@ -167,9 +173,9 @@ cdef class MemoryAccounts:
 
     cpdef int maybe_measure(self) except -1:
         cdef uint64_t pause_ns = MEASURE_NS
-        if self.for_gateway() == GO and self.held_bytes() <= self.pools.quiet:
+        if self.for_gateway() == GO and self.held_bytes() <= self.limits.busy:
             # Clients can fill about one byte per nanosecond.
-            pause_ns = max(pause_ns, <uint64_t> self.limits.unmeasured)
+            pause_ns = max(pause_ns, <uint64_t> self.limits.busy)
         if self.measure is not None and meter_now_ns() - self.measured_ns > pause_ns:
             self.measure()
             self.measured_ns = meter_now_ns()
@@ -183,8 +189,8 @@ cdef class MemoryAccounts:
     cdef bint above_share(self, int64_t n) noexcept nogil:
         return self.for_gateway() == REFUSE and n > self.equal_share()
 
-    cdef Verdict for_request(self, const Account *account, int64_t excused_bytes=0) noexcept nogil:
-        cdef int64_t held = account.in_bytes + account.out_bytes - excused_bytes
+    cdef Verdict for_request(self, const Account *account) noexcept nogil:
+        cdef int64_t held = max(account.in_bytes, unread_bytes(account, SMALL))
         if account.number == NODE_ACCOUNT:
             return GO
         if held > self.limits.client or (self.exhausted and held > self.limits.small):
@@ -194,17 +200,26 @@ cdef class MemoryAccounts:
             return REFUSE
         return WAIT if held > self.limits.client_busy else GO
 
-    cdef Verdict for_response(self, const Account *account) noexcept nogil:
-        if account.number == NODE_ACCOUNT or not (
-            account.out_bytes > self.limits.unread
-            or account.long_reads >= LONG_READS_MAX
-            or self.above_share(account.out_bytes)
+    cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil:
+        cdef int64_t unread = unread_bytes(account, output)
+        if account.number == NODE_ACCOUNT:
+            return GO
+        if output <= STREAM and account.out_bytes > self.limits.unread_real:
+            return WAIT
+        return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
+
+    cdef Verdict for_read(self, const Account *account) noexcept nogil:
+        # A read counts as small until its size is known, unless it can't wait any more by then.
+        if account.number == NODE_ACCOUNT or (
+            self.for_output(account, LARGE_READ if account.is_ordered else SMALL) == GO
+            and account.read_bytes <= self.limits.uploads
+            and account.running_reads < RUNNING_READS_MAX
         ):
             return GO
-        return REFUSE if account.in_bytes > self.limits.client_busy else WAIT
+        return REFUSE if account.in_bytes > self.limits.native_waiting else WAIT
 
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
-        if account.in_bytes > self.limits.uploads and not account.waiting.empty():
+        if account.in_bytes > self.limits.uploads and account.waiting_count:
             return -1
         return self.limits.uploads if self.for_gateway() == GO else 0
 
@@ -214,8 +229,8 @@ cdef class MemoryAccounts:
             memory = min(memory, self.equal_share())
         return max(memory // BYTES_PER_PLACE, <int64_t> PLACES_MIN)
 
-    cdef int64_t stream_room(self, Account *account) noexcept nogil:
-        if account.out_bytes > self.limits.client_busy or self.above_share(account.out_bytes):
+    cdef int64_t stream_room(self, Account *account, Output output) noexcept nogil:
+        if self.for_output(account, output) != GO:
             if not account.starved:
                 account.starved = True
                 self.starved.push_back(account)
@@ -249,14 +264,12 @@ cdef class MemoryAccounts:
 
     # --- responses that wait --------------------------------------------------------------------
 
-    cdef int64_t unsent_bytes(self) noexcept nogil:
-        return self.out_bytes + self.buffered_bytes
-
-    cdef bint admit_response(self, uint64_t size) noexcept nogil:
+    cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil:
         if <int64_t> size <= self.limits.small:
             return True
-        cdef int64_t room = max(self.pools.responses - self.in_bytes // 4, self.pools.responses_min)
-        if self.unsent_bytes() >= max(room, self.ceiling):
+        if self.for_output(account, LARGE_READ) != GO:
+            return False
+        if self.out_bytes + self.buffered_bytes >= max(self.pools.responses, self.ceiling):
             return False
         self.stalled_ticks = 0
         return True
@@ -265,6 +278,7 @@ cdef class MemoryAccounts:
         """Makes a little room if responses have stalled, because their clients may never read.
 
         While responses flow, it takes that room back. Otherwise short stalls would add up.
+        test_clients_that_never_read_only_delay_others needs this.
         """
         cdef int64_t step = self.pools.overdraft
         if self.stalled_ticks == 0:
@@ -272,7 +286,7 @@ cdef class MemoryAccounts:
         self.stalled_ticks += 1
         if self.stalled_ticks >= STALLED_TICKS:
             self.stalled_ticks = 0
-            self.ceiling = self.unsent_bytes() + step
+            self.ceiling = self.out_bytes + self.buffered_bytes + step
 
     # --- connections that wait ------------------------------------------------------------------
 
@@ -333,35 +347,36 @@ cdef class MemoryAccounts:
     @property
     def has_waiting_requests(self) -> bool:
         """Whether requests may be waiting for memory. They need a turn after each tick."""
-        return self.long_reads > 0 or not self.backlogged.empty()
+        return self.read_bytes > 0 or not self.backlogged.empty()
 
     cdef WaitingRequest *add_waiting(
-        self, const RequestHandle *ref, int kind, const uint8_t *p, size_t n
+        self, const RequestHandle *ref, Queue queue, int kind, const uint8_t *p, size_t n
     ) except NULL:
         cdef Account *account = self.of(ref)
-        if account.waiting.empty():
+        if account.waiting_count == 0:
             self.backlogged.push_back(account)
             account.refs += 1
-        account.waiting.push_back(EMPTY)
-        cdef WaitingRequest *waiting = &account.waiting.back()
+        account.waiting_count += 1
+        account.waiting[<int> queue].push_back(EMPTY)
+        cdef WaitingRequest *waiting = &account.waiting[<int> queue].back()
         waiting.ref = ref[0]
         waiting.kind = kind
         waiting.body.assign(p, p + n)
         self.count_in(account, <int64_t> (sizeof(WaitingRequest) + n))
         return waiting
 
-    cdef void pop_waiting(self, Account *account) noexcept nogil:
-        self.count_in(
-            account, -<int64_t> (sizeof(WaitingRequest) + account.waiting.front().body.size())
-        )
-        account.waiting.pop_front()
+    cdef void pop_waiting(self, Account *account, int queue) noexcept nogil:
+        cdef int64_t size = sizeof(WaitingRequest) + account.waiting[queue].front().body.size()
+        self.count_in(account, -size)
+        account.waiting[queue].pop_front()
+        account.waiting_count -= 1
 
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil:
         self.turn += 1
         taken.swap(self.backlogged)
 
     cdef int put_back(self, Account *account) except -1:
-        if account.waiting.empty():
+        if account.waiting_count == 0:
             self.unref(account)
         else:
             self.backlogged.push_back(account)
@@ -370,17 +385,16 @@ cdef class MemoryAccounts:
     # --- requests in progress -------------------------------------------------------------------
 
     cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil:
-        cdef int64_t response_bytes
+        cdef int64_t unread
         cdef Account *account = self.of(ref)
         ref.expected = 0
-        if self.for_response(account) != GO:
+        if self.for_output(account, WRITE_VALUES if reads else SMALL) != GO:
             return False
         if reads and account.number != NODE_ACCOUNT:
-            response_bytes = account.out_bytes + account.expected + account.estimate
-            # The client's further requests need room too, or they would be refused.
-            if account.out_bytes > self.limits.unread_for_writes:
-                return False
-            if account.expected and account.in_bytes + response_bytes > self.limits.unread:
+            # Once the size is known, it is too late to wait. So earlier responses stand in for it.
+            # test_a_burst_of_writes_with_large_responses_takes_turns needs this.
+            unread = unread_bytes(account, WRITE_VALUES) + account.expected + account.estimate
+            if account.expected and unread > self.unread_max[<int> WRITE_VALUES]:
                 return False
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected
@@ -394,20 +408,6 @@ cdef class MemoryAccounts:
             account.expected -= ref.expected
             # The estimate rises at once and falls slowly.
             account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
-        self.unref(account)
-
-    cdef void start_long_read(self, const RequestHandle *ref) noexcept nogil:
-        cdef Account *account = self.of(ref)
-        account.long_reads += 1
-        self.long_reads += 1
-        self.count_in(account, LONG_READ_BYTES)
-        account.refs += 1
-
-    cdef void end_long_read(self, const RequestHandle *ref) noexcept nogil:
-        cdef Account *account = self.of(ref)
-        account.long_reads -= 1
-        self.long_reads -= 1
-        self.count_in(account, -LONG_READ_BYTES)
         self.unref(account)
 
 

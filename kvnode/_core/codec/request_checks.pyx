@@ -143,13 +143,16 @@ cdef void add_ops(RequestShape *shape, const Op *ops, size_t n) noexcept nogil:
     for i in range(n):
         if ops[i].kind == OP_PUT:
             shape.writes += 1
+            shape.values += ops[i].body.put_req.prev_kv
         elif ops[i].kind == OP_DELETE_RANGE:
             shape.writes += 1
+            shape.values += ops[i].body.delete_req.prev_kv
             if ops[i].body.delete_req.range_end.n != 0:
                 shape.scans += 1
             if ops[i].body.delete_req.range_end.n != 0 or ops[i].body.delete_req.prev_kv:
                 shape.large_ops += 1
         elif ops[i].kind == OP_RANGE:
+            shape.values += 1
             if ops[i].body.range_req.range_end.n != 0:
                 shape.scans += 1
                 shape.large_ops += 1
@@ -287,11 +290,14 @@ cdef int inspect_request(
     cdef SessionReq session
     cdef AlarmReq alarm
     if kind == KIND_PUT:
-        return decode_put(p, n, &put) or check_put(&put)
+        code = decode_put(p, n, &put) or check_put(&put)
+        shape.values += put.prev_kv
+        return code
     if kind == KIND_RANGE:
         return decode_range(p, n, &range_request) or check_range(&range_request)
     if kind == KIND_DELETE_RANGE:
         code = decode_delete_range(p, n, &delete) or check_delete_range(&delete)
+        shape.values += delete.prev_kv
         if delete.range_end.n != 0:
             shape.scans += 1
             shape.large_ops += 1

@@ -28,6 +28,7 @@ cdef struct ReadStart:
 cdef cppclass LongRead:
     RequestHandle ref
     LongReadMode mode
+    bint is_running  # it had room when it last asked
     bint is_txn  # it uses `txn` instead of `req`, `state` and `saved`
     ReadOnlyTxn txn
     RangeReq req
@@ -79,6 +80,7 @@ cdef class LongReads:
     cdef bint claim_sort(self, LongRead *read) noexcept
     cdef void release_sort(self, LongRead *read) noexcept
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept
+    cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept
     cdef void charge(self, LongRead *read) noexcept
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
     cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1
@@ -92,6 +94,6 @@ cdef class LongReads:
     cdef int drop(self, LongRead *read) except -1
 
 cdef int read_slice(
-    RangeReader reader, RangeState *state, kv_buf *out, uint64_t work
+    RangeReader reader, RangeState *state, kv_buf *out, uint64_t work, size_t bytes_max=*
 ) noexcept nogil
 cdef int read_code(int rc) except -1

@@ -43,7 +43,16 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.codec.envelope cimport STATE_EXECUTED
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_STREAM_RESPONSE_RANGE_RESPONSE
 from kvnode._core.codec.kv_messages cimport decode_range, header_size, put_header, range_finish
-from kvnode._core.admission.memory_accounts cimport GO, REFUSE, MemoryAccounts
+from kvnode._core.admission.memory_accounts cimport (
+    GO,
+    LARGE_READ,
+    NARROW_ROOM,
+    RANGE_STREAM,
+    REFUSE,
+    SMALL,
+    Account,
+    MemoryAccounts,
+)
 from kvnode._core.gateway.responses cimport call_of
 from kvnode._core.http2.calls cimport GRPC_RESOURCE_EXHAUSTED
 from kvnode._core.mvcc.ranges cimport (
@@ -73,6 +82,7 @@ from kvnode._core.shared.refusals import report_limit
 
 cdef enum:
     SLICE_BYTES = 262144
+    READ_BYTES = 4096  # the cost of a read besides its request and its response
     SHORT_SLICE_WORK = 256
     TURN_SLICES = 2
     READS_PER_SLICE = 256  # a turn visits all reads, so it takes more slices if there are many
@@ -86,17 +96,10 @@ cdef enum:
 
 
 cdef int read_slice(
-    RangeReader reader, RangeState *state, kv_buf *out, uint64_t work
+    RangeReader reader, RangeState *state, kv_buf *out, uint64_t work, size_t bytes_max=SLICE_BYTES
 ) noexcept nogil:
-    return range_step(
-        state,
-        &reader.store.ops,
-        reader.txn,
-        <int64_t> reader.heads.freed,
-        work,
-        SLICE_BYTES,
-        out,
-    )
+    cdef int64_t freed = reader.heads.freed
+    return range_step(state, &reader.store.ops, reader.txn, freed, work, bytes_max, out)
 
 
 cdef int read_code(int rc) except -1:
@@ -144,7 +147,9 @@ cdef int size_slice(RangeReader reader, LongRead *read) noexcept:
 
 cdef int send_slice(CallTransport calls, RangeReader reader, LongRead *read) except RAISED:
     """Runs a slice of the second pass. Returns REC_OK when the message is complete."""
-    cdef int rc = read_slice(reader, &read.state, &read.out, SLICE_WORK)
+    cdef int64_t room = max(calls.request_space(call_of(&read.ref)), <int64_t> NARROW_ROOM)
+    cdef size_t bytes_max = min(room, <int64_t> SLICE_BYTES)
+    cdef int rc = read_slice(reader, &read.state, &read.out, SLICE_WORK, bytes_max)
     if rc == RANGE_MORE and read.state.stopped:
         if read.last:
             range_finish(&read.out, &read.req, read.more, read.count)
@@ -215,7 +220,7 @@ cdef class LongReads:
         in_bytes = Counter()
         out_bytes = Counter()
         for read in self.reads:
-            counts[read.ref.account] += 1
+            counts[read.ref.account] += read.is_running
             in_bytes[read.ref.account] += read.held
             out_bytes[read.ref.account] += read.charged
             if read.mode == LONG_WHOLE:
@@ -225,8 +230,8 @@ cdef class LongReads:
         assert self.sort_bytes == sum([items_bytes(read) for read in self.reads])
         assert is_large_listed or self.large == NULL, "the large read has ended"
         for account in self.writers.accounts.table:
-            assert account.long_reads == counts[account.number]
-            assert account.in_bytes >= in_bytes[account.number]
+            assert account.running_reads == counts[account.number]
+            assert account.read_bytes == in_bytes[account.number]
             assert account.out_bytes >= out_bytes[account.number]
 
     def lowest(self) -> int:
@@ -263,7 +268,9 @@ cdef class LongReads:
         read.head = start.head[0]
         read.queued_ns = start.queued_ns
         read.started_ns = meter_now_ns()
-        self.writers.accounts.start_long_read(start.ref)
+        read.is_running = True
+        self.writers.accounts.of(start.ref).running_reads += 1
+        self.writers.accounts.of(start.ref).refs += 1
         return read
 
     cdef int take(self, ReadStart start, RangeState *state, int phase, kv_slice done) except -1:
@@ -377,16 +384,28 @@ cdef class LongReads:
             self.sorter = NULL
 
     cdef bint claim_space(self, ResponseWriter writer, LongRead *read) noexcept:
-        """Returns whether there is space for another slice. The read may become the `large` one."""
+        """Returns whether there is space for another slice. If not, the read stops running."""
+        cdef bint has_space = self.has_space(writer, read)
+        self.writers.accounts.of(&read.ref).running_reads += <int> has_space - <int> read.is_running
+        read.is_running = has_space
+        return has_space
+
+    cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept:
         cdef MemoryAccounts accounts = self.writers.accounts
-        if read.is_txn and not read.txn.measured:
+        cdef Account *account = accounts.of(&read.ref)
+        if read.state.sizing or (read.is_txn and not read.txn.measured):
             return True
         if read.mode != LONG_WHOLE:
-            if read.state.sizing:
-                return True
-            has_space = writer.calls.request_space(call_of(&read.ref)) > 0
-            return has_space and accounts.admit_response(read.left)
-        if accounts.for_response(accounts.of(&read.ref)) == GO:
+            is_size_known = read.last or read.mode == LONG_CHUNKED
+            if is_size_known and <int64_t> (read.sent + read.left) <= accounts.limits.small:
+                return accounts.for_output(account, SMALL) == GO
+            # A stream that is being read goes on. The unread ones would take all that it frees.
+            if read.mode == LONG_STREAM and accounts.for_output(account, RANGE_STREAM) != GO:
+                if not writer.calls.is_awaited(call_of(&read.ref), read.left):
+                    return False
+            has_room = writer.calls.request_space(call_of(&read.ref)) > 0
+            return has_room and accounts.admit_response(account, read.left)
+        if accounts.for_output(account, LARGE_READ) == GO:
             return True
         if self.large == NULL and accounts.for_gateway() != REFUSE:
             self.large = read
@@ -396,10 +415,10 @@ cdef class LongReads:
         cdef MemoryAccounts accounts = self.writers.accounts
         accounts.count_out(accounts.of(&read.ref), <int64_t> read.out.n - read.charged)
         read.charged = <int64_t> read.out.n
-        cdef int64_t held = (
+        cdef int64_t held = READ_BYTES + (
             read.body.size() + read_txn_bytes(&read.txn) + revisions_bytes(&read.state.stamped)
         )
-        accounts.count_in(accounts.of(&read.ref), held - read.held)
+        accounts.count_read(accounts.of(&read.ref), held - read.held)
         read.held = held
 
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1:
@@ -459,7 +478,7 @@ cdef class LongReads:
                 return True
             if read.mode == LONG_CHUNKED:
                 writer.calls.begin_long(call_of(&read.ref), read.left)
-                if not accounts.admit_response(read.left):
+                if not self.claim_space(writer, read):
                     return False
         rc = self.txn_slice(reader, read)
         if read.mode == LONG_CHUNKED:
@@ -590,10 +609,12 @@ cdef class LongReads:
         )
         kv_buf_clear(&read.out)
         self.charge(read)
-        self.writers.accounts.count_in(self.writers.accounts.of(&read.ref), -read.held)
+        cdef Account *account = self.writers.accounts.of(&read.ref)
+        self.writers.accounts.count_read(account, -read.held)
+        account.running_reads -= read.is_running
         if self.large == read:
             self.large = NULL
         self.release_sort(read)
-        self.writers.accounts.end_long_read(&read.ref)
+        self.writers.accounts.unref(account)
         long_free(read)
         return 0

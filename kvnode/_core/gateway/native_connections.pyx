@@ -202,6 +202,7 @@ cdef class NativeConnections(ResponseWriter):
         self.holder_of[conn.number] = holder
         self.socket_of[conn.number] = socket
         conn.account = holder.account
+        conn.account.is_ordered = True
         conn.charged = 0
         conn.user = USER_NOBODY
         conn.routing_id = routing_id
@@ -269,7 +270,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.inflight -= ref.size
         if conn.out.n >= CHARGE_BYTES:
             self.charge(conn)
-            if <int64_t> conn.out.n > self.accounts.limits.native_output:
+            if <int64_t> conn.out.n > self.accounts.limits.native_buffer:
                 self.disconnect_for(conn, refusals.NO_MEMORY)
         return 0
 
@@ -346,7 +347,7 @@ cdef class NativeConnections(ResponseWriter):
             conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
-                if conn.blocked or conn.account.starved or not conn.account.waiting.empty():
+                if conn.blocked or conn.account.starved or conn.account.waiting_count:
                     retry = True
         return retry
 

@@ -335,7 +335,7 @@ cdef class NativeRequests:
         """Adds a message to the connection's backlog."""
         cdef Backlog backlog = self.backlogs[key_of(conn)]
         backlog.push_message(message)
-        if backlog.holder.size > self.conns.accounts.limits.native_input:
+        if backlog.holder.size > self.conns.accounts.budget.native_input:
             self.conns.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
         return 0
 
@@ -526,7 +526,7 @@ cdef class NativeRequests:
             if not in_use(conn):
                 return False  # it was disconnected at its memory limit
             at += item.size
-        if connections.accounts.for_response(conn.account) == REFUSE:
+        if connections.accounts.for_read(conn.account) == REFUSE:
             connections.disconnect_for(conn, NO_MEMORY)
         elif at != n:
             connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")

@@ -11,13 +11,12 @@ Invariants:
      stream.
   2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
   3. Exactly one response, the last, has neither RESPONSE_MORE nor RESPONSE_PART.
-  4. A watch may ask for progress although its client is above the memory limit, because a single
-     revision can be larger. Further requests are then dropped until the stream has sent something.
+  4. A watch that is sending a large revision keeps one request for progress, and drops the others.
+     test_requests_for_progress_do_not_pile_up_above_the_limit needs this.
 """
 
 from libc.string cimport memcpy
 
-from kvnode._core.admission.memory_accounts cimport REFUSE
 from kvnode._core.codec.field_numbers cimport TAG_WATCH_PROGRESS_REQUEST
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.native_connections cimport in_use, key_of
@@ -76,7 +75,7 @@ cdef class NativeStream(LocalClient):
         cdef Stream *stream = self.streams.find(self.call)
         if stream == NULL:
             return 0
-        if self.asked and self.streams.accounts.for_request(stream.account) == REFUSE:
+        if self.asked and <int64_t> stream.queued > self.streams.accounts.limits.client_busy:
             return 0
         self.asked = True
         return self.streams.feed(stream, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))

@@ -98,9 +98,9 @@ cdef class Proposer:
     cdef int take_range(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1
     cdef size_t bytes_max_of(self, int kind) noexcept
     cdef bint release_client(
-        self, Account *account, uint64_t until, vector[Refusal] &refusals
+        self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
     ) except -1
-    cdef bint release_request(self, WaitingRequest *waiting) except -1
+    cdef bint release_request(self, WaitingRequest *waiting, int queue) except -1
     cdef int charge_deletes(self, WaitingRequest *waiting) except -1
     cdef int continue_estimate(self, WaitingRequest *waiting) except -1
     cdef bint add_write(
@@ -112,6 +112,7 @@ cdef class Proposer:
         size_t n,
         int scans,
         double deadline,
+        int queue,
     ) except -1
     cdef int use_deadline(self, double deadline) except -1
     cdef int settle(

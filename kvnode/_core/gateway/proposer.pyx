@@ -35,7 +35,15 @@ from libc.string cimport memset
 from libcpp cimport bool as cpp_bool
 from libcpp.algorithm cimport stable_sort
 
-from kvnode._core.admission.memory_accounts cimport GO, NODE_ACCOUNT
+from kvnode._core.admission.memory_accounts cimport (
+    GO,
+    NODE_ACCOUNT,
+    PLAIN_WRITES,
+    QUEUES,
+    READS,
+    VALUE_WRITES,
+    Queue,
+)
 from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
 from kvnode._core.bytes.buf cimport (
     kv_arena,
@@ -79,11 +87,9 @@ from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport RequestShape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
     CompactReq,
-    PutReq,
     RangeReq,
     TxnReq,
     decode_compact,
-    decode_put,
     decode_range,
     decode_txn,
 )
@@ -101,7 +107,6 @@ from kvnode._core.shared.kind_properties cimport (
     is_batch,
     is_write,
     may_only_read,
-    returns_values,
 )
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
@@ -287,7 +292,7 @@ cdef class Proposer:
     ) except -1:
         cdef int code
         cdef RequestShape shape = RequestShape(
-            writes=0, scans=0, large_ops=0, serializable=0, linearizable=0
+            writes=0, scans=0, large_ops=0, values=0, serializable=0, linearizable=0
         )
         if kind == KIND_RANGE:
             return self.take_range(ref, p, n)
@@ -326,11 +331,13 @@ cdef class Proposer:
             kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
-        cdef bint may_start = not needs_estimate and self.accounts.of(ref).waiting.empty()
+        cdef Queue queue = VALUE_WRITES if shape.values else PLAIN_WRITES
+        cdef bint is_first = self.accounts.of(ref).waiting[<int> queue].empty()
+        cdef bint may_start = is_first and not needs_estimate
         cdef double deadline = self.deadlines.current()
-        if may_start and self.add_write(ref[0], kind, place, p, n, scans, deadline):
+        if may_start and self.add_write(ref[0], kind, place, p, n, scans, deadline, queue):
             return CODE_OK
-        cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, kind, p, n)
+        cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, queue, kind, p, n)
         waiting.scans = scans
         waiting.deadline = deadline
         waiting.needs_estimate = needs_estimate
@@ -365,20 +372,16 @@ cdef class Proposer:
         size_t n,
         int scans,
         double deadline,
+        int queue,
     ) except -1:
         """Adds a valid write to the proposal. Returns False if it must wait."""
         cdef CompactReq compact
-        cdef PutReq put
         cdef size_t at
         cdef Account *client = self.accounts.of(&ref)
-        cdef bint reads = returns_values(kind)
-        if kind == KIND_PUT:
-            decode_put(p, n, &put)
-            reads = put.prev_kv
         if scans and (self.scans_wait or self.open_scans + scans > self.scans_max):
             self.scans_wait = True
             return False
-        if not self.accounts.start_write(&ref, reads):
+        if not self.accounts.start_write(&ref, reads=queue == VALUE_WRITES):
             return False
         self.use_deadline(deadline)
         self.open_scans += scans
@@ -411,36 +414,38 @@ cdef class Proposer:
         """
         cdef vector[Account *] todo
         cdef vector[Refusal] refusals
+        cdef int i, queue
         cdef bint progressed = False
         cdef uint64_t until = work_done() + QUEUE_WORK
         self.scans_wait = False
         self.accounts.start_turn(todo)
         stable_sort(todo.begin(), todo.end(), &has_waited_longer)
         for account in todo:
-            if self.release_client(account, until, refusals):
-                progressed = True
+            for i in range(<int> QUEUES):  # each goes first in turn, because they share the work
+                queue = (self.accounts.turn + i) % QUEUES
+                progressed |= self.release_client(account, queue, until, refusals)
             self.accounts.put_back(account)
         for refusal in refusals:  # last, because a response may close its client's account
             self.writers.of(&refusal.ref).refuse(&refusal.ref, refusal.code)
         return progressed
 
     cdef bint release_client(
-        self, Account *account, uint64_t until, vector[Refusal] &refusals
+        self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
     ) except -1:
-        """Starts some of one client's requests. Returns whether another turn is needed."""
+        """Starts some requests of a client's queue. Returns whether another turn is needed."""
         cdef WaitingRequest *waiting
         cdef kv_slice body
         cdef int _, code
         cdef bint progressed = False
         for _ in range(<int> RELEASE_MAX):
-            if account.waiting.empty() or self.accounts.for_response(account) != GO:
+            if account.waiting[queue].empty():
                 break
             if work_done() >= until or self.accounts.used_allowance(account):
                 return True
-            waiting = &account.waiting.front()
+            waiting = &account.waiting[queue].front()
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
                 code = self.charge_deletes(waiting) if waiting.needs_estimate else CODE_OK
-                if code == CODE_OK and not self.release_request(waiting):
+                if code == CODE_OK and not self.release_request(waiting, queue):
                     break
                 if code == ESTIMATE_PAUSED:
                     progressed = True
@@ -451,21 +456,23 @@ cdef class Proposer:
                     refusals.push_back(Refusal(waiting.ref, code))
             progressed = True
             count_work(WORK_REQUEST + waiting.body.size() // BYTES_PER_WORK)
-            self.accounts.pop_waiting(account)
+            self.accounts.pop_waiting(account, queue)
         return progressed
 
-    cdef bint release_request(self, WaitingRequest *waiting) except -1:
+    cdef bint release_request(self, WaitingRequest *waiting, int queue) except -1:
         """Starts a request. Returns False if it must go on waiting."""
         cdef const uint8_t *p = waiting.body.data()
         cdef size_t n = waiting.body.size()
-        if waiting.kind == KIND_RANGE:
+        if queue == READS:
+            if self.accounts.for_read(self.accounts.of(&waiting.ref)) != GO:
+                return False
             self.queue.enqueue(&waiting.ref, waiting.read_flags, p, n)
             return True
         cdef uint64_t before = work_done()
         # An expired write also goes into a proposal, which then ends without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
         if not self.add_write(
-            waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans, deadline
+            waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans, deadline, queue
         ):
             return False
         # This also moves the client to the end of the round (invariant 6).

@@ -12,7 +12,7 @@ Invariants:
   3. If a client does not read its responses, its reads wait in its account until it does.
   4. Read permission is checked in the snapshot that answers the read.
   5. Reads also wait there once their client, or all clients, have had their share of the turn.
-  6. While the gateway is short of memory, a gRPC read with a large response waits as a long read.
+  6. If there is no room for its large response, a gRPC read waits as a long read.
      So it keeps its read index, and its client's other requests go on.
 """
 
@@ -22,7 +22,7 @@ from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_REVISION
 from kvnode._core.codec.kv_messages cimport decode_range
-from kvnode._core.admission.memory_accounts cimport GO, NODE_ACCOUNT, Account, WaitingRequest
+from kvnode._core.admission.memory_accounts cimport GO, NODE_ACCOUNT, READS, Account, WaitingRequest
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.range_reader cimport reader_serve
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, needs_sorting, range_free, range_init
@@ -108,7 +108,7 @@ cdef class ReadQueue:
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
         cdef Account *account = self.accounts.of(ref)
-        if not account.waiting.empty() or self.accounts.for_response(account) != GO:
+        if not account.waiting[<int> READS].empty() or self.accounts.for_read(account) != GO:
             return self.postpone(ref, flags, p, n)
         return self.enqueue(ref, flags, p, n)
 
@@ -116,7 +116,7 @@ cdef class ReadQueue:
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
         """Makes a read wait in its client's account."""
-        cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, KIND_RANGE, p, n)
+        cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, READS, KIND_RANGE, p, n)
         waiting.read_flags = flags
         return 0
 
@@ -230,7 +230,7 @@ cdef class ReadQueue:
             account = self.accounts.of(&item.ref)
             before = work_done()
             had_share = self.accounts.used_allowance(account) or before >= until
-            if had_share or self.accounts.for_response(account) != GO:
+            if had_share or self.accounts.for_read(account) != GO:
                 self.postpone(&item.ref, item.flags, p, item.n)
                 continue
             count_work(item.n // DECODED_PER_WORK)
@@ -334,7 +334,8 @@ cdef class ReadQueue:
     ) except -1:
         """Sends the open response of `size` bytes, unless it must wait (invariant 6)."""
         cdef ResponseWriter writer = self.writers.of(&item.ref)
-        if writer.calls is not None and not self.accounts.admit_response(size):
+        cdef Account *account = self.accounts.of(&item.ref)
+        if writer.calls is not None and not self.accounts.admit_response(account, size):
             writer.undo_response(&item.ref)
             return self.restart_as_long(reader, item, body)
         self.note_end(item, body, code, size)

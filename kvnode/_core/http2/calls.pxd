@@ -50,6 +50,8 @@ cdef class CallTransport:
     cdef void charge(self, CallHandle call, int64_t n) noexcept
     # Returns the bytes that the stream accepts before it is full. If <= 0, on_space will follow.
     cdef int64_t request_space(self, CallHandle call) noexcept
+    # Whether the client seems to be reading this call, whose message lacks n more bytes.
+    cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept
     # Returns a buffer to append one message to. Then call end_message or undo_message.
     cdef kv_buf *begin_message(self, CallHandle call) except NULL
     cdef int end_message(self, CallHandle call) except -1

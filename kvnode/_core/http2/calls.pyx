@@ -68,6 +68,9 @@ cdef class CallTransport:
     cdef int64_t request_space(self, CallHandle call) noexcept:
         return 0
 
+    cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
+        return True
+
     cdef kv_buf *begin_message(self, CallHandle call) except NULL:
         raise NotImplementedError
 

@@ -18,8 +18,7 @@ Invariants:
      limit and the kernel's (TCP_NOTSENT_LOWAT, set by the listener).
   3. All memory held for a connection is charged to its account. Reading stops while its transport
      is paused and it uses half of its limit. Above the limit calls are refused, and a client that
-     keeps calling without reading is disconnected. One watch's events are excused: a revision is
-     queued whole.
+     keeps calling without reading is disconnected.
   4. A client that sends too many pings or useless frames (`flood_guard`) gets GOAWAY with
      ENHANCE_YOUR_CALM. Its transport is closed LINGER_US later, so that it can read the reason.
   5. A client with many calls (`call_queue`) or many large requests (`request_windows`) waits.
@@ -40,9 +39,10 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes,
     kv_slice,
 )
-from kvnode._core.admission.memory_accounts cimport GO, REFUSE, Account, AccountHolder
+from kvnode._core.admission.memory_accounts cimport GO, LARGE_READ, REFUSE, Account, AccountHolder
 from kvnode._core.http2.allocator cimport sparing_allocator
 from kvnode._core.http2.call_queue cimport FRAME_HEADER_BYTES, CallQueue
+from kvnode._core.http2.calls cimport CallHandle
 from kvnode._core.http2.flood_guard cimport FloodGuard
 from kvnode._core.http2.nghttp2 cimport *
 from kvnode._core.http2.python_calls cimport InProcessStreams
@@ -106,13 +106,6 @@ cdef enum:
     READ_US = 2000  # a connection is read for this long, then the others
     LINGER_US = 1000000
     SWEEP_US = 400000
-
-
-cdef inline int64_t event_bytes(const Stream *stream) noexcept:
-    """Returns the size of a stream's unsent watch events. All other output is in `out`."""
-    if stream == NULL:
-        return 0
-    return max(0, <int64_t> (stream.queued + stream.out_at - stream.out.n))
 
 
 # --- nghttp2's callbacks; `user` is the Connection ------------------------------------------------
@@ -410,6 +403,22 @@ cdef class Http2(InProcessStreams):
             (<Connection> stream.conn).queue.move(stream, NO_PLACE)
         return 0
 
+    cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
+        """When a program reads, gRPC for Go and C opens the window for the message, or for 1 MiB.
+
+        Other libraries give no sign. So a method's oldest call always counts as awaited.
+        """
+        cdef Stream *stream = self.find(call)
+        if stream == NULL or stream.conn == NULL:
+            return stream == NULL or stream.queued == 0
+        cdef Stream *older = stream.next
+        while older != NULL and older.route != stream.route:
+            older = older.next
+        cdef int64_t window = nghttp2_session_get_stream_remote_window_size(
+            (<Connection> stream.conn).session, stream.id
+        )
+        return older == NULL or window - <int64_t> stream.queued >= min(n, <int64_t> STREAM_WINDOW)
+
     # --- called by Connection ---------------------------------------------------------------------
 
     cdef int on_opened(self, Connection conn) except -1:
@@ -485,7 +494,6 @@ cdef class Connection:
     cdef uint64_t reading_us  # spent on its input since the last flush
     cdef uint64_t ping_sent_us  # when our unanswered ping was sent, or 0
     cdef uint64_t close_us  # when lingering ends, or 0
-    cdef Stream *excused  # its events don't count towards the limit (invariant 3); or NULL
     cdef CallQueue queue
     cdef RequestHeaders headers
     cdef RequestWindows windows
@@ -707,8 +715,6 @@ cdef class Connection:
             nghttp2_session_set_stream_user_data(self.session, stream.id, NULL)
             if self.headers.stream == stream:
                 self.headers.end()
-            if self.excused == stream:
-                self.excused = NULL
             self.windows.end_reservation(stream)
             self.queue.move(stream, NO_PLACE)
             self.stream_count -= 1
@@ -734,7 +740,7 @@ cdef class Connection:
         if stream.route != NULL and stream.route.ends_soon:
             self.queue.move(stream, BRIEF)
         elif self.must_slow_down():
-            self.queue.move(stream, LASTING)  # it may be short, like Go's KeepAliveOnce
+            self.queue.move(stream, LASTING)  # it may be short: bench/crowd's keep_alive_once
         if stream.route != NULL and waits_for_another_call(stream.route):
             self.queue.on_behind()  # a turn starts 16 Locks, so a burst would hold up keep-alives
         if self.web and stream.route == NULL and not headers.is_grpc:
@@ -800,27 +806,11 @@ cdef class Connection:
                 self.queue.move(stream, NO_PLACE)
             stream = stream.next
 
-    cdef bint exceeds_limit(self) noexcept:
-        return self.http2.accounts.for_request(self.account, event_bytes(self.excused)) == REFUSE
-
-    cdef void excuse_largest_watch(self) noexcept:
-        cdef Stream *stream = self.streams
-        if self.account.out_bytes == 0 or self.http2.accounts.shared_bytes == 0:
-            return
-        count_work(self.stream_count * WORK_STEP)
-        while stream != NULL:
-            if event_bytes(stream) > event_bytes(self.excused):
-                self.excused = stream
-            stream = stream.next
-
     cdef bint refuse_if_over_limit(self, Stream *stream) except -1:
         """Enforces invariant 3. Returns whether it has refused the call."""
-        if not self.exceeds_limit():
+        if self.http2.accounts.for_request(self.account) != REFUSE:
             return False
-        self.excuse_largest_watch()
-        if not self.exceeds_limit():
-            return False
-        cdef bint is_behind = self.http2.accounts.for_response(self.account) != GO
+        cdef bint is_behind = self.http2.accounts.for_output(self.account, LARGE_READ) != GO
         cdef bint is_not_reading = self.write_paused or is_behind
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:
             refusals.report_ended_client(refusals.NO_MEMORY, address_of(self.peer))

@@ -78,6 +78,8 @@ cdef class Streams(CallTransport):
     cdef int park(self, Stream *stream, bytes message) except -1
     # Output.
     cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1
+    cdef void count_queued(self, Stream *stream, int64_t n) noexcept
+    cdef int64_t room_of(self, Stream *stream) noexcept
     cdef int queue_own(self, Stream *stream, size_t n) except -1
     cdef void take_output(self, Stream *stream, uint8_t *to, size_t n) noexcept
     cdef void unblock(self, Stream *stream) noexcept

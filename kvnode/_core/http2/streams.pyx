@@ -27,7 +27,14 @@ from libc.stdint cimport UINT64_MAX
 from libc.stdlib cimport malloc
 from libc.string cimport memcpy, memset
 
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE, STREAM_ROOM, client_of
+from kvnode._core.admission.memory_accounts cimport (
+    LARGE_READ,
+    NODE_ACCOUNT,
+    REFUSE,
+    STREAM,
+    STREAM_ROOM,
+    client_of,
+)
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim, kv_put_bytes, kv_put_u8
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.admission.admission cimport is_unresolved
@@ -329,6 +336,7 @@ cdef class Streams(CallTransport):
                 self.accounts.count_shared(stream.account, -<int64_t> segment.n)
             else:
                 self.accounts.count_out(stream.account, -<int64_t> segment.n)
+        self.count_queued(stream, -<int64_t> stream.queued)
         self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
         if stream.parked:
             del self.parked[stream.call.number, stream.call.generation]
@@ -661,11 +669,24 @@ cdef class Streams(CallTransport):
     cdef bint alive(self, CallHandle call) noexcept:
         return self.find(call) != NULL
 
+    cdef int64_t room_of(self, Stream *stream) noexcept:
+        output = LARGE_READ if is_unary(stream.route) else STREAM
+        return self.accounts.stream_room(stream.account, output)
+
+    cdef void count_queued(self, Stream *stream, int64_t n) noexcept:
+        cdef int64_t beyond = <int64_t> stream.queued - self.accounts.limits.unread_step
+        cdef int64_t excess = max(beyond + n, 0) - max(beyond, 0)
+        stream.queued += n
+        if excess and is_unary(stream.route):
+            stream.account.unary_excess += excess
+        else:
+            stream.account.stream_excess += excess
+
     cdef int64_t request_space(self, CallHandle call) noexcept:
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             return 0
-        cdef int64_t limit = self.accounts.stream_room(stream.account)
+        cdef int64_t limit = self.room_of(stream)
         if limit <= <int64_t> stream.queued:
             stream.blocked = True
         return limit - <int64_t> stream.queued
@@ -764,7 +785,7 @@ cdef class Streams(CallTransport):
         if tail.n:
             stream.segments.push_back(Segment(tail, tail.n))
             tail.refs += 1
-            stream.queued += tail.n
+            self.count_queued(stream, tail.n)
             self.accounts.count_shared(stream.account, tail.n)
         return self.touch(stream)
 
@@ -791,7 +812,7 @@ cdef class Streams(CallTransport):
         if stream.segments.empty() or stream.segments.back().shared != NULL:
             stream.segments.push_back(Segment(shared=NULL, n=0))
         stream.segments[stream.segments.size() - 1].n += n
-        stream.queued += n
+        self.count_queued(stream, n)
         self.accounts.count_out(stream.account, <int64_t> n)
         return self.touch(stream)
 
@@ -799,7 +820,7 @@ cdef class Streams(CallTransport):
         """Moves the first n queued bytes to `to`. At least that many must be queued."""
         cdef Segment *segment
         cdef size_t part
-        stream.queued -= n
+        self.count_queued(stream, -<int64_t> n)
         while n:
             segment = &stream.segments[stream.segments_at]
             part = min(n, segment.n)
@@ -829,7 +850,7 @@ cdef class Streams(CallTransport):
     cdef void unblock(self, Stream *stream) noexcept:
         """Schedules on_space for a blocked stream, if it has drained (invariant 2)."""
         if stream.blocked and not stream.unblocked:
-            if <int64_t> stream.queued < self.accounts.stream_room(stream.account) // 4:
+            if <int64_t> stream.queued < self.room_of(stream) // 4:
                 stream.unblocked = True
                 self.unblocked.push_back(stream)
 

@@ -61,12 +61,6 @@ cdef inline bint has_batch_response(uint64_t kind) noexcept nogil:
     )
 
 
-cdef inline bint returns_values(uint64_t kind) noexcept nogil:
-    return kind in (
-        KIND_DELETE_RANGE, KIND_TXN, KIND_TXN_BATCH,
-    )
-
-
 cdef inline bint may_only_read(uint64_t kind) noexcept nogil:
     return kind in (
         KIND_PUBLISH, KIND_TXN_BATCH,

@@ -354,7 +354,7 @@ cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 
     cdef kv_slice item
     cdef BatchIter it
     cdef RequestShape shape = RequestShape(
-        writes=0, scans=0, large_ops=0, serializable=0, linearizable=0
+        writes=0, scans=0, large_ops=0, values=0, serializable=0, linearizable=0
     )
     cdef int code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape

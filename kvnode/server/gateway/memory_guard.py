@@ -194,7 +194,7 @@ class MemoryGuard:
         size_min = SMALL_BYTES if exhausted_seconds < PATIENCE_SECONDS else 0
         holders = [holder for holder in self.accounts.holders if holder.size >= size_min]
         total = sum(holder.size for holder in holders)
-        if exhausted_seconds > GIVE_UP_SECONDS and total < self.budget.negligible:
+        if exhausted_seconds > GIVE_UP_SECONDS and total < self.budget.busy:
             log.error("the gateway keeps %d MiB that no client accounts for", self.used // MIB)
             self.base += self.used  # otherwise it would never serve anyone again
             return

@@ -28,7 +28,6 @@ PROPERTIES = {
     "needs_login": "needs_login",
     "is_batch": "batch",
     "has_batch_response": "batch_response",
-    "returns_values": "returns_values",
     "may_only_read": "may_only_read",
     "is_audited": "audited",
     "changes_auth": "changes_auth",

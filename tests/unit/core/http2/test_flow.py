@@ -116,9 +116,9 @@ def test_a_long_stream_does_not_starve_small_ones(server: Server) -> None:
     assert len(pair.answers[long].data) > 1_000_000
 
 
-@pytest.mark.parametrize(("watches", "served"), [(1, range(15, 19)), (2, range(4, 8))])
-def test_the_events_of_one_watch_refuse_no_other_call(watches: int, served: range) -> None:
-    """A watch queues a whole revision, however large. All other responses still count."""
+@pytest.mark.parametrize(("watches", "served"), [(1, range(15, 19)), (2, range(13, 15))])
+def test_the_events_of_watches_refuse_no_other_call(watches: int, served: range) -> None:
+    """A watch queues a whole revision, however large. It counts as an eighth of the limit."""
     server = Server(accounts=MemoryAccounts(GatewayBudget(client=1 << 20)))
     pair, writer = Pair(server.http2, ack_data=False), Pair(server.http2)
     for _ in range(watches):
