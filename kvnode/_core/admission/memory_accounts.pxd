@@ -139,6 +139,7 @@ cdef class MemoryAccounts:
     cdef public object measure  # updates `exhausted`
     cdef uint64_t measured_ns
     cdef readonly set holders
+    cdef dict connections  # by source address: an OrderedDict whose keys are AccountHolders
     cdef object paused  # how to resume each waiting AccountHolder, oldest first
     cdef bint progressed  # an AccountHolder has finished a message since the last tick
     cdef int64_t read_bytes  # of all clients
@@ -152,7 +153,8 @@ cdef class MemoryAccounts:
     # Called by AccountHolder.
     cdef Account *add_holder(self, AccountHolder holder) except NULL
     cdef int remove_holder(self, AccountHolder holder) except -1
-    cdef int count_fixed(self, int64_t n) except -1
+    cdef int count_connection(self, AccountHolder holder, int sign) except -1
+    cdef bint close_idle(self) except -1
     cdef int pause(self, AccountHolder holder, resume) except -1
     cdef object unpause(self, AccountHolder holder)
     cdef int on_message_done(self) except -1
@@ -240,11 +242,15 @@ cdef class AccountHolder:
     cdef readonly MemoryAccounts accounts
     cdef Account *account  # NULL once it is closed
     cdef readonly object evict
+    cdef object end_if_idle
+    cdef str source
+    cdef uint64_t opened_ns
     cdef int64_t fixed
     cdef int64_t added
     cdef int64_t buffered
     cdef bint admitted  # it may finish its message despite congestion
 
+    cdef bint give_way(self) except -1
     cdef void on_admitted(self) noexcept
     cpdef void add(self, int64_t n) noexcept
     cpdef void set_buffered(self, int64_t n) noexcept

@@ -19,11 +19,11 @@ from kvnode._core.shared.codes cimport USER_NOBODY
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.work cimport CLIENT_WORK, WORK_PYTHON
 
-from kvnode._core.shared import metrics
+from kvnode._core.shared import metrics, refusals
 from kvnode._core.shared.connection_errors import log
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of, grantor_of
 from kvnode.base.system.open_files import has_room_for_client
-from kvnode.base.connections.source_address import address_of
+from kvnode.base.connections.source_address import address_of, host_of, source_of
 
 cdef enum:
     BYTES_PER_PLACE = 16384  # of a client's memory; the rest is for requests and responses
@@ -33,6 +33,7 @@ cdef enum:
     ESTIMATE_MIN = 256
     RUNNING_READS_MAX = 100  # per client, because the long reads of all clients take turns
     ALLOWANCE_BYTES = 2097152  # response bytes per client and turn
+    FIRST_CALL_NS = 1000000000  # a new connection has this long before it counts as idle
     MEASURE_NS = 2000000
     ADMIT_MAX = 16  # paused connections that a tick resumes after congestion
     STALLED_TICKS = 10  # after these, the ceiling for large responses rises
@@ -73,6 +74,7 @@ cdef class MemoryAccounts:
         self.messages_max = self.pools.full
         self.load = LoadMeter()
         self.holders = set()
+        self.connections = {}
         self.paused = OrderedDict()
         self.new_account()  # NODE_ACCOUNT
 
@@ -97,14 +99,14 @@ cdef class MemoryAccounts:
     cdef Account *add_holder(self, AccountHolder holder) except NULL:
         cdef Account *account = self.new_account()
         self.clients += 1
-        self.count_fixed(holder.fixed)
+        self.count_connection(holder, 1)
         self.holders.add(holder)
         return account
 
     cdef int remove_holder(self, AccountHolder holder) except -1:
         """Drops the waiting requests and the reference of a connection that has closed."""
         self.clients -= 1
-        self.count_fixed(-holder.fixed)
+        self.count_connection(holder, -1)
         cdef int queue
         for queue in range(<int> QUEUES):
             while not holder.account.waiting[queue].empty():
@@ -113,10 +115,18 @@ cdef class MemoryAccounts:
         self.holders.remove(holder)
         return 0
 
-    cdef int count_fixed(self, int64_t n) except -1:
-        if n:
-            self.fixed_bytes += n
-            self.pools = self.budget.pools(self.fixed_bytes)
+    cdef int count_connection(self, AccountHolder holder, int sign) except -1:
+        """Adds (1) or removes (-1) a holder's connection, if it has one."""
+        if holder.fixed == 0:
+            return 0
+        self.fixed_bytes += sign * holder.fixed
+        self.pools = self.budget.pools(self.fixed_bytes)
+        if sign > 0:
+            self.connections.setdefault(holder.source, OrderedDict())[holder] = None
+        elif len(self.connections[holder.source]) > 1:
+            del self.connections[holder.source][holder]
+        else:
+            del self.connections[holder.source]
         return 0
 
     cdef void unref(self, Account *account) noexcept nogil:
@@ -299,6 +309,23 @@ cdef class MemoryAccounts:
         metrics.ACCEPTS_DELAYED.add()
         return False
 
+    def make_room(self) -> bool:
+        """Closes idle connections if a new one would not fit. Returns whether it has closed any."""
+        cdef bint has_closed = not has_room_for_client() and self.close_idle()
+        while self.fixed_bytes >= self.limits.connections and self.close_idle():
+            has_closed = True
+        return has_closed
+
+    cdef bint close_idle(self) except -1:
+        """Closes an idle connection of the address that has the most. Returns whether it could."""
+        holders = max(self.connections.values(), key=len, default=())
+        for _ in range(len(holders)):
+            holder = next(iter(holders))
+            if (<AccountHolder> holder).give_way():
+                return True
+            holders.move_to_end(holder)  # the next search does not begin with the busy ones
+        return False
+
     cdef int pause(self, AccountHolder holder, resume) except -1:
         """Queues a connection. One that was admitted already goes to the front."""
         self.paused[holder] = resume
@@ -415,13 +442,17 @@ cdef class AccountHolder:
     """A connection or call that owns an account. Its owner must close it.
 
     `evict()` must end the owner soon, and may be called more than once. `fixed` is what a
-    connection costs while it is idle, in bytes.
+    connection costs while it is idle, in bytes. `end_if_idle()` ends a connection unless it has an
+    open call, and returns whether it did.
     """
 
-    def __cinit__(self, MemoryAccounts accounts not None, evict, int64_t fixed=0):
+    def __cinit__(self, MemoryAccounts accounts not None, evict, int64_t fixed=0, end_if_idle=None):
         self.accounts = accounts
         self.evict = evict
         self.fixed = fixed
+        self.end_if_idle = end_if_idle
+        self.source = ""
+        self.opened_ns = meter_now_ns()
         self.account = accounts.add_holder(self)
 
     @property
@@ -460,6 +491,9 @@ cdef class AccountHolder:
             self.account.address.assign(p, p + len(address))
             p = grantor
             self.account.grantor.assign(p, p + len(grantor))
+            self.accounts.count_connection(self, -1)
+            self.source = source_of(host_of(peer))
+            self.accounts.count_connection(self, 1)
 
     def count_as_client(self, peer, *, bint is_connection) -> None:
         """Counts its load under this address, and under the certificate of its author."""
@@ -485,6 +519,16 @@ cdef class AccountHolder:
             totals.errors += failed
             totals.bytes_out += response_bytes
             totals.work += WORK_PYTHON
+
+    cdef bint give_way(self) except -1:
+        """Ends its connection if that is idle. Its room is free at once, though closing is not."""
+        cdef bint is_new = meter_now_ns() - self.opened_ns < FIRST_CALL_NS
+        if is_new or self.end_if_idle is None or not self.end_if_idle():
+            return False
+        refusals.report_ended_client(refusals.MOST_CONNECTIONS, self.remote)
+        self.accounts.count_connection(self, -1)
+        self.fixed = 0
+        return True
 
     cdef void on_admitted(self) noexcept:
         self.admitted = True
@@ -528,7 +572,7 @@ cdef class AccountHolder:
         self.add(-self.added)
         self.accounts.remove_holder(self)
         self.account = NULL
-        self.evict = None
+        self.evict = self.end_if_idle = None
         resume = self.accounts.unpause(self)
         if resume is not None:
             resume()

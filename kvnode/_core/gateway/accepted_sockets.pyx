@@ -148,6 +148,7 @@ cdef class AcceptedSockets:
             if opened:
                 sock = self.open[fd] = AcceptedSocket(self, fd)
                 self.silent.add(sock)
+                self.accounts.make_room()
                 if not self.accounts.can_connect():
                     surplus.append(sock)
             elif fd in self.open:

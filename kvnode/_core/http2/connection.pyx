@@ -523,9 +523,8 @@ cdef class Connection:
         self.flood_guard = FloodGuard(http2.ping_min_us)
         if nghttp2_session_server_new3(&self.session, callbacks, <void *> self, option, &allocator):
             raise MemoryError
-        self.holder = AccountHolder(
-            http2.accounts, transport.abort, TLS_CONNECTION_BYTES if web else CONNECTION_BYTES
-        )
+        cost = TLS_CONNECTION_BYTES if web else CONNECTION_BYTES
+        self.holder = AccountHolder(http2.accounts, transport.abort, cost, self.end_if_idle)
         self.holder.set_author(author)
         self.holder.set_peer(peer)
         self.holder.count_as_client(peer, is_connection=True)
@@ -907,6 +906,17 @@ cdef class Connection:
         self.close_us = 0
         self.transport.close()
         return 0
+
+    def end_if_idle(self) -> bool:
+        """Ends an unused connection. GOAWAY tells its client that a call in transit never ran."""
+        if self.streams != NULL or self.dirty or self.http2.busy or self.has_output():
+            return False
+        if self.read_paused or self.http2.now() < self.read_us + LINGER_US:
+            return False  # it is between two calls
+        self.send_goaway(NGHTTP2_NO_ERROR, b"")
+        self.write_output()
+        self.close()
+        return True
 
     cdef int fail(self, error) except -1:
         """Reports an error of this connection and aborts it."""

@@ -81,7 +81,7 @@ class Http1Connection(asyncio.Protocol):
         self.user = named_user(site.config.client_cert_auth, certificate)
         self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
-        self.holder = AccountHolder(site.accounts, transport.abort, cost)
+        self.holder = AccountHolder(site.accounts, transport.abort, cost, self._end_if_idle)
         self.holder.set_author(author_of(self.peer, common_name(certificate)))
         self.holder.set_peer(self.peer)
         self.holder.count_as_client(self.peer, is_connection=True)
@@ -326,6 +326,12 @@ class Http1Connection(asyncio.Protocol):
         self._read()
 
     # --- closing --------------------------------------------------------------------------------
+
+    def _end_if_idle(self) -> bool:
+        is_idle = not (self.ended or self.responding or self.transport.get_write_buffer_size())
+        if is_idle:
+            self._end()
+        return is_idle
 
     def _cancel_timer(self) -> None:
         if self.timer is not None:

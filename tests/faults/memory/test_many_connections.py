@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.limits import GIB, MIB, RESERVED_CONNECTIONS
+from kvnode.client.client import Client
 from tests.faults.memory.crowd import plain
-from tests.faults.memory.hoarder import PREFACE
+from tests.faults.memory.hoarder import PREFACE, head
 from tests.support.clients.http_requests import ask
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.metrics import values
@@ -23,6 +24,24 @@ from tests.support.servers.authority import Authority
 from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
+
+OPEN_CALL = PREFACE + head(1, "/etcdserverpb.Watch/Watch")
+PROBE = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"
+
+
+def connect_from(host: str, port: int) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", port), 30, (host, 0))
+
+
+def small_node(folder: Path, metrics_port: int, limit: str) -> Node:
+    """Returns a node with room for about 500 connections."""
+    return Node(
+        folder,
+        f"--listen-metrics-urls=http://127.0.0.1:{metrics_port}",
+        "--max-client-bytes=8MiB",
+        "--max-all-clients-bytes=24MiB",
+        prefix=("prlimit", "--nofile=500") if limit == "descriptors" else (),
+    )
 
 
 def metric(port: int, name: str) -> float:
@@ -34,17 +53,10 @@ def metric(port: int, name: str) -> float:
 @pytest.mark.parametrize("limit", ["memory", "descriptors"])
 def test_a_full_node_answers_on_its_metrics_port(tmp_path: Path, limit: str) -> None:
     (port,) = free_ports(1)
-    node = Node(
-        tmp_path,
-        f"--listen-metrics-urls=http://127.0.0.1:{port}",
-        "--max-client-bytes=8MiB",
-        "--max-all-clients-bytes=24MiB",
-        prefix=("prlimit", "--nofile=500") if limit == "descriptors" else (),
-    )
-    with node, ExitStack() as stack:
+    with small_node(tmp_path, port, limit) as node, ExitStack() as stack:
         clients = [stack.enter_context(plain(node)) for _ in range(800)]
         for client in clients:
-            client.sendall(PREFACE)
+            client.sendall(OPEN_CALL)
         wait_until(lambda: metric(port, "kvnode_accepts_delayed_total") > 0)
         for _ in range(2 * RESERVED_CONNECTIONS):
             assert ask(port, "GET", "/livez")[0] == 200
@@ -52,8 +64,8 @@ def test_a_full_node_answers_on_its_metrics_port(tmp_path: Path, limit: str) -> 
         # Idle connections can neither keep the reserve, nor exceed it.
         idle = select.poll()
         for _ in range(RESERVED_CONNECTIONS + 4):
-            sock = stack.enter_context(socket.create_connection(("127.0.0.1", port)))
-            sock.sendall(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n")
+            sock = stack.enter_context(connect_from("127.0.0.2", port))
+            sock.sendall(PROBE)
             idle.register(sock, select.POLLRDHUP)
         assert ask(port, "GET", "/readyz")[0] == 200
         assert idle.poll(0)
@@ -62,6 +74,31 @@ def test_a_full_node_answers_on_its_metrics_port(tmp_path: Path, limit: str) -> 
             client.close()
         assert clients[-1].recv(1)  # it has waited
         assert metric(port, "kvnode_clients_ended_total") == 0
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.usefixtures("many_files")
+@pytest.mark.parametrize("limit", ["memory", "descriptors"])
+@pytest.mark.parametrize("leak", ["metrics", "grpc", "silent"])
+def test_idle_connections_of_one_address_lock_nobody_out(
+    tmp_path: Path, leak: str, limit: str
+) -> None:
+    (port,) = free_ports(1)
+    with small_node(tmp_path, port, limit) as node, ExitStack() as stack:
+        spared = select.poll()
+        for host, data in (("127.0.0.3", PREFACE), ("127.0.0.2", OPEN_CALL)):
+            sock = stack.enter_context(connect_from(host, node.port))
+            sock.sendall(data)
+            spared.register(sock, select.POLLRDHUP)
+        for _ in range(800):
+            sock = connect_from("127.0.0.2", port if leak == "metrics" else node.port)
+            stack.enter_context(sock).sendall({"metrics": PROBE, "grpc": PREFACE}.get(leak, b""))
+        assert ask(port, "GET", "/livez")[0] == 200
+        for endpoint in (f"http://{node.address}", node.endpoint):
+            stack.enter_context(Client(endpoint, timeout=30)).put("key", "value")
+        node.wait_line("most connections")
+        assert all("127.0.0.2" in line for line in list(node.tail) if "most connections" in line)
+        assert not spared.poll(0)
 
 
 @pytest.mark.slow(seconds=150)

@@ -10,8 +10,8 @@ Invariants:
   3. The output of a turn is sent with one write per connection.
   4. The data queued ahead of a small response is bounded: one turn's write in the transport, and
      UNSENT_BYTES in the kernel. The transport pauses as soon as it holds data, which is charged.
-  5. A connection is charged from the moment it is accepted. While there is no room for another,
-     new ones wait in the kernel's backlog. The metrics port then uses the `ConnectionReserve`.
+  5. A connection is charged from the moment it is accepted. While the accounts can't make room for
+     another, new ones wait in the kernel's backlog. The metrics port accepts them anyway.
   6. New certificate files apply to new connections. Existing ones stay open.
 """
 
@@ -44,7 +44,6 @@ UNSENT_BYTES = 131072
 FIRST_BYTES_SECONDS = 20.0
 ACCEPT_MAX = 64
 ACCEPT_PAUSE_SECONDS = 0.1
-RESERVED_SECONDS = 2.0
 TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
@@ -80,26 +79,6 @@ def shut_down(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
-class ConnectionReserve:
-    """The connections that were accepted above the limit, so that probes and scrapes still work."""
-
-    def __init__(self) -> None:
-        self.accepted_at: dict[socket.socket, float] = {}
-
-    def add(self, sock: socket.socket, now: float) -> None:
-        self.accepted_at[sock] = now
-
-    def make_room(self, now: float) -> bool:
-        """Return whether another fits. If not, end those that have had RESERVED_SECONDS."""
-        self.accepted_at = {sock: at for sock, at in self.accepted_at.items() if sock.fileno() >= 0}
-        if len(self.accepted_at) < RESERVED_CONNECTIONS:
-            return True
-        for sock, at in self.accepted_at.items():
-            if now - at >= RESERVED_SECONDS:
-                shut_down(sock)
-        return False
-
-
 class ProtocolSniffer(asyncio.BufferedProtocol):
     """Handles a new connection until its first bytes reveal the protocol."""
 
@@ -109,7 +88,8 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         self.sock = sock
         self.first_bytes = b""
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
-        self.holder = AccountHolder(listener.http2.accounts, self.abort, cost)
+        self.holder = AccountHolder(listener.http2.accounts, self.abort, cost, self._end_if_idle)
+        self.in_handshake = False
         with suppress(OSError):
             peer = sock.getpeername()
             self.holder.set_peer(peer)
@@ -157,8 +137,9 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         return TlsTransport(handshake, self, buffer, record_bytes, accounts)
 
     def _check_memory(self) -> None:
+        self.in_handshake = True
         self.holder.accounts.maybe_measure()
-        is_reserved = self.sock in self.listener.reserve.accepted_at
+        is_reserved = self.sock in self.listener.reserve
         if self.holder.accounts.exhausted and not is_reserved:  # a message can take 128 KiB
             report_ended_client(
                 "there is no memory for its handshake: raise --max-all-clients-bytes",
@@ -169,8 +150,14 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
     def abort(self) -> None:
         shut_down(self.sock)
 
+    def _end_if_idle(self) -> bool:
+        if not self.in_handshake:
+            self.abort()
+        return not self.in_handshake
+
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
+        self.in_handshake = False
         self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, self._on_silence)
 
     def _on_silence(self) -> None:
@@ -237,7 +224,8 @@ class ClientListener:
         self.certificates = certificates
         self.sniffers: set[ProtocolSniffer] = set()
         self.ports: list[ListeningPort] = []
-        self.reserve = ConnectionReserve()
+        self.reserve: list[socket.socket] = []
+        """The connections that were accepted above the limit, oldest first."""
         self.files_task: asyncio.Task[None] | None = None
         self.refusals: dict[str, float] = {}
         """When each reason for refusing a client was last logged."""
@@ -288,10 +276,12 @@ class ClientListener:
         self.loop.call_later(ACCEPT_PAUSE_SECONDS, self._resume, port)
 
     def _accept(self, port: ListeningPort) -> None:
-        now = self.loop.time()
-        for _ in range(ACCEPT_MAX):
+        has_closed = self.http2.accounts.make_room()
+        for accepted in range(ACCEPT_MAX):
             is_full = not self.http2.accounts.can_connect()
-            if is_full and not (port.has_reserve and self.reserve.make_room(now)):
+            if is_full and (accepted or has_closed):
+                return  # the loop calls again if a client is really waiting
+            if is_full and not port.has_reserve:
                 self._pause(port)
                 return
             try:
@@ -303,7 +293,10 @@ class ClientListener:
                 self._pause(port)
                 return
             if is_full:
-                self.reserve.add(sock, now)
+                # Busy clients must not fail a probe: test_a_full_node_answers_on_its_metrics_port.
+                self.reserve = [other for other in self.reserve if other.fileno() >= 0] + [sock]
+                if len(self.reserve) > RESERVED_CONNECTIONS:
+                    shut_down(self.reserve.pop(0))
             spawn(ProtocolSniffer(self, port, sock).connect())
 
     @cached_property
