@@ -1,6 +1,6 @@
 """Tests who may finish an upgrade, and who is refused afterwards.
 
-The new version is this build with a higher number. test_two_builds.py has a real one.
+The new version is this build with a higher number. test_last_release.py has two real builds.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Checks how a database gets a new tree. test_two_builds.py runs this with the second build."""
+"""Tests how a database gets a tree that a later format has added."""
 
 from __future__ import annotations
 
 import multiprocessing
-import sys
+from contextlib import closing
 from multiprocessing.connection import Connection
+from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_COUNT, ReadTxn
@@ -30,8 +31,7 @@ def read(folder: str, writer: Connection) -> None:
             writer.send((content(before), content(after)))
 
 
-def write(folder: str, reader: Connection) -> None:
-    store = LmdbStore(folder, MIB)
+def write(store: LmdbStore, reader: Connection) -> None:
     with store.begin_write() as txn:
         assert not txn.delete(TREE, b"k") and content(txn) == EMPTY
         txn.commit()
@@ -48,8 +48,12 @@ def write(folder: str, reader: Connection) -> None:
     assert reader.recv() == (EMPTY, FILLED)
 
 
-if __name__ == "__main__":
-    ours, theirs = multiprocessing.Pipe()
-    multiprocessing.Process(target=read, args=(sys.argv[1], theirs), daemon=True).start()
+def test_a_new_tree_is_absent_until_a_write_commits(tmp_path: Path) -> None:
+    context = multiprocessing.get_context("spawn")
+    ours, theirs = context.Pipe()
+    reader = context.Process(target=read, args=(str(tmp_path), theirs), daemon=True)
+    reader.start()
     theirs.close()
-    write(sys.argv[1], ours)
+    with ours, closing(LmdbStore(str(tmp_path), MIB)) as store:
+        write(store, ours)
+    reader.join()
