@@ -43,8 +43,7 @@ _HINTS = {
     Code.AUTH_FAILED: "check the name and the password. If a flag, a variable or a context sets "
     "--password, then --user takes only NAME, and not NAME:PASSWORD",
     Code.PERMISSION_DENIED: "`kvnode user get NAME --detail` shows what a user may do",
-    Code.NOT_UPGRADED: "start the new version on these members, or remove them; then try again. "
-    "For a migration, see docs/guides/upgrade.md#if-a-migration-fails",
+    Code.NOT_UPGRADED: "start the new version on these members, or remove them; then try again",
     Code.NO_LEADER: "try again; `kvnode status` shows which member is the leader",
 }
 

@@ -42,8 +42,6 @@ payload's type. G is a gateway, C consensus and A the applier.
     DAMAGED         A->C   text that describes corruption in the applier's data
     QUARANTINE      C->A   text that explains why the applier's data must be replaced
 
-    REHEARSE        C->A   Rehearsal (net/peers/peer_frames)
-    REHEARSED       A->C   the same Rehearsal, with its result
 
     SURVEY          G->C   Survey. Consensus passes it on to all gateways of its `member`.
     SURVEY_ANSWER   G->C   SurveyAnswer. Consensus passes it on to the gateway that has asked.
@@ -98,7 +96,7 @@ class Frame(IntEnum):
     STATE_HASHES = 50
     DAMAGED = 51
     QUARANTINE = 52
-    REHEARSE = 60
+    REHEARSE = 60  # this number and the next are reserved
     REHEARSED = 61
     SURVEY = 70
     SURVEY_ANSWER = 71

@@ -53,6 +53,9 @@ class Release:
         self.lines = (folder / "numbers.txt").read_text().splitlines()
         self.expected = json.loads((folder / "expected.json").read_text())
         self.written = json.loads((folder / "written.json").read_text())
+        # Releases 0.1 and 0.2 declared this payload, but had no migration to send it for.
+        self.lines = [line for line in self.lines if not line.startswith("Rehearsal = ")]
+        self.written.pop("peer payload Rehearsal", None)
         unpack(folder / "files.tar.xz", files)
 
     def check(self, data_dir: Path, *conversations: str) -> None:

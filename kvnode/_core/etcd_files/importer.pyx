@@ -1,6 +1,6 @@
 """Imports the records, leases and sessions of an etcd database file into an empty store.
 
-Caller: kvnode/etcd_files/buckets, which handles the small buckets, for restores and migrations. See
+Caller: kvnode/etcd_files/buckets, which handles the small buckets, during a restore or a move. See
 bolt_format.pxd and exporter.pyx for the file's format.
 
 Records keep their revisions, versions and leases. Each key's index entry and each record's

@@ -20,8 +20,6 @@ ctypedef struct MachineState:
     bint responding  # whether to encode results and update metrics
     kv_slice members  # the member table to store with the entries; empty if unchanged
     void *audited  # Machine.audited
-    void *store  # Machine.store
-    void *migrations  # the argument of the running `apply`
     kv_buf outcome  # of the current group
     Outboxes outboxes
     uint64_t repeated  # groups answered from their stored outcome

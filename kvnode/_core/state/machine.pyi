@@ -1,10 +1,8 @@
-from collections.abc import Callable
 from typing import Final
 
 from typing_extensions import Buffer
 
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import WriteTxn
 
 class Machine:
     @property
@@ -43,7 +41,6 @@ class Machine:
         entries: Buffer,
         respond: bool = True,
         members: bytes | None = None,
-        migrations: dict[int, list[Callable[[WriteTxn], None]]] | None = None,
     ) -> list[tuple[int, bytes]]: ...
     def free_some(self, budget: int, lowest_reading: int | None = None) -> bool: ...
     def check(self) -> None: ...

@@ -6,8 +6,7 @@ were used. requests.pyx executes the requests, without the GIL and without Pytho
 
 The input is a sequence of entries, each u64 index, u64 term, u32 type, u32 length, data. An entry
 of type 0 with data is a batch (see envelope.pyx). The entry with which a recovery replaces the
-members raises the revision and compacts up to it. The one that raises the format runs its
-migrations. Any other entry only advances the applied index.
+members raises the revision and compacts up to it. Any other entry only advances the applied index.
 
 The state machine keeps these values in TREE_META. Numbers are little-endian u64:
 
@@ -149,7 +148,7 @@ from kvnode._core.state.sessions cimport (
     sessions_load,
 )
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
-from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
 from kvnode._core.txn.txn_executor cimport too_large
 from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compacted
@@ -394,15 +393,6 @@ cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) 
         writer.revision += <int64_t>limits.REVISION_BUMP
         compact_to(&machine.executor, writer.revision)
         eras_add(&writer.eras, writer.revision, time_ms=0, compacted=writer.compacted)
-    for migration in (<object>machine.migrations or {}).get(machine.executor.index, ()):
-        migrate(machine, migration)
-
-
-cdef int migrate(MachineState *machine, migration) except -1:
-    """Lends the open transaction to a migration, which sees all earlier entries in it."""
-    cdef WriteTxn txn = WriteTxn.__new__(WriteTxn, <Store>machine.store)
-    store_state(machine)
-    txn.lend(machine.executor.writer.txn, migration)
 
 
 cdef bint entries_continue_log(
@@ -588,7 +578,6 @@ cdef class Machine:
         self.store = store
         self.audited = []
         machine.audited = <void *>self.audited
-        machine.store = <void *>store
         exec_init(&machine.executor, &store.ops)
         machine.executor.sessions.limits = SessionLimits(
             sessions_per_user=session_limits[0],
@@ -634,17 +623,12 @@ cdef class Machine:
         raise DiskError(f"{doing}: {reason}") from error
 
     def apply(
-        self,
-        const unsigned char[::1] entries not None,
-        bint respond=True,
-        bytes members=None,
-        dict migrations=None,
+        self, const unsigned char[::1] entries not None, bint respond=True, bytes members=None
     ):
         """Applies committed entries in one transaction and returns [(incarnation, results)].
 
         Without `respond` no results are encoded, which suits replaying the log at start-up.
         `members` is the member table after these entries, and is stored with them.
-        `migrations` lists those of state/migrations by the index of their configuration change.
         With `respond`, `audited` then lists compactions, purges, and changes of users and roles:
         (index, kind, body, user, the user's name, the connection's author).
         Errors: AssertionError for a gap, with nothing applied. After CorruptionError, DiskError,
@@ -660,7 +644,6 @@ cdef class Machine:
         if not entries_continue_log(machine, &entries[0], n):
             raise AssertionError(f"entries don't continue applied index {machine.applied_index}")
         machine.responding = respond
-        machine.migrations = <void *>migrations
         if members is not None:
             machine.members = slice_of(members)
         try:

@@ -14,4 +14,4 @@ cdef class ReadTxn:
 
 
 cdef class WriteTxn(ReadTxn):
-    cdef lend(self, void *txn, action)
+    pass

@@ -124,17 +124,6 @@ cdef class WriteTxn(ReadTxn):
         self.writes = True
         self.raise_if_failed(self.ops.begin_write(self.ops.env, &self.txn))
 
-    cdef lend(self, void *txn, action):
-        """Calls action(self) on the caller's open transaction, which stays open.
-
-        Create this object with __new__, so that it has no transaction of its own.
-        """
-        self.txn = txn
-        try:
-            action(self)
-        finally:
-            self.txn = NULL
-
     def put(self, int tree, bytes key not None, bytes value not None):
         self.require_open()
         self.raise_if_failed(self.ops.put(self.txn, tree, slice_of(key), slice_of(value)))

@@ -52,8 +52,7 @@ def finish(args: Args) -> None:
     # Finish, once you are sure that no member must go back to the old version
     kvnode upgrade finish
 
-    It is refused unless every member is up, runs the new version, and has rehearsed the migration
-    of its data. Repeating it is harmless.
+    It is refused unless every member is up and runs the new version. Repeating it is harmless.
     """
     out = output(args, unsupported=["table", "fields"])
     with connect(args, timeout=FINISH_SECONDS) as client:

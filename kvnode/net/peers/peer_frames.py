@@ -28,8 +28,8 @@ Payloads:
     OLD_VERSION      text. The receiver can't read the format in force.
     RECORD_FORMAT    RecordFormat, from the leader (server/consensus/upgrade)
     FORMAT_RECORDED  the same RecordFormat, in response
-    REHEARSE         Rehearsal, from the leader
-    REHEARSED        the same Rehearsal, with its result
+    REHEARSE         reserved. Releases 0.1 and 0.2 understand it, but never send it.
+    REHEARSED        reserved, likewise
     SURVEY           Survey (net/frames). It is not sent to release 0.1, which would ignore it.
     SURVEY_ANSWER    SurveyAnswer
 """
@@ -155,15 +155,6 @@ class RecordFormat(Payload, layout="QQB"):
     term: int
     round: int  # with the term, it identifies the request
     format: int
-
-
-class Rehearsal(Payload, layout="QQB*"):
-    """Asks a member to try the migrations up to a format. The numbers are as in RecordFormat."""
-
-    term: int
-    round: int
-    format: int
-    failure: bytes = b""  # in the response: text that says why they fail, if they do
 
 
 class Chunk(Payload, layout="QQQQQQI*"):

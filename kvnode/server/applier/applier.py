@@ -27,8 +27,7 @@ import logging
 import os
 import signal
 import sys
-from contextlib import suppress
-from dataclasses import astuple, replace
+from dataclasses import astuple
 from functools import partial
 
 from kvnode._core.shared import metrics
@@ -52,7 +51,6 @@ from kvnode.base.system.clock import random_u64
 from kvnode.net import frames
 from kvnode.net.frames import Frame, ProcessHello, ProcessRole
 from kvnode.net.link import GONE, Peer
-from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.server.applier import quarantine
 from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.consensus_link import ConsensusLink
@@ -65,7 +63,6 @@ from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, ProcessContext, set_up_child
-from kvnode.state.migrations import MigrationError
 from kvnode.state.quota import stored_max
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import DiskFullError
@@ -103,7 +100,6 @@ class Applier:
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stall_counted_at_us: int | None = None  # set while writes wait for a flush
         self.compact_revision = state.machine.compact_revision
-        self.rehearsal: Rehearsal | None = None  # requested, and not run yet
         self.report_scheduled = False
         self.unreported_bytes = 0
         self.gateways: dict[int, Peer] = {}  # by incarnation
@@ -165,8 +161,6 @@ class Applier:
             self.consensus.send(Frame.STATE_HASHES, hashes.encode())
         elif kind == Frame.QUARANTINE:
             quarantine.enter(self.io, payload.decode(errors="replace"), self.state.members)
-        elif kind == Frame.REHEARSE:
-            self.rehearsal = Rehearsal.decode(payload)
         elif kind == Frame.FETCHED:
             self.defrag.on_fetched(payload)
         elif kind == Frame.HELLO:
@@ -237,8 +231,6 @@ class Applier:
         """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
         is_hung = self.stall_counted_at_us is not None and self.database.flusher.hangs()
         self.counters.set(APPLIER_LIVENESS, 0 if is_hung else self.loop.clock_us())
-        if self.rehearsal:
-            self.rehearse(self.rehearsal)
         if self.pending.due:
             self.try_apply()
         self.poll_flush()
@@ -308,15 +300,6 @@ class Applier:
         if armed:
             hit("results")
         self.wake_gateways(self.counters.get(WAITING) & ~notified_bits)
-
-    def rehearse(self, request: Rehearsal) -> None:
-        """Rehearses migrations and reports the result, unless that has to wait for a flush."""
-        if not self.database.flusher.must_wait():
-            with suppress(FlushNeededError):
-                failure = self.state.rehearse(request.format).encode(errors="replace")
-                self.consensus.send(Frame.REHEARSED, replace(request, failure=failure).encode())
-                self.rehearsal = None
-        self.loop.turn_within(SPACE_POLL_SECONDS)
 
     def after_commit(self, size: int) -> None:
         """Follows up on a commit of `size` bytes."""
@@ -469,11 +452,6 @@ def main(context: ProcessContext) -> None:
     try:
         applier = Applier(context, loop, io)
         serve(context, loop, applier)
-    except MigrationError as error:
-        log.exception(
-            f"{error}. The data is intact: see docs/guides/upgrade.md#if-a-migration-fails"
-        )
-        sys.exit(EXIT_FATAL)
     except (DiskError, ConfigError, NewerFormatError) as error:
         if is_damage(error):
             if has_other_voters(context.layout, io.counters, context.member):

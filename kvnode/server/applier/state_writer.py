@@ -27,7 +27,6 @@ from kvnode.server.applier import audit
 from kvnode.server.applier.pending_entries import EncodedEntry
 from kvnode.state.debt import WorkDebt
 from kvnode.state.members import MemberTable
-from kvnode.state.migrations import MigrationError, migrations_between, rehearse
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flush_position import APPLIED, applied_position
 from kvnode.storage.store import WritableDatabase
@@ -79,19 +78,18 @@ class StateWriter:
         """
         members = None
         changes = []
-        migrations = {}
         for index, _, entry in batch:
             if entry[_TYPE_OFFSET] == ENTRY_CONFIGURATION:
                 change = decode_change(bytes(entry[ENTRY.size :]))
                 old = MemberTable.decode(members or self.members)
                 new = old.apply(change)
+                require_readable("the cluster", new.format)
                 members = new.encode()
                 changes.append((index, old, new, change.context))
-                migrations[index] = migrations_between(old, new)
         encoded = [entry for _, _, entry in batch]
         data = encoded[0] if len(encoded) == 1 else b"".join(encoded)
         results = self.write(
-            lambda machine: machine.apply(data, respond, members, migrations), len(data), batch
+            lambda machine: machine.apply(data, respond, members), len(data), batch
         )
         if self.entries_max and self.machine.applied_index >= self._divided_until:
             self.entries_max = None
@@ -103,20 +101,6 @@ class StateWriter:
             for index, old, new, context in changes:
                 audit.log_members(index, old, new, context)
         return results, members is not None
-
-    def rehearse(self, format: int) -> str:
-        """Tries the migrations up to `format`, and changes nothing. Returns why they fail, or "".
-
-        Errors: FlushNeededError.
-        """
-        table = MemberTable.decode(self.members)
-        migrations = migrations_between(table, table._replace(format=format))
-        try:
-            self.write(lambda _: rehearse(self.database.store, migrations))
-        except (MigrationError, DiskError, MemoryError) as error:
-            log.exception("the rehearsal of a migration failed, so the upgrade can't be finished")
-            return str(error) or repr(error)
-        return ""
 
     def free(self, records: int, lowest_reading: int | None) -> bool:
         """Runs `Machine.free_some`, and pays the debt with it. Errors: as for `write`."""

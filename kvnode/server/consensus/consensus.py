@@ -134,7 +134,7 @@ class Consensus:
             context, loop, node, counters, server, members, self.proposals, io.read_database
         )
         self.old_copy_guard = OldCopyGuard(context, loop, node, members, io.start_files())
-        self.upgrade = UpgradeRounds(loop, node, members, self.old_copy_guard.files, applier)
+        self.upgrade = UpgradeRounds(loop, node, members, self.old_copy_guard.files)
         self.membership = Membership(
             context,
             loop,
@@ -217,8 +217,6 @@ class Consensus:
             self.integrity.on_state_hashes(message.payload)
         elif kind == Frame.DAMAGED:
             self.integrity.on_damage(message.payload.decode(errors="replace"))
-        elif kind == Frame.REHEARSED:
-            self.upgrade.on_rehearsed(message.payload)
         elif kind == Frame.SURVEY:
             self.surveys.on_survey(peer, message.payload)
         elif kind == Frame.SURVEY_ANSWER:

@@ -10,7 +10,6 @@ private memtable that is never flushed.
 from __future__ import annotations
 
 import hashlib
-import logging
 from contextlib import closing
 from pathlib import Path
 
@@ -23,6 +22,7 @@ from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.limits import MIB
 from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
+from kvnode.base.versions import require_readable
 from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change
@@ -30,12 +30,9 @@ from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
-from kvnode.state.migrations import MigrationError, migrations_between
 from kvnode.storage.log.log import Log
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_database
-
-log = logging.getLogger("snapshot")
 
 TABLE_BYTES = 8192 * MIB  # of address space; only the changes after the last flush take memory
 
@@ -63,10 +60,7 @@ def save_stopped(data_dir: str, path: Path) -> int:
 
 
 def apply_log(store: LayeredStore, wal: Log) -> Machine:
-    """Applies the entries that the database lacks, and returns the machine after them.
-
-    It stops before a migration that fails. This member has applied nothing after that.
-    """
+    """Applies the entries that the database lacks, and returns the machine after them."""
     machine = Machine(store, wal.state.member_id, wal.state.cluster_id)
     if machine.applied_index < wal.state.snapshot_index or not wal.last_index:
         raise CallerError(
@@ -78,21 +72,9 @@ def apply_log(store: LayeredStore, wal: Log) -> Machine:
     for index, term, kind, data in entries_after(wal, machine.applied_index):
         entry = ENTRY.pack(index, term, kind, len(data)) + data
         if kind == ENTRY_CONFIGURATION:
-            old = table
             table = table.apply(decode_change(data))
-            try:
-                machine.apply(
-                    entry,
-                    respond=False,
-                    members=table.encode(),
-                    migrations={index: migrations_between(old, table)},
-                )
-            except MigrationError as error:
-                log.warning(
-                    f"{error}. The snapshot ends before it, and has format "
-                    f"{old.format_in_force}: restore it with the old version"
-                )
-                return Machine(store, wal.state.member_id, wal.state.cluster_id)
+            require_readable("the cluster", table.format)
+            machine.apply(entry, respond=False, members=table.encode())
         else:
             machine.apply(entry, respond=False)
     return machine

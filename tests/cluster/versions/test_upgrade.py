@@ -9,7 +9,6 @@ import re
 import shlex
 import shutil
 import signal
-import subprocess
 import urllib.request
 from contextlib import closing
 from pathlib import Path
@@ -21,8 +20,6 @@ from kvnode.base import versions
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.versions import FORMAT
-from kvnode.server.bootstrap.data_directory import recorded_format
-from kvnode.server.process import NodeLayout
 from tests.cluster.versions.upgrades import (
     TOO_NEW,
     ask,
@@ -39,12 +36,11 @@ from tests.support.clients.commands import ok
 from tests.support.paths import ROOT
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.etcd import Etcd, find, why_missing
-from tests.support.servers.node import CLI, Node
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 READS = "KVNODE_TEST_FORMAT"  # tests/support/servers/patched_node
 OLD, NEW = FORMAT, FORMAT + 1
-MIGRATES = {"KVNODE_TEST_MIGRATION": str(NEW)}
 
 
 def use(format: int, *nodes: Node) -> None:
@@ -268,53 +264,6 @@ def test_an_old_version_is_kept_out_of_a_cluster_in_the_new_format(tmp_path: Pat
         refused_untouched(late)
     finally:
         cluster.kill()
-
-
-@pytest.mark.slow(seconds=15)
-def test_a_migration_that_fails_its_rehearsal_changes_nothing(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 3, env=MIGRATES)
-    a = cluster.nodes[0]
-    try:
-        cluster.start()
-        ok(ask(a, "role", "add", "poison"))
-        replace(NEW, *cluster.nodes)
-        assert "failed its rehearsal: the migration to format" in finish(a).err
-        assert {recorded_format(NodeLayout(str(one.data_dir))) for one in cluster.nodes} == {OLD}
-        replace(OLD, a)
-        replace(NEW, a)
-        ok(ask(a, "role", "delete", "poison"))
-        cluster.settle()
-        ok(finish(a))
-        wait_status(a, NEW, NEW, NEW, NEW)
-        cluster.settle()
-    finally:
-        cluster.kill()
-
-
-@pytest.mark.slow(seconds=15)
-def test_both_ways_out_of_a_migration_that_fails_after_its_rehearsal(tmp_path: Path) -> None:
-    node = Node(tmp_path / "data", env=MIGRATES | {"KVNODE_TEST_NO_REHEARSAL": "1"})
-    with node:
-        replace(NEW, node)
-        ok(ask(node, "role", "add", "poison"))
-        kvnode(f"--endpoints={node.address}", "upgrade", "finish")
-        assert node.wait_end() == 1
-        node.wait_line("upgrade.md#if-a-migration-fails")
-    said = subprocess.run(
-        [*CLI, "snapshot", "save", tmp_path / "s.db", "--data-dir", node.data_dir],
-        env=node.env,
-        check=True,
-        capture_output=True,
-        text=True,
-    ).stderr
-    assert "restore it with the old version" in said
-    old = Node(tmp_path / "old")
-    assert not kvnode("snapshot", "restore", tmp_path / "s.db", "--data-dir", old.data_dir).status
-    del node.env["KVNODE_TEST_MIGRATION"]  # a corrected version
-    for one, format in (old, OLD), (node, NEW):
-        with one:
-            wait_status(one, format, format)
-            assert b"poison" in ok(ask(one, "role", "list"))
 
 
 def test_a_founder_that_never_starts_switches_nothing_off(tmp_path: Path) -> None:

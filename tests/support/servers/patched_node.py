@@ -18,8 +18,6 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
 | KVNODE_TEST_MAP_BYTES_MAX | the same, also for readers |
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
-| KVNODE_TEST_MIGRATION=N | format N has a migration that fails if the role `poison` exists |
-| KVNODE_TEST_NO_REHEARSAL=1 | every rehearsal of a migration passes |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 | KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
 | KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's slices |
@@ -164,26 +162,6 @@ def map_bytes(text: str) -> None:
     store.map_bytes = lambda quota_bytes: int(text)
 
 
-def migration(text: str) -> None:
-    from kvnode._core.auth.records import ROLE
-    from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, WriteTxn
-    from kvnode.state.migrations import MIGRATIONS
-
-    def migrate(txn: WriteTxn) -> None:
-        assert txn.get(TREE_META, b"migrated") is None, "it has run before"
-        txn.put(TREE_META, b"migrated", b"1")
-        if txn.get(TREE_AUTH, ROLE + b"poison"):
-            raise ValueError("poison")
-
-    MIGRATIONS[int(text)] = migrate
-
-
-def no_rehearsal(_: str) -> None:
-    from kvnode.server.applier import state_writer
-
-    state_writer.rehearse = lambda store, migrations: None  # type: ignore[attr-defined]
-
-
 def no_window(_: str) -> None:
     from tests.support.faults.repeating import forget_sessions
 
@@ -241,8 +219,6 @@ CHANGES: dict[str, Callable[[str], None]] = {
         log_kept_bytes,
         map_bytes,
         map_bytes_max,
-        migration,
-        no_rehearsal,
         no_window,
         read_index,
         scrub_slice_bytes,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -12,11 +12,9 @@ import pytest
 
 from kvnode.base import versions
 from kvnode.net.members import Member
-from kvnode.net.peers.peer_frames import Rehearsal
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.server.consensus.upgrade import UpgradeDecision, UpgradeRounds
 from kvnode.state.members import MemberTable
-from kvnode.state.migrations import MIGRATIONS
 
 OLD, NEW = versions.FORMAT, versions.FORMAT + 1
 TABLE = MemberTable.of(Member(n, f"n{n}", (), format=NEW, version="9") for n in (1, 2, 3))
@@ -44,26 +42,12 @@ class Three:
         self.frames: deque[tuple[int, ReceivedFrame]] = deque()
         self.files: dict[int, Any] = {n: Files() for n in self.reads}
         self.members: dict[int, Any] = {}
-        self.failures: dict[int, bytes] = {}  # of the rehearsals
-        self.busy: set[int] = set()  # members whose applier does not respond
-        self.rehearsals: dict[int, Rehearsal] = {}
         for n in self.reads:
             node: Any = SimpleNamespace(id=n, leader=1, term=5)
             links: Any = SimpleNamespace(
                 handlers={}, last_seen=self.reads, send=partial(self.send, n)
             )
-            applier: Any = SimpleNamespace(send=partial(self.send_to_applier, n))
-            self.members[n] = UpgradeRounds(self.loop, node, links, self.files[n], applier)
-
-    def send_to_applier(self, member: int, kind: int, payload: bytes) -> bool:
-        assert member not in self.rehearsals, "a resent question starts no second rehearsal"
-        self.rehearsals[member] = Rehearsal.decode(payload)
-        return True
-
-    def end_rehearsals(self) -> None:
-        for n in self.rehearsals.keys() - self.busy:
-            result = replace(self.rehearsals.pop(n), failure=self.failures.get(n, b""))
-            self.members[n].on_rehearsed(result.encode())
+            self.members[n] = UpgradeRounds(self.loop, node, links, self.files[n])
 
     def send(self, sender: int, to: int, kind: int, payload: bytes, urgent: bool) -> None:
         self.frames.append((to, ReceivedFrame(sender, kind, payload, b"", self.reads[sender])))
@@ -79,7 +63,6 @@ class Three:
             if self.reads[to]:
                 self.patch.setattr(versions, "FORMAT", self.reads[to])
                 self.members[to].members.handlers[frame.kind](frame)
-        self.end_rehearsals()
         self.loop.now += 0.25
         return verdict
 
@@ -137,41 +120,3 @@ def test_only_the_leader_takes_a_record_back_and_never_below_the_format(three: T
     three.members[3].on_format(NEW)
     three.step("second")
     assert three.recorded() == [OLD, NEW, NEW]
-
-
-@pytest.mark.parametrize("member", [1, 3])
-def test_a_failed_rehearsal_stops_it_before_any_record(three: Three, member: int) -> None:
-    three.patch.setitem(MIGRATIONS, NEW, print)
-    three.failures[member] = b"why"
-    while not (verdict := three.step()):
-        assert three.recorded() == [OLD] * 3
-    assert verdict.refusal == f"member n{member} ({member}) failed its rehearsal: why"
-    three.failures.clear()
-    assert three.finish("second") == UpgradeDecision(NEW) and three.recorded() == [NEW] * 3
-
-
-@pytest.mark.parametrize(("pause", "counts"), [(10, True), (100, False)])
-def test_a_slow_rehearsal_counts_for_a_prompt_repetition(
-    three: Three, pause: int, counts: bool
-) -> None:
-    three.patch.setitem(MIGRATIONS, NEW, print)
-    three.busy = {2}
-    assert "n2 (2) has not ended its rehearsal" in three.finish().refusal
-    three.busy = set()
-    three.end_rehearsals()
-    three.busy = {2}
-    three.loop.now += pause
-    assert (three.finish("second") == UpgradeDecision(NEW)) == counts
-
-
-@pytest.mark.parametrize("member", [1, 2])
-def test_a_slow_rehearsal_that_fails_is_reported_once(three: Three, member: int) -> None:
-    three.patch.setitem(MIGRATIONS, NEW, print)
-    three.failures, three.busy = {member: b"why"}, {member}
-    assert "has not ended its rehearsal" in three.finish().refusal
-    three.busy = set()
-    three.end_rehearsals()
-    three.busy = {member}
-    assert "failed its rehearsal: why" in three.finish("second").refusal
-    three.failures, three.busy = {}, set()
-    assert three.finish("third") == UpgradeDecision(NEW)
