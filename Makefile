@@ -123,7 +123,7 @@ soak: setup
 # The report is printed even if a test fails. coverage can't see into compiled modules.
 coverage: setup
 	@rm -rf build/coverage
-	@KVNODE_TEST_SOURCE=1 $(PY) -m coverage run -m pytest -n auto $(QUICK) $(ARGS); \
+	@KVNODE_FROM_SOURCE=1 $(PY) -m coverage run -m pytest -n auto $(QUICK) $(ARGS); \
 	  status=$$?; $(PY) -m coverage combine -q && $(PY) -m coverage report && exit $$status
 
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.

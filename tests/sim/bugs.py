@@ -24,6 +24,7 @@ from kvnode._core.auth import users as auth
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode.base import typed_modules
 from kvnode.base.codes import Kind
 from kvnode.base.integer_types import Index
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
@@ -620,7 +621,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    if not compiled.uses_source():
+    if not typed_modules.runs_from_source():
         compiled.use_source()
         os.execv(sys.executable, sys.orig_argv)
     sys.exit(main())

@@ -17,6 +17,7 @@ from types import FrameType
 
 import pytest
 
+from kvnode.base import typed_modules
 from kvnode.base.codes import Code
 from tests.oracle.requests import Put, Range
 from tests.sim.calm import Calm, calm
@@ -24,7 +25,6 @@ from tests.sim.gateway import CheckedGateway
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
 from tests.sim.world import SECOND
-from tests.support import compiled
 
 PUT, READ = Put(b"k", b"v"), Range(b"k")
 SPARE_CALLS = 10
@@ -104,7 +104,7 @@ def test_the_work_of_one_request(
     calls = sorted((calls for _, calls in counts), key=Counter.total)[len(counts) // 2]
     print(f"\nframes {[frames for frames, _ in counts]}, {calls.total()} calls: {calls}")
     assert median_low(frames for frames, _ in counts) == frames
-    assert calls.total() <= usual_calls + SPARE_CALLS or compiled.uses_source()
+    assert calls.total() <= usual_calls + SPARE_CALLS or typed_modules.runs_from_source()
 
 
 def test_a_read_is_woken_by_the_commit_that_it_waits_for() -> None:

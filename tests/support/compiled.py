@@ -2,7 +2,7 @@
 
 Compiled code reaches whatever a .pxd file declares directly, and would ignore a patch of it. After
 `install`, such a patch raises TypeError. To patch it anyway, run the sources: with the mark
-`from_source` for one test, or with KVNODE_TEST_SOURCE=1 for a whole process.
+`from_source` for one test, or with KVNODE_FROM_SOURCE=1 for a whole process.
 """
 
 from __future__ import annotations
@@ -11,13 +11,9 @@ import os
 import sys
 from collections.abc import Sequence
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
-from importlib.util import spec_from_file_location
-from pathlib import Path
 from types import ModuleType
 
-from kvnode.base.typed_modules import ALWAYS_COMPILED
-
-SOURCE_VARIABLE = "KVNODE_TEST_SOURCE"
+from kvnode.base.typed_modules import SOURCE_VARIABLE, SourceFinder, runs_from_source
 
 
 class GuardedModule(ModuleType):
@@ -44,27 +40,23 @@ class Finder:
     def find_spec(name: str, path: Sequence[str] | None, _: object = None) -> ModuleSpec | None:
         spec = PathFinder.find_spec(name, path) if name.startswith("kvnode.") else None
         if spec and isinstance(spec.loader, ExtensionFileLoader):
-            source = Path(spec.origin).with_name(name.rpartition(".")[2] + ".py")
-            if uses_source() and source.exists() and name not in ALWAYS_COMPILED:
-                return spec_from_file_location(name, source)
             spec.loader = GuardingLoader(name, spec.origin)
         return spec
 
 
 def install() -> None:
-    """Guards kvnode's compiled modules, and makes later imports obey KVNODE_TEST_SOURCE."""
+    """Guards kvnode's compiled modules, and makes later imports obey KVNODE_FROM_SOURCE."""
     if Finder in sys.meta_path:
         return
     sys.meta_path.insert(0, Finder)
     for name, module in list(sys.modules.items()):
         if name.startswith("kvnode.") and isinstance(module.__spec__.loader, ExtensionFileLoader):
             module.__class__ = GuardedModule
-
-
-def uses_source() -> bool:
-    return os.environ.get(SOURCE_VARIABLE) == "1"
+    if runs_from_source():  # a test may import Raft without kvnode.server, which would do this
+        use_source()
 
 
 def use_source() -> None:
     """Selects the sources. Call it before the node's modules are imported."""
     os.environ[SOURCE_VARIABLE] = "1"
+    sys.meta_path.insert(0, SourceFinder())

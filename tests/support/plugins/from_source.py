@@ -58,7 +58,7 @@ def run(test: Callable[[], None]) -> tuple[str, str]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    if not pyfuncitem.get_closest_marker("from_source") or compiled.uses_source():
+    if not pyfuncitem.get_closest_marker("from_source") or typed_modules.runs_from_source():
         return None
     test = pyfuncitem.obj
     arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}

@@ -13,12 +13,13 @@ from kvnode.base import typed_modules
 from kvnode.config.node_config import Config
 from kvnode.raft import replication
 from kvnode.server.supervisor import supervisor
-from tests.support import compiled
 from tests.support.paths import ROOT
 from tests.support.plugins import from_source
 from tools import checks
 
-needs_binaries = pytest.mark.skipif(compiled.uses_source(), reason="KVNODE_TEST_SOURCE is set")
+needs_binaries = pytest.mark.skipif(
+    typed_modules.runs_from_source(), reason="KVNODE_FROM_SOURCE is set"
+)
 
 
 @pytest.fixture
@@ -49,6 +50,7 @@ def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
     copy: Path, suffix: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(typed_modules, "PACKAGE", copy)
+    monkeypatch.delenv(typed_modules.SOURCE_VARIABLE, raising=False)
     monkeypatch.setattr(supervisor, "set_up_log", lambda _: pytest.fail("the node started"))
     assert not typed_modules.build_problem()
     for path in copy.glob(f"*{suffix}"):
