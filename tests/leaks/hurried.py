@@ -28,7 +28,7 @@ def hurry_node() -> None:
     from kvnode.server.gateway.requests import request_log, slow_log
 
     shorten(defrag, POLL_SECONDS=0.005)
-    shorten(outgoing_snapshots, KEEP_SECONDS=0.2, MAKE_SECONDS=0.2, SILENT_SECONDS=0.1)
+    shorten(outgoing_snapshots, KEEP_SECONDS=0.2, MAKE_SECONDS=0.2, ABSENT_SECONDS=0.1)
     shorten(member, LOAD_PERIOD_SECONDS=0.5)
     shorten(surveys, PAUSE_SECONDS=0, ANSWER_SECONDS=0.5)
     shorten(request_log, PERIOD_FLUSHES=1)

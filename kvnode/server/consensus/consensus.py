@@ -56,7 +56,7 @@ from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshot
 from kvnode.server.consensus.condition_timer import ConditionTimer
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.leases.expiry import LEASE_FRAMES, LeaseKeeper
-from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.server.consensus.safeguards.alarms import QuotaMonitor
@@ -80,7 +80,6 @@ log = logging.getLogger("consensus")
 FETCH_BYTES = MIB // 8
 TICK_MS_MAX = 100  # the parts' timeouts rely on this, whatever the flags say
 SPARES_SECONDS = 1.0
-ABSENT_SECONDS = 5.0
 NARROW_ROUND_SECONDS = 0.003  # longer than a follower's blocking sync (`entry_path.QUICK_US`)
 # Looking these up for each request would be slow.
 _PROPOSE_FRAME = Frame.PROPOSE

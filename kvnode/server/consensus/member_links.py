@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 ROUTES_MAX = 1000
 PING_SECONDS = 1.0
+ABSENT_SECONDS = 5.0  # of silence; by then a dead member has also lost its connections
 _MESSAGE = int(PeerFrame.MESSAGE)  # an enum is slow to look up and to hash
 Handler = Callable[[ReceivedFrame], None]
 T = TypeVar("T")

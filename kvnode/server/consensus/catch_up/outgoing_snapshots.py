@@ -36,7 +36,7 @@ from kvnode.server.consensus.catch_up.snapshot_transfer import (
     TransferOutcome,
 )
 from kvnode.server.consensus.catch_up.transfer_meters import TransferMeters
-from kvnode.server.consensus.member_links import MemberLinks, decoding
+from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks, decoding
 from kvnode.storage.snapshot.file_format import SnapshotID
 
 if TYPE_CHECKING:
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("consensus")
 
 KEEP_SECONDS = 10.0  # an unused file is kept this long for the next member that needs it
-SILENT_SECONDS = 3.0  # after this long without contact, a receiver gets no extra log kept
 MAKE_SECONDS = 3.0  # the minimum pause before the applier is asked for another file
 
 
@@ -292,7 +291,7 @@ class OutgoingSnapshots:
             member: size
             for member, size in self.catching_up.items()
             if (member in self.transfers or needs.get(member, near) < near)
-            and self.members.seen_within(member, SILENT_SECONDS)
+            and self.members.seen_within(member, ABSENT_SECONDS)
         }
 
     def log_bytes(self) -> int:

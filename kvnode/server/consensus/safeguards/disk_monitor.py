@@ -19,7 +19,7 @@ from kvnode.base.integer_types import MemberID
 from kvnode.net.peers.peer_frames import DiskFull, PeerFrame
 from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
-from kvnode.server.consensus.member_links import PING_SECONDS, MemberLinks, decoding
+from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks, decoding
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
 from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
 from kvnode.storage.log.log import Log
@@ -29,7 +29,6 @@ log = logging.getLogger("consensus")
 SLOW_US = 1_000_000
 UNCHECKED_BYTES = 16384
 FULL_SECONDS = 1.0  # how long a member's DISK_FULL holds
-SEEN_SECONDS = 3 * PING_SECONDS
 DELETES_PART = 4  # 1/4 of a segment is kept for deletes and compaction
 ELECTIONS_PART = 64  # 1/64 of a segment is kept for votes and Raft's own entries
 LARGE_PART = 64  # a proposal above 1/64 of the reserve is assumed to add data
@@ -132,7 +131,7 @@ class DiskMonitor:
             return False
         if member == self.node.id:
             return not self.shortage
-        return self.members.seen_within(member, SEEN_SECONDS)
+        return self.members.seen_within(member, ABSENT_SECONDS)
 
     def retry_spares(self) -> None:
         """Resume preparing spare segments once a full disk has space again."""

@@ -36,7 +36,7 @@ from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
 from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
-from kvnode.server.consensus.member_links import MemberLinks, decoding
+from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks, decoding
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.consensus.safeguards.alarms import alarm_batch
 from kvnode.server.consensus.safeguards.handover import Handover
@@ -47,7 +47,6 @@ from kvnode.server.loop import Loop
 log = logging.getLogger("consensus")
 
 REPORT_SECONDS = 1.0
-FRESH_SECONDS = 5.0  # older reports are ignored
 SPLIT_SECONDS = 10.0  # how long to wait for another voter to settle a split
 RETRY_SECONDS = 5.0  # until an alarm proposal without effect is repeated
 UNALARMED_SECONDS = 3.0  # how long a repair waits for its alarm, which needs a quorum
@@ -214,7 +213,7 @@ class IntegrityMonitor:
         fresh = {
             member: (arrived_at, report)
             for member, (arrived_at, report) in self.reports.items()
-            if member in members and now - arrived_at < FRESH_SECONDS
+            if member in members and now - arrived_at < ABSENT_SECONDS
         }
         self.set_reports(fresh)
         hashes = {

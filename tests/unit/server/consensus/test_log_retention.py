@@ -11,8 +11,8 @@ from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.server.consensus.catch_up import log_retention
 from kvnode.server.consensus.catch_up.log_retention import LogRetention
-from kvnode.server.consensus.catch_up.outgoing_snapshots import SILENT_SECONDS, OutgoingSnapshots
-from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
+from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks
 from tests.support.in_memory.logs import entries, make, reopen, save
 from tests.support.in_memory.memory_disk import MemDisk
 
@@ -114,7 +114,7 @@ def test_the_limit_grows_with_the_size_of_a_snapshot(
     retention.disk.has_ample_space = True
     retention.snapshots.transfers.clear()
     assert retention.kept() == retention.last - 1  # the member now catches up from the log
-    retention.now += SILENT_SECONDS + 1
+    retention.now += ABSENT_SECONDS + 1
     assert retention.kept() <= KEPT // 1000 + 300 and not retention.snapshots.catching_up
 
 
