@@ -28,6 +28,8 @@ from kvnode.base.system.thread_signals import leave_signals_to_main_thread
 
 BACKLOG = 64
 URL_BYTES_MAX = 65536
+CONNECT_SECONDS = 2.0  # for a TCP connection to a member
+REDIAL_SECONDS_MAX = 0.5  # a member that returns is found before its election timeout
 SEND_SECONDS = 1.0
 ACCEPT_AGAIN_SECONDS = 0.1
 

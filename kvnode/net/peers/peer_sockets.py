@@ -52,7 +52,13 @@ from kvnode.base.tuples import new_tuple
 from kvnode.net.listening_sockets import listen_all
 from kvnode.net.members import Member, decode_members, encode_members
 from kvnode.net.peers.link_health import LinkHealth
-from kvnode.net.peers.peer_endpoints import PeerEndpoints, host_to_look_up, with_host
+from kvnode.net.peers.peer_endpoints import (
+    CONNECT_SECONDS,
+    REDIAL_SECONDS_MAX,
+    PeerEndpoints,
+    host_to_look_up,
+    with_host,
+)
 from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header, split_reply
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
@@ -69,7 +75,6 @@ BULK_BYTES = 32 * MIB
 MESSAGE_BYTES_MAX = ENTRY_BYTES_MAX + MIB
 HEARTBEAT_MS = 1000
 DEAD_MS = 4000
-CONNECT_TIMEOUT_MS = 2000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
 WARNINGS_MAX = 100
@@ -165,8 +170,8 @@ class _PeerConnections:
         sock.setsockopt(zmq.SNDHWM, QUEUE_FRAMES)
         sock.setsockopt(zmq.IMMEDIATE, 1)
         sock.setsockopt(zmq.RECONNECT_IVL, 10)  # doubles up to the maximum
-        sock.setsockopt(zmq.RECONNECT_IVL_MAX, 500)
-        sock.setsockopt(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
+        sock.setsockopt(zmq.RECONNECT_IVL_MAX, int(REDIAL_SECONDS_MAX * 1000))
+        sock.setsockopt(zmq.CONNECT_TIMEOUT, int(CONNECT_SECONDS * 1000))
         return sock
 
     def handle_bulk_events(self) -> bool:
@@ -202,7 +207,7 @@ class _PeerConnections:
                 continue
             self.health.on_failed_dial()
             if self.lost_us:
-                # An attempt failed. Without any response it would have taken CONNECT_TIMEOUT_MS.
+                # An attempt failed. Without any response it would have taken CONNECT_SECONDS.
                 refused = monotonic_us() - self.lost_us < REFUSED_US
                 self.lost_us = 0
         return refused

@@ -45,7 +45,7 @@ from kvnode.base.files.atomic_file import atomic_file, fsync_dir
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.base.versions import require_readable
 from kvnode.config.node_config import Config
-from kvnode.net.peers.peer_endpoints import PeerEndpoints, with_host
+from kvnode.net.peers.peer_endpoints import CONNECT_SECONDS, PeerEndpoints, with_host
 from kvnode.net.peers.peer_frames import START_BYTES
 from kvnode.net.peers.sender_check import WAS_REMOVED
 from kvnode.server.bootstrap.data_directory import place_log, record_format
@@ -59,7 +59,6 @@ log = logging.getLogger("supervisor")
 FORMAT = 3
 JOIN_SECONDS = 10.0
 RETRY_SECONDS = 0.2
-CONNECT_SECONDS = 2.0  # a member that accepts no connection in this time is skipped
 RESPONSE_SECONDS = 3.0  # how long to wait for a member that did accept a connection
 SLOWNESS_FACTOR = 4  # with TLS, a request repeats the lookup and the round trip several times
 UNUSABLE = (

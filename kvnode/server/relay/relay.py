@@ -43,7 +43,14 @@ from kvnode.base.connections.peer_certificate import Certificate, is_for
 from kvnode.base.connections.ports import SCHEMES, Address, parse_url
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.connections.tls_options import TlsOptions
-from kvnode.net.peers.peer_endpoints import open_requests, receive_request, router_path
+from kvnode.net.peers.peer_endpoints import (
+    ACCEPT_AGAIN_SECONDS,
+    CONNECT_SECONDS,
+    REDIAL_SECONDS_MAX,
+    open_requests,
+    receive_request,
+    router_path,
+)
 from kvnode.net.resolver import DnsAnswer, Resolver, addresses_of, is_address, names_of
 from kvnode.net.tls.certificates import PeerCertificates, SeparationWarning, wait_for
 from kvnode.net.tls.contexts import reason_of
@@ -60,17 +67,13 @@ from kvnode.server.supervisor.forked import ForkedProcess
 
 log = logging.getLogger("peers")
 
-CONNECT_SECONDS = 2.0
 HOLD_SECONDS = 1.5
-REDIAL_SECONDS_MAX = 0.5  # the same as libzmq's own back-off without TLS
 FILES_SECONDS = 1.0
 REDIAL_SECONDS_MIN = 0.01  # after a reset, the second of a peer's two connections waits this long
 LOOKUP_SECONDS = 30.0  # for a resolver that hangs; normally it gives up earlier
 FRESH_SECONDS = 0.5  # a lookup that takes longer is replaced by the previous answer
 VOUCHES_SECONDS = 60.0  # how long an answer can vouch for a peer's address
-LOG_SECONDS = 1.0
 LOG_SAME_REFUSAL_SECONDS = 60.0
-ACCEPT_AGAIN_SECONDS = 0.5
 HANDSHAKES_MAX = 256
 LINKS_MAX = 1024
 READ_BYTES = 65536
@@ -188,9 +191,9 @@ class Relay:
             self.handshakes.pop(task, None)
 
     def _log_refusal(self, host: str, why: str) -> None:
-        """Logs a refusal, unless one was just logged. Peers keep retrying."""
-        pause = LOG_SAME_REFUSAL_SECONDS if (host, why) == self.last_refusal else LOG_SECONDS
-        if self.loop.time() >= self.last_refusal_at + pause:
+        """Logs a refusal, unless it repeats the last one. The logger limits the rate of others."""
+        is_due = self.loop.time() >= self.last_refusal_at + LOG_SAME_REFUSAL_SECONDS
+        if is_due or (host, why) != self.last_refusal:
             self.last_refusal = (host, why)
             self.last_refusal_at = self.loop.time()
             connection_errors.log.warning(
