@@ -59,7 +59,7 @@ from kvnode.server.applier.freeing_job import FreeingJob, LongReadTracker
 from kvnode.server.applier.pending_entries import PendingEntries
 from kvnode.server.applier.scrub_job import ScrubJob
 from kvnode.server.applier.snapshots import SnapshotCopier
-from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
+from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
 from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, ProcessContext, set_up_child
@@ -79,7 +79,6 @@ IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16  # of the memory for tables, so that a batch normally fits
 SPACE_POLL_SECONDS = 0.2
-WAIT_POLL_SECONDS = 0.002  # while writes wait for a flush or a defragmentation
 FIRST_SCRUB_SECONDS = 1.0
 ALL_GATEWAYS = (1 << 64) - 1
 _FEED, _RESULTS = Frame.FEED, Frame.RESULTS  # looking them up is slow

@@ -34,7 +34,7 @@ from kvnode.net.frames import Fetch, Frame
 from kvnode.server.applier.consensus_link import ConsensusLink
 from kvnode.server.applier.freeing_job import RECORDS
 from kvnode.server.applier.pending_entries import split_entries
-from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
+from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.state.debt import WorkDebt
 from kvnode.storage.disk.files import DiskFullError
@@ -47,7 +47,6 @@ COPY_BYTES_PER_SECOND = 100 * MIB
 COPY_BYTES_PER_SECOND_MIN = 16 * MIB  # a slower copier counts as this fast, so writes never stop
 ALLOWANCE_BYTES = 16 * MIB
 POLL_SECONDS = 0.05
-FLUSH_POLL_SECONDS = 0.005
 RECLAIM_SECONDS = 10.0  # between builds that nobody has asked for
 
 
@@ -212,7 +211,7 @@ class Defragmenter:
         elif applied == target:
             self._switch(self.copy)
         elif self.copy.database.flusher.must_wait():
-            self.loop.after(FLUSH_POLL_SECONDS, self.catch_up)
+            self.loop.after(WAIT_POLL_SECONDS, self.catch_up)
         elif self.copy.freeing_debt.is_due:
             self._try_write(partial(self.copy.free, RECORDS, self.state.machine.freed_revision))
             self.loop.after(0, self.catch_up)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
-from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
+from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.storage.disk.files import DiskFullError
 
@@ -22,7 +22,6 @@ UNFLUSHED_SLICES_MAX = 20
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
-FLUSH_POLL_SECONDS = 0.002
 BYTES_PER_BUSY_US = 8  # gives freeing about a sixth of a busy applier's time
 
 
@@ -89,7 +88,7 @@ class FreeingJob:
     def on_idle(self) -> bool:
         """Runs a slice. Returns whether the next one should follow immediately."""
         if self.state.database.flusher.must_wait():
-            self.loop.after(FLUSH_POLL_SECONDS, self.loop.want_idle)
+            self.loop.after(WAIT_POLL_SECONDS, self.loop.want_idle)
             return False
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
         more = self.run_slice(THROTTLED_RECORDS if throttled else RECORDS)

@@ -35,6 +35,7 @@ log = logging.getLogger("applier")
 
 _TYPE_OFFSET = 16  # in an entry's header
 FREEING_ALLOWANCE_BYTES = 64 * KIB  # about one slice
+WAIT_POLL_SECONDS = 0.002  # while a write waits for a flush or a defragmentation
 
 Result = TypeVar("Result")
 
