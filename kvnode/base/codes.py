@@ -419,9 +419,6 @@ class Code(IntEnum):
     )
 
 
-GO_RETRY_TEXT = b"there is no connection available"
-"""Replaces the text of RATE_LIMITED for etcd's Go client, so that it retries a write."""
-
 STATUS = {code: code.status for code in Code}
 _BY_STATUS = {row: code for code, row in STATUS.items()}
 NEAREST = {

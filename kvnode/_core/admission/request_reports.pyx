@@ -12,10 +12,9 @@ from kvnode._core.admission.memory_accounts cimport client_of
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.shared.codes cimport CODE_OK
 
-from kvnode.base.codes import GO_RETRY_TEXT, STATUS, Code, Grpc
+from kvnode.base.codes import STATUS, Code, Grpc
 
 CODE_OF_TEXT = {text.encode(): code for code, (_, text) in STATUS.items() if text}
-CODE_OF_TEXT[GO_RETRY_TEXT] = Code.RATE_LIMITED
 TOO_LARGE_TEXT = b"grpc: received message "  # then "larger than max", or "after decompression"
 
 

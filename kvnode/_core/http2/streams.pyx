@@ -64,14 +64,14 @@ from kvnode._core.http2.stream_state cimport (
     write_prefix,
 )
 from kvnode._core.load.load_meter cimport name_client
-from kvnode._core.shared.codes cimport CODE_OK, CODE_RATE_LIMITED, KIND_RANGE, NEED_NOTHING
+from kvnode._core.shared.codes cimport CODE_OK, CODE_RATE_LIMITED, NEED_NOTHING
 from kvnode._core.shared.meters cimport Counter, Histogram, meter_now_ns
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_PYTHON, WORK_REQUEST, count_work
 
 from kvnode._core.load.load_meter import kind_of_rpc
 from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_limit, report_refused_call
-from kvnode.base.codes import GO_RETRY_TEXT, NEEDS, Need
+from kvnode.base.codes import NEEDS, Need
 
 cdef enum:
     KEEP_BYTES = 4096  # an empty buffer up to this size is kept for reuse
@@ -560,11 +560,7 @@ cdef class Streams(CallTransport):
             refuse=partial(self.refuse_held, stream.call),
             must_fit=stream.has_started,  # a refusal would end its open watches
         ):
-            status, text = status_of(CODE_RATE_LIMITED)
-            may_write = is_unary(stream.route) and stream.route.kind != KIND_RANGE
-            if may_write and b"grpc-go/" in <bytes> client.name:
-                text = GO_RETRY_TEXT
-            self.refuse(stream, status, text)
+            self.refuse_with_code(stream, CODE_RATE_LIMITED)
         return False
 
     cdef int hold_message(self, Stream *stream, bytes message) except -1:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode.base.codes import GO_RETRY_TEXT, Code, Grpc, Kind
+from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.limits import KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
@@ -192,14 +192,14 @@ def test_a_watch_pays_for_its_history_but_not_for_later_events() -> None:
     assert after.status == 0
 
 
-def test_only_a_write_from_go_is_refused_with_the_text_that_go_retries() -> None:
+def test_every_client_is_told_about_the_limit() -> None:
     member = limited(places=1)
     *_, write = [member.ask(Kind.PUT, PUT) for _ in range(3)]
     go_read = member.ask(Kind.RANGE, GET, name="grpc-go/1.80.0")
     go_write = member.ask(Kind.PUT, PUT, name="shop grpc-go/1.80.0")
     member.wait()
     assert (write.status, write.text) == (go_read.status, go_read.text) == Code.RATE_LIMITED.status
-    assert (go_write.status, go_write.text) == (Grpc.UNAVAILABLE, GO_RETRY_TEXT.decode())
+    assert (go_write.status, go_write.text) == Code.RATE_LIMITED.status
 
 
 def test_a_unix_socket_is_limited_under_the_address_that_is_shown() -> None:
