@@ -304,7 +304,7 @@ class Code(IntEnum):
         ),
     )
     NESTED_TOO_DEEP = 30, Grpc.INVALID_ARGUMENT, "kvnode: transaction is nested too deep"
-    UNAVAILABLE = 31, Grpc.UNAVAILABLE, "kvnode: the node is restarting one of its processes"
+    UNAVAILABLE = 31, Grpc.UNAVAILABLE, "kvnode: the member can't answer this request now"
     MEMBER_EXIST = 32, Grpc.FAILED_PRECONDITION, "etcdserver: member ID already exist"
     PEER_URL_EXIST = 33, Grpc.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists"
     MEMBER_NOT_FOUND = 34, Grpc.NOT_FOUND, "etcdserver: member not found"

@@ -33,7 +33,7 @@ def _report_now(node: NodeInterface, header: rpcpb.ResponseHeader, now_ms: int) 
     """Describe the store after a linearizable read, so that a recovery has been applied."""
     table = node.member_table()
     if table.awaits_store_id:  # 0 would pass it off as a store of format 2. Clients try again.
-        raise refusal(Code.NO_LEADER, "the store is waiting for its ID")
+        raise refusal(Code.UNAVAILABLE, "the store is waiting for its ID")
     response = kvnodepb.RevisionAtResponse(header=header, revision=header.revision, now_ms=now_ms)
     if table.store_id is not None:
         response.store_id, response.store_id_from_upgrade = table.store_id

@@ -154,7 +154,7 @@ def test_every_rpc_that_is_not_hot_is_registered_once(router):
 
 
 @pytest.mark.parametrize(
-    ("format", "code"), [(0, Code.NO_LEADER), (2, Code.OK), (3, Code.NO_LEADER)]
+    ("format", "code"), [(0, Code.UNAVAILABLE), (2, Code.OK), (3, Code.UNAVAILABLE)]
 )
 def test_only_format_2_reports_that_it_has_no_store_id(node, format, code):
     node.seen = MemberFacts(1, 1, 1, 8, 1, 1, 1, format=format)
