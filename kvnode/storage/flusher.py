@@ -44,7 +44,7 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
 from kvnode._core.storage.store_txn import TREE_META, StoreError
-from kvnode.base.errors import DiskError
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
@@ -434,5 +434,6 @@ class Flusher:
             self._retry_at = self.clock() + RETRY_SECONDS
             self._free_at_failure = self.target.space.free()
         elif not self.target.grow():
-            self._failure = DiskError(f"flushing the memtable failed: {error}")
+            error_type = CorruptionError if isinstance(error, CorruptionError) else DiskError
+            self._failure = error_type(f"flushing the memtable failed: {error}")
             raise self._failure

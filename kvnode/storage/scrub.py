@@ -221,7 +221,7 @@ def verify(root: Path) -> DatabaseReport:
         with closing(store):
             try:
                 _check_store(store, report)
-            except StoreError as error:
+            except (CorruptionError, StoreError) as error:
                 report.findings.append(Finding("?", b"", str(error)))
     return report
 

@@ -23,7 +23,7 @@ from io import FileIO
 from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_COUNT, TREE_META, ReadTxn
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.files.atomic_file import fsync_dir
@@ -44,11 +44,6 @@ LOCK_WAIT_SECONDS = 2.0
 OPEN_ATTEMPTS = 8  # each further one needs another switch of the generation
 MAP_ONLY_THE_FILE = 1  # as the size of a map; LMDB raises it to that of the stored data
 FLUSH_NICE = 5  # requests go first, but a flush still ends on a busy host
-
-
-def is_damage(error: Exception) -> bool:
-    """Returns whether stored data has caused this error, and not a full or failing disk."""
-    return isinstance(error, CorruptionError) or DAMAGED in str(error)
 
 
 def map_bytes(quota_bytes: int) -> int:

@@ -620,7 +620,8 @@ cdef class Machine:
             raise error
         cdef const char *text = self.store.ops.last_error(self.store.ops.env)
         reason = text.decode("utf-8", "replace") if text else "store failed"
-        raise DiskError(f"{doing}: {reason}") from error
+        error_type = CorruptionError if self.store.failed_on_damage() else DiskError
+        raise error_type(f"{doing}: {reason}") from error
 
     def apply(
         self, const unsigned char[::1] entries not None, bint respond=True, bytes members=None

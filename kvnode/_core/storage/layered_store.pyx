@@ -96,6 +96,7 @@ ctypedef struct LayeredEnv:
     uint64_t commits
     bint full
     char error[240]
+    bint error_is_from_base
 
 ctypedef struct Layer:
     MappedTable *table
@@ -143,16 +144,22 @@ cdef inline LayeredWriteTxn *as_write_txn(LayeredTxn *txn) noexcept nogil:
     return NULL
 
 
+cdef int set_error(LayeredEnv *env, const char *why) noexcept nogil:
+    snprintf(env.error, sizeof(env.error), b"%s", why)
+    env.error_is_from_base = False
+    return ST_FAILED
+
+
 cdef int fail(LayeredTxn *txn, const char *why) noexcept nogil:
     if as_write_txn(txn) != NULL:
         as_write_txn(txn).failed = True
-    snprintf(txn.env.error, sizeof(txn.env.error), b"%s", why)
-    return ST_FAILED
+    return set_error(txn.env, why)
 
 
 cdef inline int pass_on_failure(LayeredTxn *txn, int base_status) noexcept nogil:
     if base_status == ST_FAILED:
-        return fail(txn, txn.env.base.last_error(txn.env.base.env))
+        fail(txn, txn.env.base.last_error(txn.env.base.env))
+        txn.env.error_is_from_base = True
     return base_status
 
 
@@ -207,8 +214,7 @@ cdef int take_snapshot(LayeredTxn *txn) noexcept nogil:
 cdef int begin(LayeredEnv *env, size_t size, void **txn) noexcept nogil:
     cdef LayeredTxn *layered = <LayeredTxn *>calloc(1, size)
     if layered == NULL:
-        snprintf(env.error, sizeof(env.error), b"out of memory")
-        return ST_FAILED
+        return set_error(env, b"out of memory")
     layered.env = env
     if take_snapshot(layered) != ST_OK:
         end(layered)
@@ -227,10 +233,7 @@ cdef void end(void *txn) noexcept nogil:
 
 
 cdef int refuse_write(void *env, void **txn) noexcept nogil:
-    snprintf(
-        (<LayeredEnv *>env).error, sizeof((<LayeredEnv *>env).error), b"the store is read-only"
-    )
-    return ST_FAILED
+    return set_error(<LayeredEnv *>env, b"the store is read-only")
 
 
 cdef int begin_write(void *env, void **txn) noexcept nogil:
@@ -614,6 +617,10 @@ cdef class LayeredStore(Store):
     def begin_read(self):
         """Returns a ReadTxn on the last committed state. Errors: StoreError."""
         return ReadTxn(self)
+
+    def failed_on_damage(self) -> bool:
+        is_bypassed = self.ops.env == self.base.ops.env
+        return (is_bypassed or self.env.error_is_from_base) and self.base.failed_on_damage()
 
     def close(self):
         """Closes the base and unmaps the tables, which stay listed. No transaction may be open."""

@@ -58,9 +58,7 @@ kv_crc_init()
 
 cdef Histogram COMMIT_TIME = metrics.COMMIT_TIME
 
-# The text of an error has these words if the file's content is its cause.
 cdef const char *damaged = b"the database is damaged"
-DAMAGED = damaged.decode()
 
 cdef enum:
     CRC_BYTES = 4
@@ -109,7 +107,8 @@ cdef inline bint means_damage(int rc) noexcept nogil:
 cdef int fail(LmdbEnv *env, int rc, const char *what) noexcept nogil:
     if rc == MDB_MAP_FULL:
         env.map_full = True
-    if means_damage(rc):
+    env.error_is_damage = means_damage(rc)
+    if env.error_is_damage:
         what = damaged
     snprintf(env.error, sizeof(env.error), b"lmdb: %s: %s", what, mdb_strerror(rc))
     return ST_FAILED
@@ -130,6 +129,7 @@ cdef inline int status_of(LmdbTxn *txn, int rc, const char *what) noexcept nogil
 
 cdef int misuse(LmdbTxn *txn, const char *what) noexcept nogil:
     txn.failed = True
+    txn.env.error_is_damage = False
     snprintf(txn.env.error, sizeof(txn.env.error), b"lmdb: %s", what)
     return ST_FAILED
 
@@ -222,7 +222,7 @@ cdef int strip_checksum(LmdbTxn *txn, int tree, MDB_val key, MDB_val *value) noe
         value.mv_size -= CRC_BYTES
         if kv_load_u32(p + value.mv_size) == checksum(key, p, value.mv_size):
             return ST_OK
-    txn.failed = True
+    txn.failed = txn.env.error_is_damage = True
     snprintf(
         txn.env.error,
         sizeof(txn.env.error),
@@ -690,6 +690,9 @@ cdef class LmdbStore(Store):
             raise CorruptionError(f"lmdb: {what}: {text}", self.path)
         raise StoreError(f"{self.path}: lmdb: {what}: {text}")
 
+    def failed_on_damage(self) -> bool:
+        return self.env.error_is_damage
+
     # -- transactions
 
     def begin_write(self):
@@ -735,7 +738,8 @@ cdef class LmdbStore(Store):
         assert 0 <= tree < TREE_COUNT
         self.require_open()
         if lm_begin_read(&self.env, &txn) != ST_OK:
-            raise StoreError(f"{self.path}: {self.env.error.decode()}")
+            error_type = CorruptionError if self.env.error_is_damage else StoreError
+            raise error_type(f"{self.path}: {self.env.error.decode()}")
         cdef int rc = 0
         stat.ms_branch_pages = stat.ms_leaf_pages = 0
         if tree < (<LmdbTxn *>txn).trees:

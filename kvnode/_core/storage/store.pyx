@@ -3,3 +3,7 @@
 
 cdef class Store:
     """Owns a filled `kv_store` table. Subclasses: LmdbStore, LayeredStore and the tests' own."""
+
+    def failed_on_damage(self) -> bool:
+        """Returns whether stored data caused the last ST_FAILED, and not a full or failing disk."""
+        return False

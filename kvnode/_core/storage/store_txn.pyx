@@ -6,7 +6,7 @@ the read path call the function table (store.pxd) directly.
 Invariants
  1. Every returned value is a copy.
  2. Dropping a write transaction aborts it. Dropping a read transaction ends it.
- 3. ST_FAILED raises StoreError with the store's last_error.
+ 3. ST_FAILED raises StoreError with the store's last_error, or CorruptionError for damaged data.
 """
 
 from libc.stdint cimport uint8_t
@@ -24,7 +24,7 @@ from kvnode._core.storage.store cimport (
     scan_range,
 )
 
-from kvnode.base.errors import DiskError
+from kvnode.base.errors import CorruptionError, DiskError
 
 TREE_META = st.TREE_META
 TREE_REVS = st.TREE_REVS
@@ -62,7 +62,8 @@ cdef class ReadTxn:
     cdef int raise_if_failed(self, int rc) except -1:
         if rc == ST_FAILED:
             text = self.ops.last_error(self.ops.env)
-            raise StoreError(text.decode("utf-8", "replace"))
+            error_type = CorruptionError if self.store.failed_on_damage() else StoreError
+            raise error_type(text.decode("utf-8", "replace"))
         return rc
 
     def get(self, int tree, bytes key not None):

@@ -6,7 +6,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.errors import CorruptionError
 from kvnode.base.text.sizes import format_size
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, command, positional
@@ -48,14 +48,11 @@ def _verify_small_files(root: Path) -> bool:
 def _verify_state(state: Path) -> bool:
     from kvnode._core.state.fsck import ExitOnCrash
     from kvnode.storage import scrub
-    from kvnode.storage.store import is_damage
 
     try:
         with ExitOnCrash(b"state: damaged: reading the database crashes\n"):
             result = scrub.verify(state)
-    except DiskError as error:
-        if not is_damage(error):
-            raise
+    except CorruptionError as error:
         report(f"state: damaged: {error}")
         return False
     if not result.ok:

@@ -44,7 +44,13 @@ from kvnode._core.shared.counters import (
 from kvnode._core.shared.request_meters import count_applied
 from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.codes import Code
-from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError, NewerFormatError
+from kvnode.base.errors import (
+    REPLACE_MEMBER,
+    ConfigError,
+    CorruptionError,
+    DiskError,
+    NewerFormatError,
+)
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64
@@ -66,7 +72,6 @@ from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, ProcessContext, set
 from kvnode.state.quota import stored_max
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.store import is_damage
 
 log = logging.getLogger("applier")
 
@@ -452,7 +457,7 @@ def main(context: ProcessContext) -> None:
         applier = Applier(context, loop, io)
         serve(context, loop, applier)
     except (DiskError, ConfigError, NewerFormatError) as error:
-        if is_damage(error):
+        if isinstance(error, CorruptionError):
             if has_other_voters(context.layout, io.counters, context.member):
                 quarantine.enter(io, str(error), applier.state.members if applier else b"")
             log.error(f"{error}: {REPLACE_MEMBER}")

@@ -26,7 +26,7 @@ from math import ceil
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import COMMIT, TERM
 from kvnode.base.codes import Code
-from kvnode.base.errors import REPLACE_MEMBER, CallerError, DecodeError, DiskError
+from kvnode.base.errors import REPLACE_MEMBER, CallerError, CorruptionError, DecodeError, DiskError
 from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.limits import GROUP_COMMIT_BYTES, MIB
 from kvnode.net.frames import (
@@ -73,7 +73,6 @@ from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, ProcessContext, set_up_child
 from kvnode.state.quota import decode_alarms
 from kvnode.storage.log.log import Log
-from kvnode.storage.store import is_damage
 
 log = logging.getLogger("consensus")
 
@@ -522,6 +521,7 @@ def main(context: ProcessContext) -> None:
     try:
         loop.run()
     except (CallerError, DiskError) as error:
-        lacks_remedy = is_damage(error) and REPLACE_MEMBER not in str(error)
-        log.error(f"{error}: {REPLACE_MEMBER}" if lacks_remedy else str(error))
+        log.error(str(error))
+        if isinstance(error, CorruptionError):
+            log.error(f"if you can't repair that, {REPLACE_MEMBER}")
         sys.exit(EXIT_FATAL)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.store_txn import ReadTxn, StoreError
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import DiskError
 from kvnode.server.process import NodeLayout
 from kvnode.storage.layout import current_generation
@@ -91,7 +91,7 @@ class DatabaseView:
         assert self.store is not None
         try:
             return self.store.begin_read()
-        except StoreError:
+        except DiskError:
             self.open()
             return self.store.begin_read()
 

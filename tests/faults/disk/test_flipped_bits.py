@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from kvnode import __version__
-from kvnode._core.storage.lmdb_store import DAMAGED, LmdbStore
+from kvnode._core.state.machine import Machine
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import (
     TREE_AUTH,
     TREE_META,
@@ -69,9 +70,23 @@ def test_a_read_never_returns_a_damaged_entry_or_misses_one(tmp_path: Path, tree
             start = path.read_bytes().index(key + value)
             for bit in range(8 * len(key + value)):
                 flip(path, start + bit // 8, bit % 8)
-                with store.begin_read() as txn, pytest.raises(StoreError, match=DAMAGED):
+                with store.begin_read() as txn, pytest.raises(CorruptionError, match="is damaged"):
                     txn.get(tree, key)
                 flip(path, start + bit // 8, bit % 8)
+
+
+def test_damage_keeps_its_type_through_the_memtables(layout: NodeLayout) -> None:
+    path = database_path(Path(layout.state))
+    with closing(open_for_write(Path(layout.state))) as database:
+        store = database.store
+        for key in re.finditer(b"hash", path.read_bytes()):
+            flip(path, key.end(), 0)
+        with pytest.raises(CorruptionError, match="wrong CRC"):
+            store.bypass(lambda: Machine(store, 1, 1))
+        with pytest.raises(CorruptionError, match="wrong CRC"):
+            Machine(store, 1, 1)
+        with store.begin_write() as txn, pytest.raises(StoreError, match="key is empty"):
+            txn.put(TREE_META, b"", b"")
 
 
 def test_a_damaged_count_of_pages_never_reaches_the_quota(layout: NodeLayout) -> None:

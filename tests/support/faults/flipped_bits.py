@@ -20,10 +20,10 @@ from pathlib import Path
 
 from kvnode._core.state.fsck import CRASH_SIGNALS
 from kvnode._core.storage.lmdb_store import TREE_NAMES
-from kvnode.base.errors import DiskError
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import layout
 from kvnode.storage.scrub import Scrubber, verify
-from kvnode.storage.store import is_damage, open_database
+from kvnode.storage.store import open_database
 
 PAGE_BYTES = resource.getpagesize()
 ENTRY_HEAD_BYTES, CRC_BYTES = 8, 4
@@ -109,7 +109,7 @@ def judge(state: Path, intact: Trees) -> Outcome:
     try:
         is_accepted = verify(state).ok
     except DiskError as error:  # It can't be opened, by the applier either.
-        return Outcome.FOUND if is_damage(error) else Outcome.REFUSED
+        return Outcome.FOUND if isinstance(error, CorruptionError) else Outcome.REFUSED
     if not is_accepted and scrubber_finds(state):
         return Outcome.FOUND
     if read_trees(state) == intact:

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode._core.storage.store_txn import TREE_KEYS
-from kvnode.base.errors import ConfigError
+from kvnode.base.errors import ConfigError, CorruptionError
 from kvnode.base.limits import GIB, MAP_BYTES_MIN, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
 from kvnode.server.copier import copy_stopped
 from kvnode.server.supervisor.system_checks import _check_address_space
 from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.layout import DATA, folder_of
-from kvnode.storage.store import is_damage, open_database, open_for_write
+from kvnode.storage.store import open_database, open_for_write
 from tests.support.faults.address_space import address_space_for
 
 TIB = 1024 * GIB
@@ -64,7 +64,7 @@ def test_what_does_not_fit_is_no_damage(tmp_path: Path, file_gib: int, memtable_
         os.truncate(data, file_gib * GIB)
         with pytest.raises(ConfigError, match="ulimit -v") as caught:
             open_for_write(tmp_path, policy=FlushPolicy(memory_bytes=memtable_bytes))
-    assert not is_damage(caught.value)
+    assert not isinstance(caught.value, CorruptionError)
 
 
 def test_the_start_checks_the_least_address_space() -> None:

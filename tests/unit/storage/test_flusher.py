@@ -15,7 +15,7 @@ from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
-from kvnode.base.errors import DiskError
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MIB
 from kvnode.base.system.thread_activity import Activity
 from kvnode.server.applier.pending_entries import EncodedEntry
@@ -271,3 +271,18 @@ def test_a_collected_flush_does_not_wake_the_loop(
     assert written.wait(30)
     database.flusher.poll()
     assert not select.select([database.flusher.fileno()], [], [], 0)[0]
+
+
+def test_a_flush_that_finds_damage_keeps_the_type_of_its_error(database: WritableDatabase) -> None:
+    def find_damage() -> bool:
+        raise CorruptionError("any wording")
+
+    apply(database, 1)
+    failpoint.put("flush-written", find_damage)
+    try:
+        database.flusher.clock.now += 1000
+        with pytest.raises(CorruptionError, match="flushing the memtable failed"):
+            database.flusher.poll()
+            finish(database)
+    finally:
+        failpoint.put("flush-written", None)
