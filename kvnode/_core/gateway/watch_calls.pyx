@@ -303,11 +303,9 @@ cdef class WatchCalls(MethodHandler):
             code = self.admission.admit_read(
                 hub.reader, self.calls.user(stream.call), request.key, request.range_end
             )
-            error = reason_of(code) if code else hub.create(stream, request)
-        if error is not None and code == CODE_OK:
-            code = CODE_TOO_MANY_REQUESTS if b"too many requests" in error else CODE_MALFORMED
+            code, error = (code, reason_of(code)) if code else hub.create(stream, request)
         self.calls.report_message(stream.call, body, code)
-        if error is not None:
+        if code != CODE_OK:
             return hub.send_refusal(stream, error)
         if 0 < request.start_revision <= hub.revision:
             self.resuming_until_us = self.now_us + RESUMING_US

@@ -82,7 +82,7 @@ cdef class WatchHub:
     cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1
     cdef int open(self, CallHandle call) except -1
     cdef void close(self, WatchStream *stream) noexcept
-    cdef bytes create(self, WatchStream *stream, WatchReq *request)
+    cdef tuple create(self, WatchStream *stream, WatchReq *request)
     cdef bint cancel(self, WatchStream *stream, int64_t id) except -1
     cdef void kill(self, Watcher *watcher) noexcept
     cdef int resume(self, WatchStream *stream) except -1

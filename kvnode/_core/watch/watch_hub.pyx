@@ -70,6 +70,7 @@ from kvnode._core.mvcc.records cimport (
     key_of_kv,
     record_key,
 )
+from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
 from kvnode._core.shared.work cimport work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_checks cimport WatcherCensus
@@ -279,20 +280,20 @@ cdef class WatchHub:
         self.streams[call.number] = stream
         return 0
 
-    cdef bytes create(self, WatchStream *stream, WatchReq *request):
-        """Creates a watcher as etcd does and sets request.watch_id. Returns an error or None."""
+    cdef tuple create(self, WatchStream *stream, WatchReq *request):
+        """Creates a watcher as etcd does and sets request.watch_id. Returns (CODE_*, reason)."""
         cdef kv_slice end = request.range_end
         cdef int kind = KEY_RANGE if end.n else SINGLE_KEY
         if end.n == 1 and end.p[0] == 0:
             kind = FROM_KEY
         if kind == KEY_RANGE and kv_slice_cmp(request.key, end) >= 0:
-            return b"mvcc: watcher range is empty"
+            return CODE_MALFORMED, b"mvcc: watcher range is empty"
         if request.watch_id and stream.watchers.count(request.watch_id):
-            return b"mvcc: duplicate watch ID provided on the WatchStream"
+            return CODE_MALFORMED, b"mvcc: duplicate watch ID provided on the WatchStream"
         cdef size_t interest_bytes = self.interest_bytes + request.key.n + end.n
         if self.ids >= self.watchers_max or interest_bytes > self.interest_bytes_max:
             report_refused_call("there are too many watches: raise --max-all-clients-bytes")
-            return b"etcdserver: too many requests"
+            return CODE_TOO_MANY_REQUESTS, b"etcdserver: too many requests"
         if request.watch_id == 0:
             while stream.watchers.count(stream.next_id):
                 stream.next_id += 1
@@ -327,7 +328,7 @@ cdef class WatchHub:
             watcher.flags |= W_REPLAY
             revisions = max(self.revision + 1 - watcher.first, 0)
             self.calls.count_replay(stream.call, size=0, work=WORK_RECORD * revisions)
-        return None
+        return CODE_OK, b""
 
     cdef void kill(self, Watcher *watcher) noexcept:
         """Stops a watcher's events. Its id stays in use."""

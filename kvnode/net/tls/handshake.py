@@ -180,9 +180,9 @@ class TlsHandshake:
             remedy = VERIFY_REMEDIES.get(error.verify_code, "reissue it")
             raise CertificateError(error.verify_message, remedy) from None
         except ssl.SSLError as error:
-            reason = reason_of(error)
-            if reason == "peer did not return a certificate":
+            if error.reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
                 raise CertificateError("it sent no certificate") from None
+            reason = reason_of(error)
             raise TlsError(reason, REMEDIES.get(reason, "")) from None
         self.incoming.write(rest)
         return True
