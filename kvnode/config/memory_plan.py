@@ -102,6 +102,10 @@ class GatewayBudget:
         self.parallel_sorts = self.sorts // 8
         # The events of one revision, which can't be split. The guard evicts nobody for this much.
         self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
+        # The applier's responses to one batch of writes; 0 for no limit. Each process copies them.
+        self.results = deletes * 2 // 5
+        # What the applier's malloc may keep of them once they are sent. By itself it keeps 64 MiB.
+        self.results_slack = self.results // 4
         # The keys of all watches. The watches themselves need the other half.
         self.watched_keys = total // 2
         # The number of watches. Each takes about 160 bytes.

@@ -121,6 +121,7 @@ def execute(
                 header=NULL,
                 gaps=NULL,
                 buf=&scratch,
+                bytes_max=0,
                 out=&out,
                 code=&code,
             )

@@ -48,6 +48,7 @@ cdef int reader_serve(
         header=header,
         gaps=NULL,
         buf=&reader.scratch,
+        bytes_max=0,
         out=out,
         code=&code,
     )

@@ -121,6 +121,7 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
 # Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
 # refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
 # written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
+# It gives up with RANGE_MORE once the keys have taken bytes_max; 0 = unbounded.
 cdef int range_execute(
     const kv_store *ops,
     void *txn,
@@ -131,6 +132,7 @@ cdef int range_execute(
     const RespHeader *header,
     Gaps *gaps,
     kv_buf *buf,
+    size_t bytes_max,
     kv_buf *out,
     int *code,
 ) noexcept nogil

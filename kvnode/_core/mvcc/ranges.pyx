@@ -625,6 +625,7 @@ cdef int range_execute(
     const RespHeader *header,
     Gaps *gaps,
     kv_buf *buf,
+    size_t bytes_max,
     kv_buf *out,
     int *code,
 ) noexcept nogil:
@@ -641,7 +642,7 @@ cdef int range_execute(
         return REC_OK
     state.scratch = buf[0]
     state.gaps = gaps
-    rc = range_step(&state, ops, txn, floor, work_max=0, bytes_max=0, out=out)
+    rc = range_step(&state, ops, txn, floor, work_max=0, bytes_max=bytes_max, out=out)
     buf[0] = state.scratch
     kv_buf_init(&state.scratch)
     range_free(&state)

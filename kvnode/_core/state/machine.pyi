@@ -35,6 +35,7 @@ class Machine:
         format: int = ...,
         work_max: int = ...,
         block_max: int = ...,
+        results_bytes_max: int = 0,
     ) -> None: ...
     def apply(
         self,

@@ -33,8 +33,8 @@ Invariants:
 1. Entries arrive without gaps, and terms never decrease. This is asserted.
 2. After an error the transaction is aborted and the machine is dead, because its memory may be
    ahead of the store. The caller has to create a new one.
-3. The state and its hash do not depend on how entries are split into calls, on freeing, or on
-   which member responds.
+3. The state and its hash do not depend on how entries are split into calls, on freeing, on
+   which member responds, or on which responses fit its memory.
 4. Results are produced only for groups that this member proposed.
 5. A client's group always has a session. Groups without one, or of USER_NODE, are internal and
    need no permission.
@@ -117,6 +117,7 @@ from kvnode._core.state.outboxes cimport (
     RESULT_BYTES_KEEP,
     Outbox,
     open_outbox,
+    outbox_limit,
     outboxes_free,
     outboxes_reset,
 )
@@ -150,7 +151,6 @@ from kvnode._core.state.sessions cimport (
 from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
 from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
-from kvnode._core.txn.txn_executor cimport too_large
 from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compacted
 
 from kvnode._core.auth.records import NUMBER
@@ -274,6 +274,7 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
     while env_next_request(&reader, &left, &request) == ENV_ITEM:
         if out != NULL:
             open_at = res_open(out, at, request.kind)
+            executor.writer.out_max = outbox_limit(&machine.outboxes, out)
         outcome_at = machine.outcome.n
         if machine.responding and (is_audited(request.kind) or request.kind == KIND_LEASE_PURGE):
             code = execute_audited(machine, group, &request, user, internal, out)
@@ -283,7 +284,7 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
             meter_request(request.kind, code)
             if request.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 LEASE_TTL.observe(granted_ttl(&executor.leases))
-        if out != NULL and too_large(out, open_at):
+        if out != NULL and out.n > executor.writer.out_max:
             out.n = open_at  # respond as to a retry
             outcome = kv_slice(machine.outcome.p + outcome_at, machine.outcome.n - outcome_at)
             put_results(executor.head, outcome, out, at)
@@ -533,7 +534,6 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
     cdef KeyWriter *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry
-    outboxes_reset(&machine.outboxes)
     kv_buf_trim(&executor.leases, RESULT_BYTES_KEEP)
     start(machine)
     while p < end:
@@ -561,7 +561,11 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
 
 
 cdef class Machine:
-    """The state machine over a store. Not thread-safe. It blocks when the store does."""
+    """The state machine over a store. Not thread-safe. It blocks when the store does.
+
+    results_bytes_max: limits the results of one `apply`, unless it is 0. A request whose response
+        doesn't fit is still executed, and is answered from its outcome, like a retry.
+    """
 
     def __cinit__(
         self,
@@ -573,6 +577,7 @@ cdef class Machine:
         unsigned char format=FORMAT,
         uint64_t work_max=limits.REQUEST_WORK_MAX,
         int64_t block_max=limits.BLOCK_ENTRIES_MAX,
+        size_t results_bytes_max=0,
     ):
         cdef MachineState *machine = &self.state
         self.store = store
@@ -590,6 +595,7 @@ cdef class Machine:
             cluster_id=cluster_id, member_id=member_id, revision=0, raft_term=0
         )
         machine.format = format
+        machine.outboxes.bytes_max = results_bytes_max
         machine.executor.budget.work_max = work_max
         machine.executor.writer.counter.block_max = block_max
         try:
@@ -653,13 +659,16 @@ cdef class Machine:
         except BaseException as error:
             abort(machine)
             meter_forget()
+            outboxes_reset(&machine.outboxes)
             self.fail(error, f"applying entry {machine.executor.index}")
         cdef const Outbox *outboxes = machine.outboxes.items
-        return [
+        results = [
             (outboxes[i].incarnation, (<char *>outboxes[i].buf.p)[: outboxes[i].buf.n])
             for i in range(machine.outboxes.count)
             if outboxes[i].buf.n
         ]
+        outboxes_reset(&machine.outboxes)  # before sending makes another copy
+        return results
 
     # --- freeing and status
 

@@ -14,6 +14,9 @@ cdef enum:
     OUTBOXES_MIN = 8
     OUTBOXES_KEEP = 64  # the buffers of further outboxes are released after use
     RESULT_BYTES_KEEP = 4 << 20  # so are larger buffers
+    # Even with memory to spare, an outbox of this size takes no more large responses.
+    RESULTS_BYTES_MAX = 256 << 20
+    LARGE_RESPONSE_BYTES = 1 << 20
 
 # Results for one gateway incarnation.
 ctypedef struct Outbox:
@@ -25,6 +28,7 @@ ctypedef struct Outboxes:
     Outbox *items
     size_t count
     size_t capacity
+    size_t bytes_max  # of all outboxes together; 0: no limit
 
 
 cdef inline int outboxes_grow(Outboxes *outboxes) except -1 nogil:
@@ -48,6 +52,15 @@ cdef inline kv_buf *open_outbox(Outboxes *outboxes, uint64_t incarnation) except
     added.incarnation = incarnation
     outboxes.count += 1
     return &added.buf
+
+
+cdef inline size_t outbox_limit(const Outboxes *outboxes, const kv_buf *out) noexcept nogil:
+    """Returns the size to which the next response may take the outbox `out`."""
+    cdef size_t limit = max(<size_t>RESULTS_BYTES_MAX, out.n + LARGE_RESPONSE_BYTES)
+    cdef size_t i, room = outboxes.bytes_max
+    for i in range(outboxes.count):
+        room -= min(room, outboxes.items[i].buf.n)
+    return min(limit, out.n + room) if outboxes.bytes_max else limit
 
 
 cdef inline void outboxes_reset(Outboxes *outboxes) noexcept nogil:

@@ -29,15 +29,6 @@ ctypedef struct TxnRun:
     kv_buf *tail  # the part of the outcome after the revision
     bint partial  # the response cannot be rebuilt from the outcome
 
-cdef enum:
-    # Once one call of apply has produced RESULTS_BYTES_MAX, large responses are dropped.
-    RESULTS_BYTES_MAX = 256 << 20
-    LARGE_RESPONSE_BYTES = 1 << 20
-
-# Returns whether to drop the response that starts at `at`. Its request is still executed.
-cdef inline bint too_large(const kv_buf *out, size_t at) noexcept nogil:
-    return out.n > RESULTS_BYTES_MAX and out.n - at > LARGE_RESPONSE_BYTES
-
 # Executes a transaction and returns CODE_OK, or refuses it without writing. The caller ends the
 # request (writer_end) and checks `err` of both buffers.
 cdef int txn_run(TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail) except -1 nogil

@@ -260,7 +260,7 @@ cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header
         run_op(run, &ops[i])
         if run.out != NULL:
             op_close(run.out, ops[i].kind, open_at)
-            if too_large(run.out, run.out_at):
+            if run.out.n > run.writer.out_max:
                 run.out = NULL
 
 

@@ -35,6 +35,7 @@ ctypedef struct KeyWriter:
     EraTable eras
     KeyCounter counter
     Gaps gaps
+    size_t out_max  # a response that takes `out` past this size is incomplete, and must be dropped
     kv_buf keys  # scratch: keys to delete
     kv_buf value  # scratch: the value kept by ignore_value, chunked records
     kv_buf prevs  # scratch: the prev_kv fields of a delete

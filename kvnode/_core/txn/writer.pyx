@@ -44,7 +44,7 @@ from kvnode._core.mvcc.key_index cimport (
 )
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED
-from kvnode._core.mvcc.ranges cimport range_execute
+from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_execute
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_TOMBSTONE,
@@ -119,7 +119,7 @@ cdef int read_range(
     KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef int code
-    if out == NULL:
+    if out == NULL or out.n > writer.out_max:
         return 0
     if request.range_end.n:
         counter_flush(&writer.counter, writer.txn)
@@ -134,10 +134,12 @@ cdef int read_range(
         header=header,
         gaps=&writer.gaps,
         buf=&writer.value,
+        bytes_max=writer.out_max - out.n + 1,
         out=out,
         code=&code,
     )
-    must(rc)
+    if rc != RANGE_MORE:
+        must(rc)
     if code != CODE_OK:
         raise_for(REC_CORRUPT)  # the caller has checked the revision
 
@@ -317,7 +319,7 @@ cdef int64_t write_delete(
         while exists(iter_next(&it)):
             if entry_is_live(&it.entry):
                 push_key(&writer.keys, it.key)
-                if with_prev:
+                if with_prev and out.n + writer.prevs.n <= writer.out_max:
                     add_prev(writer, &it.entry)
         iter_close(&it)
         deleted = delete_keys(writer)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
+from kvnode.base.system import malloc
 from kvnode.net.process_sockets import Dealer, Router
 from kvnode.server.process import ProcessContext
 from kvnode.storage import generation, quarantine
@@ -40,7 +41,12 @@ class ApplierIO:
             ReaderTableLinks(layout.run, layout.tables),
             layout.memtables,
         )
-        self.machine = lambda store: Machine(store, context.member, context.cluster)
+        budget = config.gateway_budget
+        self.machine = lambda store: Machine(
+            store, context.member, context.cluster, results_bytes_max=budget.results
+        )
+        if budget.results:
+            malloc.limit_spare(budget.results_slack)
         self.scrubber = Scrubber
         self.builder = partial(generation.GenerationBuilder, layout.copier_socket)
         self.install = generation.install

@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 
 from kvnode import delete, get
+from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, CompactedError, RequestError, UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
+from kvnode.proto import rpc_pb2 as pb
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.servers.node import Node
 
@@ -75,6 +77,24 @@ def test_reading_and_clearing_large_values(client: Client) -> None:
     with pytest.raises(REFUSALS, match=ADVICE):
         client.txn(then=[get("k/", prefix=True), delete("k/", prefix=True)], timeout=15)
     assert client.delete("k/", prefix=True).deleted == 250
+
+
+@pytest.mark.slow(seconds=10)
+def test_reading_deleted_values_in_a_write(client: Client) -> None:
+    """The gateway's estimate sees only live keys, so the applier's own limit must hold."""
+    fill(client, 0, 200, key_bytes=20, value_bytes=1_000_000)
+    revision = client.delete("k/", prefix=True).header.revision - 1
+
+    def read_and_put(megabytes: int, times: int) -> bytes:
+        keys = pb.RangeRequest(key=b"k/", range_end=b"k/00/%06d" % megabytes, revision=revision)
+        operations = [{"request_range": keys}] * times + [{"request_put": {"key": b"done"}}]
+        return client.call(Kind.TXN, pb.TxnRequest(success=operations).SerializeToString())
+
+    for megabytes, times in ((14, 20), (200, 1)):
+        with pytest.raises(AppliedError) as caught:
+            read_and_put(megabytes, times)
+        assert client.get("done").mod_revision == caught.value.revision
+    assert len(read_and_put(10, 2)) > 20_000_000
 
 
 @pytest.mark.slow(seconds=10)
