@@ -3,6 +3,8 @@
 
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libcpp.map cimport map, multimap
+from libcpp.set cimport set as ordered_set
+from libcpp.utility cimport pair
 from libcpp.vector cimport vector
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
@@ -26,6 +28,7 @@ cdef enum:
     LANES = 2 * BANDS  # for each band, its sweep and then the groups behind that
 
 ctypedef multimap[int64_t, WatcherGroup *].iterator LaggingEntry
+ctypedef pair[uint64_t, uint32_t] ProgressTick  # a stream's due_us and its call number
 
 
 cdef class WatchHub:
@@ -40,7 +43,7 @@ cdef class WatchHub:
     cdef uint64_t now_us
     # Progress notifications.
     cdef uint64_t progress_us
-    cdef uint64_t next_due
+    cdef ordered_set[ProgressTick] ticks  # one for each stream that has a due_us
     cdef uint64_t random
     # Watchers.
     cdef WatcherGroup head
@@ -126,4 +129,4 @@ cdef class WatchHub:
     cdef int notify_quiet(self, WatchStream *stream) except -1
     cdef bint synced(self) noexcept
     cdef int tick(self) except -1
-    cdef void schedule(self, WatchStream *stream) noexcept
+    cdef int schedule(self, WatchStream *stream) except -1

@@ -45,9 +45,8 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
-from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, UINT64_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, uint8_t
 from libc.string cimport memset
-from libcpp.utility cimport pair
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
 from kvnode._core.bytes.protobuf_fields cimport put_int_field
@@ -191,7 +190,6 @@ cdef class WatchHub:
         self.progress_us = progress_us
         self.watchers_max = watchers_max
         self.interest_bytes_max = interest_bytes_max
-        self.next_due = UINT64_MAX
         self.head.cursor = FIRST_WRITE
         self.head.served = True
 
@@ -230,7 +228,7 @@ cdef class WatchHub:
     @property
     def next_due_us(self):
         """When progress notifications next need a turn, or None if no stream wants them."""
-        return None if self.next_due == UINT64_MAX else self.next_due
+        return None if self.ticks.empty() else dereference(self.ticks.begin()).first
 
     def check(self) -> None:
         """Asserts that all counters and lists match the watchers. For tests, between turns."""
@@ -238,7 +236,9 @@ cdef class WatchHub:
         for numbered in self.streams:
             census.add_stream(numbered.second)
             if numbered.second.with_progress:
-                assert self.next_due <= numbered.second.due_us, "a progress tick will be late"
+                assert self.ticks.count(ProgressTick(numbered.second.due_us, numbered.first))
+        for due in self.ticks:
+            assert self.streams.count(due.second) and self.streams[due.second].due_us == due.first
         census.add_group(&self.head, AT_HEAD)
         for entry in self.lagging:
             assert entry.first == entry.second.cursor and not entry.second.served
@@ -365,6 +365,7 @@ cdef class WatchHub:
         for entry in stream.watchers:
             self.kill(entry.second)
         self.ids -= stream.watchers.size()
+        self.ticks.erase(ProgressTick(stream.due_us, stream.call.number))
         self.streams.erase(stream.call.number)
         free_stream(stream)
         if self.streams.empty():  # no further turn would finish the slice
@@ -856,29 +857,32 @@ cdef class WatchHub:
         self.send_control(stream, self.revision, plain_head(NO_WATCH_ID))
         return True
 
-    cdef void schedule(self, WatchStream *stream) noexcept:
-        """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks."""
-        cdef uint64_t jitter_us
+    cdef int schedule(self, WatchStream *stream) except -1:
+        """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks.
+
+        Ticks fall on multiples of 1% of the interval, so that many streams share one wake-up.
+        """
+        cdef uint64_t step_us = self.progress_us // 100 or 1
         if stream.due_us == 0:
-            jitter_us = xorshift(&self.random) % (self.progress_us // 10 + 1)
-            stream.due_us = self.now_us + self.progress_us + jitter_us
-        self.next_due = min(self.next_due, stream.due_us)
+            stream.due_us = self.now_us + self.progress_us
+            stream.due_us += (1 + xorshift(&self.random) % 10) * step_us - stream.due_us % step_us
+            self.ticks.insert(ProgressTick(stream.due_us, stream.call.number))
+        return 0
 
     cdef int tick(self) except -1:
         """Runs the progress ticks that are due."""
         cdef WatchStream *stream
-        if self.now_us < self.next_due or not self.synced():
-            return 0
-        self.next_due = UINT64_MAX
-        for numbered in self.streams:
-            stream = numbered.second
-            if stream.with_progress == 0:
-                stream.due_us = 0
-                continue
-            if stream.due_us <= self.now_us:
-                stream.due_us = 0
+        cdef ProgressTick due
+        while self.synced() and not self.ticks.empty():
+            due = dereference(self.ticks.begin())
+            if due.first > self.now_us:
+                break
+            self.ticks.erase(due)
+            stream = self.streams[due.second]
+            stream.due_us = 0
+            if stream.with_progress:
                 self.notify_quiet(stream)
-            self.schedule(stream)
+                self.schedule(stream)
         return 0
 
     cdef int notify_quiet(self, WatchStream *stream) except -1:

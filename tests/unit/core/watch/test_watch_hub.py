@@ -287,6 +287,19 @@ def test_progress_waits_for_a_full_stream() -> None:
     assert client.progress == 1 and client.seen[-1].header.revision == 31
 
 
+def test_idle_streams_share_few_wake_ups() -> None:
+    site = Site(progress_us=5_000_000)
+    clients = [created(site, WatchSpec(b"a", progress_notify=True)) for _ in range(200)]
+    clients.pop().close()
+    wake_ups = 0
+    while (due := site.hub.next_due_us) <= 5_500_000:
+        assert due >= 5_000_000
+        site.now = due
+        wake_ups += site.settle()
+    assert wake_ups == 10
+    assert [len(client.read()) for client in clients] == [1] * 199
+
+
 def test_progress_notify() -> None:
     site = Site(progress_us=1_000_000)
     client = created(
