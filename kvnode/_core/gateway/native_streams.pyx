@@ -32,6 +32,8 @@ cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2" + bytes([TAG_WATCH_PROGRESS_REQUEST,
 cdef class NativeStream(LocalClient):
     """One stream of a native connection."""
 
+    is_native = True
+
     cdef NativeStreams table
     cdef ClientConnection *conn
     cdef uint64_t key  # of the connection

@@ -30,13 +30,15 @@ from kvnode._core.codec.watch_messages cimport (
     decode_watch,
 )
 from kvnode._core.admission.admission cimport Admission
-from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler
+from kvnode._core.http2.calls cimport GRPC_UNAVAILABLE, CallHandle, CallTransport, MethodHandler
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport (
     CODE_COMPACTED,
+    CODE_INVALID_AUTH_TOKEN,
     CODE_MALFORMED,
     CODE_OK,
     CODE_TOO_MANY_REQUESTS,
+    USER_UNRESOLVED,
 )
 from kvnode._core.watch.watch_structs cimport DEAD, PARKED, WatchStream, Watcher
 from kvnode._core.watch.watch_hub cimport WatchHub
@@ -50,6 +52,8 @@ cdef enum:
     FULL_TURN_US = 4000  # the longest time with only short turns
     LENGTH_BYTES = 4  # before each request in an inbox
     INBOX_KEEP_BYTES = 1 << 14
+
+LOGIN_ENDED = b"kvnode: the user's password was set, or the user was deleted: log in again"
 
 
 cdef bytes reason_of(int code):
@@ -109,6 +113,7 @@ cdef class WatchCalls(MethodHandler):
         if self.epoch != self.admission.grants.epoch:
             self.epoch = self.admission.grants.epoch
             if self.admission.auth_enabled:
+                self.end_logged_out()
                 self.end_forbidden()
         while not self.ready.empty() and budget > 0:
             stream = self.ready.front()
@@ -267,6 +272,26 @@ cdef class WatchCalls(MethodHandler):
                 hub.send_canceled(stream, request.watch_id, reason=b"")
         elif request.kind == WATCH_PROGRESS:
             self.progress_requests.add(stream.call.number)
+        return 0
+
+    cdef int end_logged_out(self) except -1:
+        """Ends the gRPC and JSON streams whose login was valid, and no longer is.
+
+        Go's client never resumes a canceled watch. After UNAVAILABLE, it logs in and resumes all
+        watches of the stream. Native clients do that after the cancellation by `end_forbidden`.
+        """
+        cdef WatchStream *stream
+        cdef uint32_t user
+        cdef int code
+        cdef kv_slice any_key = slice_of(b"")
+        streams = self.hub.streams  # a copy
+        for entry in streams:
+            stream = entry.second
+            user = self.calls.user(stream.call)
+            code = self.admission.admit_read(self.hub.reader, user, any_key, any_key)
+            if code == CODE_INVALID_AUTH_TOKEN and user < USER_UNRESOLVED and not stream.is_native:
+                self.calls.finish(stream.call, GRPC_UNAVAILABLE, LOGIN_ENDED)
+                self.close(stream)
         return 0
 
     cdef int end_forbidden(self) except -1:

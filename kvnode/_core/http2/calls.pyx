@@ -62,6 +62,10 @@ cdef class CallTransport:
     def count_replay(self, CallHandle call, uint64_t size, uint64_t work) -> None:
         """Charges the history that a new watch reads to its client's rate limit, like a list."""
 
+    def is_native(self, CallHandle call) -> bool:
+        """Returns whether an open call came through the native protocol, not gRPC or JSON."""
+        return False
+
     cdef void charge(self, CallHandle call, int64_t n) noexcept:
         pass
 

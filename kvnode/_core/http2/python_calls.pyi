@@ -37,7 +37,8 @@ class PythonMethod(MethodHandler):
         self, streams: Streams, path: str, handler: Callable[[PythonCall], object]
     ) -> None: ...
 
-class LocalClient: ...
+class LocalClient:
+    is_native: bool
 
 class LocalCall(LocalClient):
     done: Final[bool]
@@ -59,6 +60,7 @@ class LocalCall(LocalClient):
     def run(self, callback: Callable[..., object], *arguments: object) -> None: ...
 
 class InProcessStreams(Streams):
+    def is_native(self, call: dict[str, int]) -> bool: ...
     def route_python(
         self,
         path: str,

@@ -196,6 +196,8 @@ cdef class PythonMethod(MethodHandler):
 cdef class LocalClient:
     """The abstract client side of a call made inside the process."""
 
+    is_native = False
+
     cdef Stream *start(self, InProcessStreams streams, bytes path, Account *account) except? NULL:
         """Returns a new stream to pass to `open_call`, or NULL if the path was refused."""
         cdef Stream *stream = streams.new_local_stream(self, account)
@@ -353,6 +355,10 @@ cdef class InProcessStreams(Streams):
 
     def __cinit__(self, **_):
         self.local_clients = {}
+
+    def is_native(self, CallHandle call) -> bool:
+        client = self.local_clients.get(call.number)
+        return client is not None and client.is_native
 
     def route_python(
         self, str path not None, handler, bint client_streams=False, bint server_streams=False

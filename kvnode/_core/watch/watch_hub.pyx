@@ -278,6 +278,7 @@ cdef class WatchHub:
         cdef WatchStream *stream = new WatchStream()
         stream.call = call
         self.streams[call.number] = stream
+        stream.is_native = self.calls.is_native(call)
         return 0
 
     cdef tuple create(self, WatchStream *stream, WatchReq *request):

@@ -86,6 +86,7 @@ cdef cppclass WatcherGroup:
 # One Watch call.
 cdef cppclass WatchStream:
     CallHandle call
+    bint is_native
     map[int64_t, Watcher *] watchers  # by id
     WatcherList parked
     uint32_t alive  # watchers that are not DEAD
