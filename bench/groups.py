@@ -19,6 +19,7 @@ from bench.comparisons import (
     requests,
     sizing,
     storage,
+    watches,
 )
 from bench.harness.network import DISTANCES
 from bench.harness.rows import Options, Row
@@ -138,6 +139,8 @@ FOR_DEVELOPERS = {
     ),
     "generator_memory": Group("The load generator's memory", [generator.memory]),
     "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
+    "idle_watches": Group("One member: idle watches", [watches.idle_streams]),
+    "watch_events": Group("One member: watches that get every put", [watches.events]),
     "console": Group("The console", [console.rows]),
 }
 GROUPS = USUAL | LARGE | BY_NAME | BUILDS | FOR_DEVELOPERS

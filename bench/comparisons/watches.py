@@ -1,0 +1,70 @@
+"""Measures the CPU time that one member spends on watches."""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+
+from bench.harness.rows import Options, Row
+from bench.harness.servers import PUTS, SIDES, Metered, alternate, filled, rate_row, row, running
+from kvnode.proto import rpc_pb2
+from tests.faults.memory.hoarder import PREFACE, data, h2_frame, head
+
+STREAMS = 10_000
+PROGRESS_SECONDS = 5
+NOTIFICATION_BYTES = 40  # about, with its framing
+WINDOW_UPDATE = 8  # the type of an HTTP/2 frame
+
+
+def read_for(connection: socket.socket, seconds: float) -> int:
+    """Returns the number of bytes that arrive."""
+    time.sleep(seconds)
+    size = 0
+    with suppress(BlockingIOError):
+        while chunk := connection.recv(1 << 20, socket.MSG_DONTWAIT):
+            size += len(chunk)
+    return size
+
+
+def idle_percent(options: Options, name: str) -> float:
+    """Returns a new member's use of a core, while its streams get only progress notifications."""
+    create = rpc_pb2.WatchCreateRequest(key=b"idle", progress_notify=True)
+    request = rpc_pb2.WatchRequest(create_request=create).SerializeToString()
+    flags = [f"--watch-progress-notify-interval={PROGRESS_SECONDS}s"]
+    with (
+        running(options, name, flags=flags) as side,
+        socket.create_connection(("127.0.0.1", side.node.port)) as connection,
+    ):
+        connection.sendall(PREFACE + h2_frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", 1 << 30)))
+        for stream in range(1, 2 * STREAMS, 2):  # over a whole interval, as real clients arrive
+            headers = head(stream, "/etcdserverpb.Watch/Watch")
+            connection.sendall(headers + data(stream, request, end=False))
+            read_for(connection, PROGRESS_SECONDS / STREAMS)
+        read_for(connection, 1)
+        started, cpu_before = time.monotonic(), side.node.cpu_seconds()
+        size = sum(read_for(connection, PROGRESS_SECONDS / 50) for _ in range(100))
+        if size < STREAMS * NOTIFICATION_BYTES:
+            raise RuntimeError(f"{name}: only {size} bytes of notifications in two intervals")
+        return 100 * (side.node.cpu_seconds() - cpu_before) / (time.monotonic() - started)
+
+
+def idle_streams(options: Options) -> Iterator[Row]:
+    baseline, kvnode = alternate(options.rounds, SIDES, lambda name: idle_percent(options, name))
+    name = f"CPU for {STREAMS:,} streams with progress every {PROGRESS_SECONDS} s"
+    yield Row(name, "%", baseline, kvnode, higher=False)
+
+
+def events(options: Options) -> Iterator[Row]:
+    def cpu_us_per_put(metered: Metered) -> float:
+        return metered.cpu_seconds / metered.revisions * 1e6
+
+    pair = filled(options.scaled(0.01), 1)
+    for streams, per_stream, writers in ((1, 1, 100), (10, 10, 10), (10, 10, 100), (10, 10, 1000)):
+        watchers = [{"streams": streams, "per_stream": per_stream}]
+        results = pair.run(PUTS, clients=writers, watchers=watchers)
+        load = f"watches: {streams * per_stream}, writers: {writers}"
+        yield rate_row(f"Events ({load})", results, "watch")
+        yield row(f"CPU time per put ({load})", "µs", results, cpu_us_per_put, higher=False)
