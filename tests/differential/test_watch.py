@@ -1,25 +1,30 @@
 """Runs the same histories and watches on kvnode and etcd over gRPC.
 
 Each server's events are checked against the full history (tests/oracle/watch). Control responses
-(created, cancelled, rejected, compacted) are compared field by field. Servers may batch events
-differently, so each step waits for all outstanding events. KVNODE_SEED=N repeats a run.
+(created, cancelled, rejected, compacted) are compared field by field. So is the grouping of new
+events into responses. Each step waits for all outstanding events. KVNODE_SEED=N repeats a run.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import time
+import urllib.request
+from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2
 from tests.oracle.key_index import History
 from tests.oracle.watch import WatchChecker, WatchSpec, events
+from tests.support.clients.binding import WATCH, Binding
 from tests.support.clients.watch_stream import Kv, WatchStream, dial
 from tests.support.servers.etcd import Etcd, find, require, server_kinds
 from tests.support.servers.node import Node
@@ -52,6 +57,8 @@ class Stream:
         self.used: set[int] = set()
         self.answers: list[tuple[object, ...]] = []
         self.progress: list[int] = []
+        self.created_at: dict[int, int] = {}
+        self.groups: list[tuple[int, int, int]] = []  # watch id, revision, number of events
 
     def take(self, seconds: float) -> bool:
         r = self.stream.get(seconds)
@@ -63,12 +70,15 @@ class Stream:
                 first = spec.start or r.header.revision + 1
                 self.watches[r.watch_id] = WatchChecker(self.site.history, spec, first)
                 self.used.add(r.watch_id)
+                self.created_at[r.watch_id] = r.header.revision
         elif r.canceled:
             self.watches.pop(r.watch_id, None)
             if not r.compact_revision:
                 self.used.discard(r.watch_id)
         elif r.events:
             self.watches[r.watch_id].on_events(r)
+            if r.events[0].kv.mod_revision > self.created_at[r.watch_id]:
+                self.groups.append((r.watch_id, r.header.revision - self.site.base, len(r.events)))
             return True
         else:
             self.progress.append(r.header.revision)
@@ -122,7 +132,12 @@ class Site:
         rng, h = self.rng, self.history
         revision = h.revision + 1
         what = rng.random()
-        if what < 0.5:
+        if what < 0.15:  # these puts are applied together
+            request = rpc_pb2.PutRequest(key=self.key(), value=b"burst")
+            calls = [self.kv.put_call.future(request, timeout=20) for _ in range(4)]
+            for written in sorted(call.result().header.revision for call in calls):
+                h.write(written, 0, request.key, request.value)
+        elif what < 0.5:
             key, put = self.key(), rng.randbytes(rng.choice([0, 5, 900]))
             assert self.kv.put(key, put) == revision
             h.write(revision, 0, key, put)
@@ -203,12 +218,54 @@ def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]],
         try:
             for _ in range(STEPS):
                 site.step()
-            answers[name] = [stream.answers for stream in site.streams]
+            answers[name] = [[*stream.answers, *sorted(stream.groups)] for stream in site.streams]
         finally:
             site.close()
     for etcd, node in zip(answers["etcd"], answers["kvnode"], strict=True):
         for number, (expected, got) in enumerate(zip(etcd, node, strict=True)):
             assert got == expected, (number, etcd[: number + 1])
+
+
+@pytest.mark.slow(seconds=10)
+def test_leases_that_expire_together(servers: list[tuple[str, Server, str]]) -> None:
+    keys = {"key": b"lease/", "range_end": b"lease0"}
+    create = {"create_request": {name: b64encode(key).decode() for name, key in keys.items()}}
+    with ExitStack() as stack:
+        watches = []
+        for _, _, endpoint in servers:
+            stream = stack.enter_context(closing(WatchStream(stack.enter_context(dial(endpoint)))))
+            stream.create(**keys)
+            url, body = f"http://{endpoint}", json.dumps(create).encode()
+            lines = stack.enter_context(urllib.request.urlopen(f"{url}/v3/watch", body, 20))
+            assert stream.get(20).created and b"created" in lines.readline()
+            watches.append((stream, lines))
+            with Client(url) as client:
+                for number in range(20):
+                    client.put(f"lease/{number}", "", lease=client.grant(2).id)
+        for stream, lines in watches:
+            for _ in range(40):
+                response = stream.get(20)
+                revisions = [event.kv.mod_revision for event in response.events]
+                assert revisions == [response.header.revision]
+                assert len(json.loads(lines.readline())["result"]["events"]) == 1
+
+
+def test_only_a_native_watch_gets_a_batch_whole(servers: list[tuple[str, Server, str]]) -> None:
+    _, node, endpoint = servers[0]
+    request = WatchSpec(b"batch").request(0)
+    with (
+        Client(node.endpoint) as client,
+        closing(Binding(node.endpoint)) as native,
+        dial(endpoint) as channel,
+        closing(WatchStream(channel)) as stream,
+    ):
+        native.hello()
+        native.stream(1, WATCH, request.SerializeToString())
+        stream.send(request)
+        assert native.message(1) and stream.get(20).created
+        client.put_batch([("batch", "")] * 20)
+        assert len(rpc_pb2.WatchResponse.FromString(native.message(1).body).events) == 20
+        assert [len(stream.get(20).events) for _ in range(20)] == [1] * 20
 
 
 def test_progress_requests(servers: list[tuple[str, Server, str]]) -> None:

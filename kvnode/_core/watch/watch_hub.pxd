@@ -75,7 +75,6 @@ cdef class WatchHub:
     cdef size_t next_interest  # an index into slice.touched
     cdef Watcher *next_watcher
     cdef kv_buf header  # the response header, then one watcher's fields
-    cdef size_t header_bytes
     # Statistics.
     cdef readonly uint64_t events_sent
     cdef readonly uint64_t events_read
@@ -123,6 +122,7 @@ cdef class WatchHub:
     cdef void clear_slice(self) noexcept
     cdef int end_slice(self) except -1
     cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1
+    cdef int encode_head(self, int64_t id, int64_t revision, bint fragment) except -1
     cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1
     # Control responses and progress.
     cdef int send_control(self, WatchStream *stream, int64_t revision, WatchHead head) except -1

@@ -45,7 +45,7 @@ The hub deliberately knows nothing of clocks, permissions or the scheduling of t
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
-from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, INT64_MIN, SIZE_MAX, uint8_t, uint16_t
 from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_slice_cmp
@@ -83,6 +83,7 @@ from kvnode._core.watch.watch_structs cimport (
     SINGLE_KEY,
     KEY_RANGE,
     PARKED,
+    W_BY_REVISION,
     W_FRAGMENT,
     W_NODELETE,
     W_NOPUT,
@@ -125,7 +126,7 @@ cdef void free_stream(WatchStream *stream) noexcept:
     del stream
 
 
-cdef uint8_t flags_of(const WatchReq *request) noexcept:
+cdef uint16_t flags_of(const WatchReq *request) noexcept:
     return (
         (W_PREV if request.prev_kv else 0)
         | (W_FRAGMENT if request.fragment else 0)
@@ -386,7 +387,9 @@ cdef class WatchHub:
         list_append(&watcher.interest.watchers[watcher.state], watcher, IN_INTEREST)
         if watcher.state == AT_HEAD:
             watcher.stream.at_head += 1
-            watcher.flags &= <uint8_t> ~W_REPLAY
+            watcher.flags &= <uint16_t> ~W_REPLAY
+            if not watcher.stream.is_native:  # only now, because etcd merges a new watch's history
+                watcher.flags |= W_BY_REVISION
 
     cdef void leave(self, Watcher *watcher) noexcept:
         """Removes a watcher from all lists, which leaves it DEAD."""
@@ -646,11 +649,7 @@ cdef class WatchHub:
                 at = self.lagging.erase(at)
             else:
                 preincrement(at)
-        # The header carries the last revision that this slice covers.
-        self.identity.revision = self.end - 1
-        kv_buf_clear(&self.header)
-        put_header(&self.header, &self.identity)
-        self.header_bytes = self.header.n
+        self.slice.end_reading(self.end - 1, self.revision)
         self.phase = SEND
         self.next_interest = 0
         return 0
@@ -743,35 +742,40 @@ cdef class WatchHub:
                     self.serve(watcher, spent)
         return True
 
+    cdef int encode_head(self, int64_t id, int64_t revision, bint fragment) except -1:
+        """Sets `header` to the fields of a response that precede its events."""
+        self.identity.revision = revision
+        kv_buf_clear(&self.header)
+        put_header(&self.header, &self.identity)
+        put_int_field(&self.header, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t> id)
+        put_int_field(&self.header, TAG_WATCH_RESPONSE_FRAGMENT, fragment)
+        if self.header.err:
+            raise MemoryError
+        return 0
+
     cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1:
         """Sends a watcher all of its events in the slice, or parks it and sends none."""
         cdef int64_t since = max(watcher.group.cursor, watcher.first)
         cdef uint32_t hit = self.slice.first_hit(watcher.interest, since, spent)
         if hit == NO_HIT:
             return 0
-        self.header.n = self.header_bytes
-        put_int_field(&self.header, TAG_WATCH_RESPONSE_WATCH_ID, <uint64_t> watcher.id)
-        cdef size_t head_bytes = self.header.n
+        cdef size_t head_bytes = 0, sent_bytes = 0
+        if watcher.flags & W_FRAGMENT:
+            self.encode_head(watcher.id, self.end - 1, fragment=False)
+            head_bytes = self.header.n
         cdef SharedResponse *response = self.slice.response(hit, watcher.flags, head_bytes, spent)
         if response.parts.empty():
             return 0
         if self.calls.request_space(watcher.stream.call) <= 0:
             self.park(watcher, since)
             return 0
-        # All parts but the last are fragments.
-        put_int_field(&self.header, TAG_WATCH_RESPONSE_FRAGMENT, response.parts.size() > 1)
-        if self.header.err:
-            raise MemoryError
         for part in response.parts:
-            self.calls.send_tail(
-                watcher.stream.call,
-                self.header.p,
-                head_bytes if part == response.parts.back() else self.header.n,
-                part,
-            )
-            if watcher.flags & W_REPLAY:
-                self.calls.count_replay(watcher.stream.call, size=part.n, work=0)
-        watcher.flags &= <uint8_t> ~W_QUIET
+            self.encode_head(watcher.id, part.revision, part.fragment)
+            self.calls.send_tail(watcher.stream.call, self.header.p, self.header.n, part.events)
+            sent_bytes += part.events.n
+        if watcher.flags & W_REPLAY:
+            self.calls.count_replay(watcher.stream.call, size=sent_bytes, work=0)
+        watcher.flags &= <uint16_t> ~W_QUIET
         self.events_sent += response.events
         spent[0] += WORK_SEND * response.parts.size()
         return 0

@@ -1,7 +1,7 @@
 # distutils: language = c++
 """The events of one slice and the responses built from them. See watch_slice.pyx."""
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint16_t, uint32_t, uint64_t
 from libcpp.map cimport map
 from libcpp.vector cimport vector
 
@@ -42,13 +42,19 @@ cdef struct Hit:
     uint32_t event  # an index into WatchSlice.events
     uint32_t next  # the interest's next hit, or NO_HIT
 
+# The events of one message.
+cdef struct ResponsePart:
+    SharedBytes *events
+    int64_t revision  # for its header
+    bint fragment  # the next part continues it
+
 # The events for some watchers of one interest.
 cdef struct SharedResponse:
     bint cached
     uint32_t start  # the first hit
     size_t head_bytes
     size_t events
-    vector[SharedBytes *] parts  # several if fragmented, none if all events were filtered out
+    vector[ResponsePart] parts  # none if all events were filtered out
 
 cdef class WatchSlice:
     cdef vector[SliceEvent] events
@@ -66,6 +72,8 @@ cdef class WatchSlice:
     cdef kv_buf scratch_prev
     cdef kv_buf stamped
     cdef size_t fragment_bytes
+    cdef int64_t last_revision  # that the slice covers
+    cdef int64_t later_revisions  # how many more the store had when the slice was read
 
     cdef int touch(self, Interest *interest) except -1 nogil
     cdef size_t memory_bytes(self) noexcept
@@ -82,15 +90,21 @@ cdef class WatchSlice:
     cdef int add_stamp(
         self, const kv_store *ops, void *txn, const Record *rec, EventVersion *version
     ) except? -1 nogil
+    cdef void end_reading(self, int64_t last_revision, int64_t store_revision) noexcept
     cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1
     cdef uint32_t first_hit(self, Interest *interest, int64_t since, uint64_t *spent) except? 0
     cdef SharedResponse *response(
-        self, uint32_t hit, uint8_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t hit, uint16_t flags, size_t head_bytes, uint64_t *spent
     ) except NULL
+    cdef int64_t revision_of(self, uint32_t hit) noexcept
+    cdef bint is_far_behind(self, uint32_t hit) noexcept
+    cdef int add_parts(
+        self, SharedResponse *response, uint32_t *hit, int64_t last, uint16_t flags, uint64_t *spent
+    ) except -1
     cdef size_t select(
-        self, uint32_t *hit, uint8_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t *hit, int64_t last, uint16_t flags, size_t head_bytes, uint64_t *spent
     ) except? 0
-    cdef SliceSpan encoding(self, const SliceEvent *event, uint8_t flags) noexcept
+    cdef SliceSpan encoding(self, const SliceEvent *event, uint16_t flags) noexcept
     cdef bint lacks_stamp(self, const EventVersion *version) noexcept
     cdef void copy_version(self, const EventVersion *version) noexcept
     cdef SharedBytes *join(self, size_t n) except NULL

@@ -17,6 +17,7 @@ Invariants:
    their interests collect no more hits (`must_search`). Each searches the events when it is served.
 """
 
+from libc.stdint cimport INT64_MAX, uint8_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport (
@@ -41,6 +42,7 @@ from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.watch.watch_structs cimport (
     FROM_KEY,
     SINGLE_KEY,
+    W_BY_REVISION,
     W_FRAGMENT,
     W_NODELETE,
     W_NOPUT,
@@ -56,6 +58,7 @@ cdef enum:
     SPARE_HITS = 1 << 20
     HITS_PER_WORK = 16  # skipping this many is one unit of work
     FRAGMENT_FIELD_BYTES = 2
+    SEPARATE_REVISIONS_MAX = 128  # etcd queues as many responses for a stream, and then merges
 
 
 cdef inline bint interval_contains(const Interest *interest, kv_slice key) noexcept:
@@ -66,7 +69,7 @@ cdef inline bint interval_contains(const Interest *interest, kv_slice key) noexc
 
 cdef void clear_response(SharedResponse *response) noexcept:
     for part in response.parts:
-        shared_drop(part)
+        shared_drop(part.events)
     response.parts.clear()
     response.cached = False
 
@@ -226,6 +229,10 @@ cdef class WatchSlice:
 
     # --- sending --------------------------------------------------------------------------------
 
+    cdef void end_reading(self, int64_t last_revision, int64_t store_revision) noexcept:
+        self.last_revision = last_revision
+        self.later_revisions = store_revision - last_revision
+
     cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1:
         """Finds the hits of a touched interval. They replace those of the last search."""
         cdef kv_slice key
@@ -247,14 +254,14 @@ cdef class WatchSlice:
         if interest.must_search and interest != self.searched:
             self.search_hits(interest, spent)
         cdef uint32_t hit = interest.hit_first, steps = 0
-        while hit != NO_HIT and self.events[self.hits[hit].event].main < since:
+        while self.revision_of(hit) < since:
             hit = self.hits[hit].next
             steps += 1
         spent[0] += steps // HITS_PER_WORK
         return hit
 
     cdef SharedResponse *response(
-        self, uint32_t hit, uint8_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t hit, uint16_t flags, size_t head_bytes, uint64_t *spent
     ) except NULL:
         """Returns the events from `hit` on for a watcher with these flags.
 
@@ -269,30 +276,62 @@ cdef class WatchSlice:
         response.start = hit
         response.head_bytes = head_bytes
         response.events = 0
-        cdef size_t size = self.select(&hit, flags, head_bytes, spent)
-        if hit != NO_HIT:  # it needs fragments, which have one more field
-            hit = response.start
-            head_bytes += FRAGMENT_FIELD_BYTES
-            size = self.select(&hit, flags, head_bytes, spent)
-        while size:
-            response.parts.push_back(self.join(size))
-            response.events += self.selected.size()
-            spent[0] += size // WORK_BYTES
-            size = self.select(&hit, flags, head_bytes, spent)
+        cdef bint separate = flags & W_BY_REVISION and not self.is_far_behind(hit)
+        cdef int64_t last
+        while hit != NO_HIT:
+            last = self.revision_of(hit) if separate else self.last_revision
+            self.add_parts(response, &hit, last, flags, spent)
         response.cached = True
         return response
 
+    cdef int64_t revision_of(self, uint32_t hit) noexcept:
+        """NO_HIT comes after all revisions."""
+        return INT64_MAX if hit == NO_HIT else self.events[self.hits[hit].event].main
+
+    cdef bint is_far_behind(self, uint32_t hit) noexcept:
+        """Returns whether too many revisions wait for a watcher to send each by itself.
+
+        In the slice, only its own revisions count. So a quiet key is not behind in a busy store.
+        """
+        cdef int64_t waiting = self.later_revisions, revision = 0
+        while hit != NO_HIT and waiting <= SEPARATE_REVISIONS_MAX:
+            if self.revision_of(hit) != revision:
+                revision = self.revision_of(hit)
+                waiting += 1
+            hit = self.hits[hit].next
+        return waiting > SEPARATE_REVISIONS_MAX
+
+    cdef int add_parts(
+        self, SharedResponse *response, uint32_t *hit, int64_t last, uint16_t flags, uint64_t *spent
+    ) except -1:
+        """Adds the events up to revision `last` as one message or as fragments, and moves *hit."""
+        cdef uint32_t start = hit[0]
+        cdef size_t head_bytes = response.head_bytes
+        cdef size_t size = self.select(hit, last, flags, head_bytes, spent)
+        cdef bint fragment = self.revision_of(hit[0]) <= last
+        if fragment:  # that takes one more field
+            hit[0] = start
+            head_bytes += FRAGMENT_FIELD_BYTES
+            size = self.select(hit, last, flags, head_bytes, spent)
+        while size:
+            fragment = self.revision_of(hit[0]) <= last
+            response.parts.push_back(ResponsePart(self.join(size), last, fragment))
+            response.events += self.selected.size()
+            spent[0] += size // WORK_BYTES
+            size = self.select(hit, last, flags, head_bytes, spent)
+        return 0
+
     cdef size_t select(
-        self, uint32_t *hit, uint8_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t *hit, int64_t last, uint16_t flags, size_t head_bytes, uint64_t *spent
     ) except? 0:
-        """Selects the events of one message, and moves *hit past them. Returns their bytes."""
+        """Selects one message's events up to revision `last`, and moves *hit. Returns the bytes."""
         cdef size_t size = 0
         cdef SliceEvent *event
         cdef SliceSpan span
         self.message += 1
         self.selected.clear()
         self.bytes.n = self.read_bytes
-        while hit[0] != NO_HIT:
+        while self.revision_of(hit[0]) <= last:
             event = &self.events[self.hits[hit[0]].event]
             if not flags & (W_NODELETE if event.deleted else W_NOPUT):
                 span = self.encoding(event, flags)
@@ -311,7 +350,7 @@ cdef class WatchSlice:
             hit[0] = self.hits[hit[0]].next
         return size
 
-    cdef SliceSpan encoding(self, const SliceEvent *event, uint8_t flags) noexcept:
+    cdef SliceSpan encoding(self, const SliceEvent *event, uint16_t flags) noexcept:
         """Returns an event for the current message. If it adds a stamp, it is encoded again."""
         cdef const EventVersion *last = &event.prev if flags & W_PREV else &event.kv
         if not (flags & W_STAMPS and (self.lacks_stamp(&event.kv) or self.lacks_stamp(last))):

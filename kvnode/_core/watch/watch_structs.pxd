@@ -7,7 +7,7 @@ A stream owns its watchers. An active watcher is also in two linked lists, its i
 group's. A parked watcher is only in its stream's `parked` list, and a dead one is in no list.
 """
 
-from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libcpp.list cimport list as linked_list
 from libcpp.map cimport map
 
@@ -15,15 +15,16 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.http2.calls cimport CallHandle
 
 cdef enum:
-    W_PREV = 1  # Watcher.flags; the first five change the content of a response
+    W_PREV = 1  # Watcher.flags; the first six change the content of a response
     W_NOPUT = 2
     W_NODELETE = 4
     W_FRAGMENT = 8
     W_STAMPS = 16
-    W_VARIANTS = 32  # the number of combinations of those five
-    W_PROGRESS = 32
-    W_QUIET = 64  # no event since the last tick, so the next tick sends progress
-    W_REPLAY = 128  # it has started in the past, and has not reached the head yet
+    W_BY_REVISION = 32  # one response for each revision, unless it is far behind
+    W_VARIANTS = 64  # the number of combinations of those six
+    W_PROGRESS = 64
+    W_QUIET = 128  # no event since the last tick, so the next tick sends progress
+    W_REPLAY = 256  # it has started in the past, and has not reached the head yet
 
     AT_HEAD = 0  # Watcher.state; the first two also index Interest.watchers
     AT_LAG = 1
@@ -46,7 +47,7 @@ cdef cppclass Watcher:
     int64_t id
     int64_t start  # the requested start revision; 0 means "from now on"
     int64_t first  # it gets no event below this revision; if parked, it resumes here
-    uint8_t flags
+    uint16_t flags
     uint8_t state
 
 cdef struct WatcherList:

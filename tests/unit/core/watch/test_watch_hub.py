@@ -130,8 +130,7 @@ def test_synced_watchers_survive_compaction_of_undelivered_events() -> None:
     site.writer.write((b"a1", b"2"))
     site.compact(3)
     site.settle()
-    (response,) = client.read()
-    assert [e.kv.value for e in response.events] == [b"1", b"2"]
+    assert [[e.kv.value for e in r.events] for r in client.read()] == [[b"1"], [b"2"]]
 
 
 def test_prev_kv_ends_at_the_compact_revision() -> None:
