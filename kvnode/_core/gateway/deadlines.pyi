@@ -1,7 +1,9 @@
 from collections.abc import Callable
+from typing import final
 
 STANDSTILL_SECONDS: float
 
+@final
 class Deadlines:
     def __init__(
         self, clock: Callable[[], float], call_later: Callable[..., object], timeout: float
