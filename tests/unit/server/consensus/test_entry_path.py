@@ -99,7 +99,8 @@ class Member:
         self.counters = SharedCounters(layout.counters, create=True)
         config = Config(
             heartbeat_interval=heartbeat,
-            election_timeout=20 * heartbeat,
+            # An election drops proposals, and no gateway is here to send them again.
+            election_timeout=100 * heartbeat,
             listen_peer_urls=founders[number].peer_urls,
         )
         context = ProcessContext(
