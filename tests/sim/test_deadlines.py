@@ -43,7 +43,7 @@ def sim(monkeypatch: pytest.MonkeyPatch) -> Iterator[Calm]:
         made.network.long_delays = 0
         for member in made.members.values():
             paths, wake = member.gateway.paths, member.gateway.turns.soon
-            methods = KvMethods(paths.grpc_writer, paths.proposer, wake, held_bytes_max=1 << 30)
+            methods = KvMethods(paths.grpc_writer, paths.proposer, wake)
             for path, kind, streams in METHODS:
                 paths.http2.route(path, methods, kind, False, streams)
         made.wait(1)
