@@ -3,7 +3,6 @@
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from kvnode._core.admission.memory_accounts cimport PLAIN_WRITES
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free
 from kvnode._core.codec.envelope cimport STATE_REFUSED
 from kvnode._core.gateway.proposer cimport SessionPlace, Proposer
@@ -48,7 +47,7 @@ cdef class LocalClients(ResponseWriter):
         cdef int code = proposer.take(&ref, kind, &place, body, len(body))
         if code == CODE_UNKNOWN_KIND:
             deadline = proposer.deadlines.current()
-            assert proposer.add_write(ref, kind, &place, body, len(body), 0, deadline, PLAIN_WRITES)
+            assert proposer.add_write(ref, kind, &place, body, len(body), 0, deadline, False)
         elif code:
             self.refuse(&ref, code)
 

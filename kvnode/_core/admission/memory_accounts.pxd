@@ -77,6 +77,7 @@ cdef struct WaitingRequest:
     uint8_t kind  # KIND_RANGE for all reads
     uint8_t read_flags  # READ_* of read_queue.pxd
     cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
+    cpp_bool returns_values  # of a write
     int scans  # of a write
     double deadline  # of a write (gateway/deadlines)
     DeleteEstimate estimate

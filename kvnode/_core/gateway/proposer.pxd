@@ -112,7 +112,7 @@ cdef class Proposer:
         size_t n,
         int scans,
         double deadline,
-        int queue,
+        bint returns_values,
     ) except -1
     cdef int use_deadline(self, double deadline) except -1
     cdef int settle(

@@ -331,13 +331,17 @@ cdef class Proposer:
             kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
-        cdef Queue queue = VALUE_WRITES if shape.values else PLAIN_WRITES
+        cdef bint returns_values = shape.values != 0
+        # Native clients pipeline their writes. One queue keeps those in order.
+        cdef bint may_pass = not returns_values and not self.accounts.of(ref).is_ordered
+        cdef Queue queue = PLAIN_WRITES if may_pass else VALUE_WRITES
         cdef bint is_first = self.accounts.of(ref).waiting[<int> queue].empty()
         cdef bint may_start = is_first and not needs_estimate
         cdef double deadline = self.deadlines.current()
-        if may_start and self.add_write(ref[0], kind, place, p, n, scans, deadline, queue):
+        if may_start and self.add_write(ref[0], kind, place, p, n, scans, deadline, returns_values):
             return CODE_OK
         cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, queue, kind, p, n)
+        waiting.returns_values = returns_values
         waiting.scans = scans
         waiting.deadline = deadline
         waiting.needs_estimate = needs_estimate
@@ -372,7 +376,7 @@ cdef class Proposer:
         size_t n,
         int scans,
         double deadline,
-        int queue,
+        bint returns_values,
     ) except -1:
         """Adds a valid write to the proposal. Returns False if it must wait."""
         cdef CompactReq compact
@@ -381,7 +385,7 @@ cdef class Proposer:
         if scans and (self.scans_wait or self.open_scans + scans > self.scans_max):
             self.scans_wait = True
             return False
-        if not self.accounts.start_write(&ref, reads=queue == VALUE_WRITES):
+        if not self.accounts.start_write(&ref, reads=returns_values):
             return False
         self.use_deadline(deadline)
         self.open_scans += scans
@@ -472,7 +476,14 @@ cdef class Proposer:
         # An expired write also goes into a proposal, which then ends without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
         if not self.add_write(
-            waiting.ref, waiting.kind, &waiting.place, p, n, waiting.scans, deadline, queue
+            waiting.ref,
+            waiting.kind,
+            &waiting.place,
+            p,
+            n,
+            waiting.scans,
+            deadline,
+            waiting.returns_values,
         ):
             return False
         # This also moves the client to the end of the round (invariant 6).
