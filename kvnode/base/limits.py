@@ -99,7 +99,7 @@ WATCH_SLICE_BYTES = 256 * KIB  # events per slice; the current revision is compl
 # Members, snapshots and restores
 SNAPSHOT_CHUNK_BYTES = 512 * KIB  # one chunk of a snapshot sent between members
 SNAPSHOT_CHUNKS_MAX = 16  # unacknowledged chunks per transfer
-MEMBERS_MAX = 64  # each takes 4 of libzmq's 1,023 sockets
+MEMBERS_MAX = 64  # each takes 6 of libzmq's 1,023 sockets
 LEARNERS_JOINING_MAX = 16  # learners awaiting automatic promotion
 RESTORED_COUNTER_MAX = 1 << 62  # a revision, index or term needs room to grow
 REVISION_BUMP = 1_000_000_000  # after lost writes; part of the log's format

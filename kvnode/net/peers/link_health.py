@@ -6,8 +6,8 @@ fault: libzmq closes it after 4 to 5 s without progress, while the urgent one st
 is then *blocked*. It carries no Raft messages in either direction, so Raft sees an ordinary
 partition. A *probe* ends that: a PING on the bulk connection that fills a whole packet.
 
-A slow link that keeps its connections is never blocked, and disks play no part. If the bulk
-connection was only reset, the probe passes at once, and the block is too short for an election.
+A slow link that keeps its connections is never blocked. If the bulk connection was only reset, the
+probe passes at once, and the block is too short for an election.
 
 Time is counted in rounds of pings, which take a second each.
 
@@ -26,6 +26,7 @@ log = logging.getLogger("peers")
 RECONNECT_ROUNDS = 3  # a working link is back sooner
 SILENT_ROUNDS = 7  # a frozen peer loses its connections sooner
 REPEAT_ROUNDS = 60
+ROUND_PROBES_MAX = 3  # a middlebox may reset each new connection for its probe
 SKEW_US_MAX = 1_000_000  # etcd warns at the same difference
 
 _REFUSES = (
@@ -61,6 +62,7 @@ class LinkHealth:
         self._failed_dials = 0  # in those rounds
         self._silent_rounds = 0  # since the last response to a PING
         self._bulk_down_rounds = 0
+        self._probes = 0  # unanswered ones in this round
         self._quiet_rounds: dict[str, int] = {}  # until each warning may be repeated
 
     @property
@@ -86,9 +88,15 @@ class LinkHealth:
             self._bulk_open.remove(endpoint)
             self.blocked = self.reached
 
+    def take_probe(self) -> bool:
+        """Returns whether to send a probe now, and counts it."""
+        is_due = self.blocked and bool(self._bulk_open) and self._probes < ROUND_PROBES_MAX
+        self._probes += is_due
+        return is_due
+
     def on_probe_passed(self) -> None:
         self.blocked = False
-        self._bulk_down_rounds = 0
+        self._bulk_down_rounds = self._probes = 0
 
     def on_response(self, skew_us: int = 0) -> None:
         """Notes that the peer has answered or refused a PING, and how far the clocks differ."""
@@ -99,6 +107,7 @@ class LinkHealth:
     def on_round(self, own_urls: Sequence[str]) -> None:
         """Advances the time by a round. Call it before the round's PING is sent."""
         self._quiet_rounds = {text: n - 1 for text, n in self._quiet_rounds.items() if n > 1}
+        self._probes = 0
         if not self.reached:
             self._check_dials()
             return

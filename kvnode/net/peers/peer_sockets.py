@@ -459,7 +459,7 @@ class PeerSockets(SocketSet):
             self.send(member, PeerFrame.PING, ping, urgent=True)
 
     def _probe_if_blocked(self, member: int, peer: _PeerConnections) -> None:
-        if peer.health.blocked:
+        if peer.health.take_probe():
             peer.bulk.on_activity()
             peer.bulk.pending()  # without a query, libzmq may not know of a new connection yet
             self.send(member, PeerFrame.PING, _PROBE.encode())
@@ -481,7 +481,12 @@ class PeerSockets(SocketSet):
                     self._newcomers[row.id] = urls
                     self.set_members(self._urls)
                     break
-        self.send(frame.sender, PeerFrame.PONG, Pong(ping.sent_us, wall_us()).encode(), urgent=True)
+        pong = Pong(ping.sent_us, wall_us()).encode()
+        is_sent = self.send(frame.sender, PeerFrame.PONG, pong, urgent=True)
+        if not is_sent and ping.sent_us == _PROBE.sent_us:
+            # This member may still be dialing after a reset. The next probe would come a second
+            # later, and a block of that length causes an election.
+            self.reply(frame, PeerFrame.PONG, pong)
 
     def _urls_to_try(self, sender: Member) -> tuple[str, ...]:
         """Returns the URLs for the sender of a PING, or () if the PING changes nothing."""

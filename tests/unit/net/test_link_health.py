@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from functools import partial
+
 import pytest
 
+from kvnode.net.members import encode_members
 from kvnode.net.peers.link_health import (
     RECONNECT_ROUNDS,
     REPEAT_ROUNDS,
@@ -11,6 +15,11 @@ from kvnode.net.peers.link_health import (
     SKEW_US_MAX,
     LinkHealth,
 )
+from kvnode.net.peers.peer_frames import PeerFrame, Ping
+from kvnode.net.peers.peer_sockets import PeerSockets
+from tests.support.clients.peer_frames import CLUSTER, FIRST_START
+from tests.support.servers.process import free_ports
+from tests.support.waiting import wait_until
 
 Log = pytest.LogCaptureFixture
 ENDPOINT = b"tcp://peer"
@@ -35,6 +44,17 @@ def test_a_working_link_with_a_dead_second_url_is_left_alone(link: LinkHealth, c
     link.on_bulk_closed(b"tcp://second")
     run_rounds(link, 100)
     assert not link.blocked and not caplog.messages
+
+
+def test_probes_that_reset_their_connection_back_off(link: LinkHealth) -> None:
+    probes = 0
+    for _ in range(100):
+        link.on_bulk_closed(ENDPOINT)
+        link.on_bulk_opened(ENDPOINT)
+        probes += link.take_probe()
+    assert probes == 3
+    run_rounds(link, 1)
+    assert link.take_probe()
 
 
 def test_only_a_probe_ends_a_block(link: LinkHealth, caplog: Log) -> None:
@@ -96,3 +116,16 @@ def test_a_wrong_clock_is_named_once_although_the_link_flaps(link: LinkHealth, c
         run_rounds(link, 1)
         link.on_response(SKEW_US_MAX + 1)
     assert len(caplog.messages) == 1
+
+
+def test_a_probe_is_answered_by_a_member_that_has_not_dialed_yet() -> None:
+    near_urls, far_urls = ([f"http://127.0.0.1:{port}"] for port in free_ports(2))
+    with (
+        closing(PeerSockets(CLUSTER, 1, FIRST_START, near_urls)) as near,
+        closing(PeerSockets(CLUSTER, 2, FIRST_START, far_urls)) as far,
+    ):
+        near.set_members({2: far_urls})
+        send_probe = partial(near.send, 2, PeerFrame.PING, Ping(0, encode_members([])).encode())
+        wait_until(lambda: not near.receive() and send_probe(), "the probe is sent")
+        far.on_ping(wait_until(far.receive, "the probe has arrived")[0])
+        assert wait_until(near.receive, "it is answered")[0].kind == PeerFrame.PONG
