@@ -45,7 +45,7 @@ from kvnode._core.net.socket_set import SocketSet
 from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import meters, metrics
 from kvnode.base.connections.ports import parse_url
-from kvnode.base.errors import ConfigError, DecodeError
+from kvnode.base.errors import ConfigError
 from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.base.system.clock import monotonic_us, wall_us
 from kvnode.base.tuples import new_tuple
@@ -60,7 +60,7 @@ from kvnode.net.peers.peer_endpoints import (
     with_host,
 )
 from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
-from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header, split_reply
+from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, split_reply
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.net.resolver import Resolver, addresses_of
 from kvnode.net.router import binding
@@ -116,7 +116,7 @@ class _PeerConnections:
         self.bulk_monitor = _monitor(library, self.bulk)
         self.health = LinkHealth(member, urls[:URLS_MAX])
         # The monitors must exist first, or they would miss these connections.
-        _connect(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
+        connect_all(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
         self._set_reached(reached=False)
         self.lost_us = 0  # when the connection closed; 0 once the next attempt has finished
 
@@ -166,7 +166,7 @@ class _PeerConnections:
     @staticmethod
     def _socket(context: zmq.Context[zmq.Socket[bytes]]) -> zmq.Socket[bytes]:
         sock = context.socket(zmq.DEALER)
-        _set_common(sock)
+        set_common_options(sock)
         sock.setsockopt(zmq.SNDHWM, QUEUE_FRAMES)
         sock.setsockopt(zmq.IMMEDIATE, 1)
         sock.setsockopt(zmq.RECONNECT_IVL, 10)  # doubles up to the maximum
@@ -233,7 +233,7 @@ def _monitor(library: Callable[[str], int | None], io: SocketIO) -> SocketIO:
     return monitor
 
 
-def _connect(
+def connect_all(
     sockets: Sequence[zmq.Socket[bytes]], urls: Sequence[str], endpoints: PeerEndpoints
 ) -> int:
     """Connects each socket to each usable URL, and returns the number of those (invariant 4)."""
@@ -262,7 +262,7 @@ def _join(parts: list[Any]) -> list[Any]:
     return [parts[0], b"".join(parts[1:])]
 
 
-def _set_common(sock: zmq.Socket[bytes]) -> None:
+def set_common_options(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.LINGER, 0)
     sock.setsockopt(zmq.RCVHWM, QUEUE_FRAMES)
     sock.setsockopt(zmq.MAXMSGSIZE, MESSAGE_BYTES_MAX)
@@ -307,7 +307,7 @@ class PeerSockets(SocketSet):
         self._logged: set[str] = set()
         self._senders = SenderCheck(cluster, member)
         self._router = self._context.socket(zmq.ROUTER)
-        _set_common(self._router)
+        set_common_options(self._router)
         self._router.setsockopt(zmq.SNDHWM, QUEUE_REPLIES)
         self._endpoints = endpoints or PeerEndpoints()
         with binding(self._router):
@@ -611,45 +611,3 @@ class PeerSockets(SocketSet):
         self.poll.close()
         self._answered.close()
         self._answering.close()
-
-
-def fetch_cluster(
-    urls: Sequence[str], seconds: float, endpoints: PeerEndpoints | None = None
-) -> tuple[int, bytes] | None:
-    """Returns the cluster id and member table from the first member that responds, or None."""
-    header = PeerHeader(PeerFrame.CLUSTER_REQUEST, cluster=0, sender=0, target=0, incarnation=0)
-    return request(urls, header, b"", PeerFrame.CLUSTER, seconds, endpoints)
-
-
-def request(
-    urls: Sequence[str],
-    header: PeerHeader,
-    payload: bytes,
-    response_kind: PeerFrame,
-    seconds: float,
-    endpoints: PeerEndpoints | None,
-) -> tuple[int, bytes] | None:
-    """Sends a frame to each URL. Returns the cluster id and payload of the first response, or None.
-
-    The caller is not a member yet. It forks later, so no libzmq thread may outlive this call.
-    Blocking: up to `seconds`.
-    """
-    with (
-        contextlib.closing(endpoints or PeerEndpoints()) as endpoints,
-        zmq.Context() as context,
-        context.socket(zmq.DEALER) as sock,
-    ):
-        _set_common(sock)
-        # A DEALER sends round-robin, so each URL gets one request.
-        for _ in range(_connect([sock], urls, endpoints)):
-            sock.send_multipart((header.encode(), payload))
-        until = monotonic_us() + int(seconds * 1e6)
-        while (left := until - monotonic_us()) > 0 and sock.poll(left // 1000 + 1):
-            parts = split_reply(sock.recv())
-            try:
-                response = decode_header(parts[0])
-            except DecodeError:
-                continue
-            if response.kind == response_kind:
-                return response.cluster, parts[1]
-        return None

@@ -47,7 +47,7 @@ from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import PeerHeader
-from kvnode.net.peers.peer_sockets import request
+from kvnode.net.peers.single_requests import request
 from kvnode.server.bootstrap import founding_record
 from kvnode.server.bootstrap.discovery import members_of
 from kvnode.server.bootstrap.identity import (

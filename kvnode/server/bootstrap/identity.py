@@ -231,7 +231,7 @@ def fetch_views(
 
     Blocking: at least RESPONSE_SECONDS for each URL that accepts a connection but does not respond.
     """
-    from kvnode.net.peers.peer_sockets import fetch_cluster  # Most commands do not need libzmq.
+    from kvnode.net.peers.single_requests import fetch_cluster  # Most commands do not need libzmq.
 
     with ThreadPoolExecutor(MEMBERS_MAX) as threads:  # They end before this process forks.
         routes = list(threads.map(maybe_route, urls))

@@ -27,7 +27,8 @@ from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.net.listening_sockets import open_sockets
 from kvnode.net.peers.peer_endpoints import PeerEndpoints, open_requests, router_path
 from kvnode.net.peers.peer_frames import PeerFrame
-from kvnode.net.peers.peer_sockets import PeerSockets, fetch_cluster
+from kvnode.net.peers.peer_sockets import PeerSockets
+from kvnode.net.peers.single_requests import fetch_cluster
 from kvnode.net.resolver import DnsAnswer
 from kvnode.net.tls.certificates import self_signed
 from kvnode.net.tls.handshake import TlsHandshake

@@ -12,7 +12,8 @@ import time
 import zmq
 
 from kvnode.net.peers.peer_frames import PeerFrame, incarnation_of, later_start, starts_of
-from kvnode.net.peers.peer_sockets import PeerSockets, fetch_cluster
+from kvnode.net.peers.peer_sockets import PeerSockets
+from kvnode.net.peers.single_requests import fetch_cluster
 from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.servers.process import free_ports
 
