@@ -91,8 +91,12 @@ class CuttingProxy(TcpProxy):
             await flow.write(data)
 
 
-def test_raft_messages_stop_with_the_bulk_path_until_a_probe_passes() -> None:
+def test_raft_messages_stop_with_the_bulk_path_until_a_probe_passes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """No round of pings runs here, because a mere reset must not cost a second."""
+    # Any number of probes may fail before the proxy stops cutting. test_link_health has the bound.
+    monkeypatch.setattr("kvnode.net.peers.link_health.ROUND_PROBES_MAX", 1_000_000)
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
     near, far = (PeerSockets(CLUSTER, m, FIRST_START, urls[m]) for m in (1, 2))
