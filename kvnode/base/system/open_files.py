@@ -15,14 +15,13 @@ import os
 import resource
 from contextlib import suppress
 
-from kvnode.base.system.clock import monotonic_us
+from kvnode.base.system.repeats import Repeats
 
 log = logging.getLogger("connections")
 
 RESERVED_MAX = 64
-WARNING_US = 60_000_000
 
-_next_warning_us = 0
+_repeats = Repeats()
 
 
 def raise_limit() -> None:
@@ -34,7 +33,6 @@ def raise_limit() -> None:
 
 def has_room_for_client() -> bool:
     """Returns whether a descriptor is free, beside the reserve. If not, warns once a minute."""
-    global _next_warning_us
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     reserved = min(RESERVED_MAX, limit // 8)
     with suppress(OSError):
@@ -42,8 +40,7 @@ def has_room_for_client() -> bool:
         os.close(lowest_free)
         if lowest_free < limit - reserved:
             return True
-    if monotonic_us() >= _next_warning_us:
-        _next_warning_us = monotonic_us() + WARNING_US
+    if _repeats.should_log():
         log.warning(
             "new clients have to wait, because this process may open only %d files: raise "
             "the hard limit (`ulimit -Hn`, or systemd's LimitNOFILE), and restart",

@@ -16,7 +16,7 @@ cdef class PeerSockets(SocketSet):
     cdef public dict accepted, _peers, _headers
     cdef public Py_ssize_t dropped
     cdef public object cluster, member, incarnation, gone, reconnected, _router
-    cdef object _context, _urls, _newcomers, _missed_pings, _logged, _senders
+    cdef object _context, _urls, _newcomers, _missed_pings, _repeats, _senders
     cdef object _endpoints, _library, _resolver, _answered, _answering
 
     @cython.locals(peer=_PeerConnections, queued=bint)

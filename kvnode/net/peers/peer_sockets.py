@@ -48,6 +48,7 @@ from kvnode.base.connections.ports import parse_url
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import ENTRY_BYTES_MAX, KIB, MEMBERS_MAX, MIB
 from kvnode.base.system.clock import monotonic_us, wall_us
+from kvnode.base.system.repeats import Repeats
 from kvnode.base.tuples import new_tuple
 from kvnode.net.listening_sockets import listen_all
 from kvnode.net.members import Member, decode_members, encode_members
@@ -77,7 +78,6 @@ HEARTBEAT_MS = 1000
 DEAD_MS = 4000
 REFUSED_US = 1_000_000
 ACCEPTED_MAX = 1000
-WARNINGS_MAX = 100
 NEWCOMER_ROUNDS = 10  # of this member's pings, without one from the newcomer
 URLS_MAX = 8  # per member; further URLs are not used, because each costs descriptors
 ADDRESS_ROUNDS = 5  # calls of `ping` before the next address of a name is tried
@@ -304,7 +304,7 @@ class PeerSockets(SocketSet):
         self._urls: Mapping[int, Sequence[str]] = {}  # from the member table
         self._newcomers: dict[int, Sequence[str]] = {}  # from their own PINGs
         self._missed_pings: dict[int, int] = {}  # of the newcomers
-        self._logged: set[str] = set()
+        self._repeats = Repeats()
         self._senders = SenderCheck(cluster, member)
         self._router = self._context.socket(zmq.ROUTER)
         set_common_options(self._router)
@@ -395,7 +395,7 @@ class PeerSockets(SocketSet):
                 if answer and answer.found:
                     peer.dial(url, answer.found)
                 elif answer:
-                    self._warn_once(f"no connection to {url}: DNS has no address for {host}")
+                    self._warn(f"no connection to {url}: DNS has no address for {host}")
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
         """Sets the ids of removed members, each member's last known incarnation, and the format
@@ -579,7 +579,7 @@ class PeerSockets(SocketSet):
             return None
         if header.kind == PeerFrame.REFUSED:
             why = parts[1][:200].decode(errors="replace")
-            self._warn_once(f"member {header.sender:x} refuses this member: {why}")
+            self._warn(f"member {header.sender:x} refuses this member: {why}")
             if (peer := self._peers.get(header.sender)) is not None:
                 peer.health.on_response()
             return None
@@ -590,16 +590,14 @@ class PeerSockets(SocketSet):
 
     def _refuse(self, route: bytes, refusal: FrameRefusal) -> None:
         sender, why, kind = refusal
-        self._warn_once(f"a peer that claims to be member {sender:x} is refused: {why}")
+        self._warn(f"a peer that claims to be member {sender:x} is refused: {why}")
         if (sockets := self._peers.get(sender)) is not None:
             metrics.PEER_RECEIVE_FAILURES.add(1, sockets.series)
         if route:
             self._send_back(route, sender, kind, why.encode())
 
-    def _warn_once(self, text: str) -> None:
-        """Logs each text once, and at most WARNINGS_MAX texts, so nobody can flood the log."""
-        if text not in self._logged and len(self._logged) < WARNINGS_MAX:
-            self._logged.add(text)
+    def _warn(self, text: str) -> None:
+        if self._repeats.should_log(text):
             log.warning(text)
 
     def close(self) -> None:

@@ -41,6 +41,7 @@ from kvnode.base import failpoint
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.errors import PeerError
 from kvnode.base.system.clock import random_u64
+from kvnode.base.system.repeats import Repeats
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeMember, MemberChanged
 from kvnode.net.members import Member, MemberOp, encode_members
@@ -68,7 +69,6 @@ log = logging.getLogger("supervisor")
 
 PAUSE_SECONDS = 1.0
 CHANGE_SECONDS = 10.0  # a member drops a request after this time
-LOG_SAME_REASON_SECONDS = 60.0
 T = TypeVar("T")
 
 
@@ -113,16 +113,13 @@ def wait_for_identity(config: Config, layout: NodeLayout) -> Identity:
 
 def _retry(attempt: Callable[[], T], what: str) -> T:
     """Repeats `attempt` while it raises NotYetError, and logs `what` with the reason."""
-    logged = ""
-    log_again_at = 0.0
+    reasons = Repeats()
     while True:
         try:
             return attempt()
         except NotYetError as error:
-            if str(error) != logged or time.monotonic() > log_again_at:
+            if reasons.should_log(str(error)):
                 log.warning(f"{what}: {error}")
-                logged = str(error)
-                log_again_at = time.monotonic() + LOG_SAME_REASON_SECONDS
         time.sleep(PAUSE_SECONDS)
 
 

@@ -29,6 +29,7 @@ from kvnode.base.connections.ports import SCHEMES, Address, has_tls, parse_url
 from kvnode.base.errors import ConfigError, UnavailableError, UncertainError
 from kvnode.base.limits import QUORUM_WAIT_SECONDS
 from kvnode.base.system.clock import random_fraction
+from kvnode.base.system.repeats import Repeats
 from kvnode.config.node_config import Config
 from kvnode.net import srv
 
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("supervisor")
 
 BACKOFF = Backoff(0.3, 30.0)
-LOG_WAITING_SECONDS = 30.0
 
 
 class DiscoveredMember(NamedTuple):
@@ -127,6 +127,7 @@ def by_service(config: Config) -> list[DiscoveredMember]:
 
     endpoints, credentials = service_of(config)
     failures = 0
+    repeats = Repeats()
     log_at = time.monotonic() + QUORUM_WAIT_SECONDS
     user, _, password = config.discovery_user.partition(":")
     password = config.discovery_password or password
@@ -136,8 +137,7 @@ def by_service(config: Config) -> list[DiscoveredMember]:
                 if found := register(client, config):
                     return found
                 failures = 0
-                if time.monotonic() >= log_at:
-                    log_at = time.monotonic() + LOG_WAITING_SECONDS
+                if time.monotonic() >= log_at and repeats.should_log():
                     log.warning(
                         "this member is not ready: it waits for the others to register. "
                         "Start them with the same --discovery-token"

@@ -43,6 +43,7 @@ from kvnode.base.connections.peer_certificate import Certificate, is_for
 from kvnode.base.connections.ports import SCHEMES, Address, parse_url
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.connections.tls_options import TlsOptions
+from kvnode.base.system.repeats import Repeats
 from kvnode.net.peers.peer_endpoints import (
     ACCEPT_AGAIN_SECONDS,
     CONNECT_SECONDS,
@@ -73,7 +74,6 @@ REDIAL_SECONDS_MIN = 0.01  # after a reset, the second of a peer's two connectio
 LOOKUP_SECONDS = 30.0  # for a resolver that hangs; normally it gives up earlier
 FRESH_SECONDS = 0.5  # a lookup that takes longer is replaced by the previous answer
 VOUCHES_SECONDS = 60.0  # how long an answer can vouch for a peer's address
-LOG_SAME_REFUSAL_SECONDS = 60.0
 HANDSHAKES_MAX = 256
 LINKS_MAX = 1024
 READ_BYTES = 65536
@@ -102,13 +102,10 @@ class Relay:
         self.threads = HandshakeThreads()
         self.addresses = Resolver(addresses_of)
         self.names = Resolver(names_of)
-        self.failures: dict[Address, str] = {}
-        """The last logged reason why a connection to each member failed."""
+        self.failures = Repeats()
         self.dials: dict[Address, tuple[float, float]] = {}
         """The next pause and the time of the latest dial, while an address is dialed repeatedly."""
-        self.last_refusal = ("", "")
-        """The host and the reason of the last refusal that was logged."""
-        self.last_refusal_at = -LOG_SAME_REFUSAL_SECONDS
+        self.refusals = Repeats()
 
     async def run(
         self,
@@ -191,11 +188,7 @@ class Relay:
             self.handshakes.pop(task, None)
 
     def _log_refusal(self, host: str, why: str) -> None:
-        """Logs a refusal, unless it repeats the last one. The logger limits the rate of others."""
-        is_due = self.loop.time() >= self.last_refusal_at + LOG_SAME_REFUSAL_SECONDS
-        if is_due or (host, why) != self.last_refusal:
-            self.last_refusal = (host, why)
-            self.last_refusal_at = self.loop.time()
+        if self.refusals.should_log(host, why):
             connection_errors.log.warning(
                 "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}}
             )
@@ -260,9 +253,8 @@ class Relay:
                 return
             except OSError as error:
                 why = "timed out" if isinstance(error, TimeoutError) else reason_of(error)
-                if self.failures.get(address) != why:
+                if self.failures.should_log(address, why):
                     log.warning(f"no connection to {address.netloc}: {why}")
-                self.failures[address] = why
                 await asyncio.sleep(hold_until - self.loop.time())
 
     async def _back_off(self, address: Address) -> None:
@@ -292,7 +284,6 @@ class Relay:
             self.certificates.check_allowed(handshake)
             if not self.options.auto and not is_for(handshake.certificate or {}, host):
                 raise CertificateError(f"its certificate is not for {host}")
-            self.failures.pop(address, None)
             await pipe(local, sock, handshake, self.buffer)
 
     async def _open_socket(self, address: Address) -> socket.socket:

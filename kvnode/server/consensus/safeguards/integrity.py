@@ -30,6 +30,7 @@ from typing import NamedTuple
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
+from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, ProcessHello, StateHashes
 from kvnode.net.peers.peer_frames import HashReport, PeerFrame, Verdict
 from kvnode.raft.node import RaftNode
@@ -50,7 +51,6 @@ REPORT_SECONDS = 1.0
 SPLIT_SECONDS = 10.0  # how long to wait for another voter to settle a split
 RETRY_SECONDS = 5.0  # until an alarm proposal without effect is repeated
 UNALARMED_SECONDS = 3.0  # how long a repair waits for its alarm, which needs a quorum
-WARN_SECONDS = 10.0
 
 
 class _ProposedAlarm(NamedTuple):
@@ -93,7 +93,7 @@ class IntegrityMonitor:
         self.split_since: float | None = None  # since when voters differ without a majority
         self.alarmed = False  # this process has raised the cluster-wide alarm
         self.report_at = 0.0
-        self.warn_at = 0.0
+        self.repeats = Repeats()
         members.handlers[PeerFrame.REPORT] = decoding(HashReport.decode, self.on_report)
         members.handlers[PeerFrame.VERDICT] = decoding(Verdict.decode, self.on_verdict)
 
@@ -147,8 +147,7 @@ class IntegrityMonitor:
         if self.node.role != Role.LEADER:
             self.node.set_quarantine(True)
             self.applier.send(Frame.QUARANTINE, self.quarantine_reason.encode())
-        elif not self.handover.start() and self.now >= self.warn_at:
-            self.warn_at = self.now + WARN_SECONDS
+        elif not self.handover.start() and self.repeats.should_log():
             log.error(
                 "THIS LEADER'S STATE IS DAMAGED and no intact member can take over: start "
                 "the other members",

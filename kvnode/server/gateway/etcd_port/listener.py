@@ -32,7 +32,9 @@ from kvnode.api.calls import spawn
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
 from kvnode.base.connections.ports import has_tls
+from kvnode.base.connections.source_address import host_of
 from kvnode.base.limits import CONNECTION_BYTES, RESERVED_CONNECTIONS, TLS_CONNECTION_BYTES
+from kvnode.base.system.repeats import Repeats
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
@@ -47,7 +49,6 @@ ACCEPT_PAUSE_SECONDS = 0.1
 TCP_NOTSENT_LOWAT = 25
 KEEPALIVE_SECONDS = 15
 FILES_SECONDS = 1.0
-REFUSAL_LOG_SECONDS = 1.0
 CROWD_RECORD_BYTES = 4096
 """In a crowd, TLS connections read and write this much at a time. That saves each up to 32 KiB
 in OpenSSL, but a large message takes 2.4 times as long to encrypt."""
@@ -90,10 +91,11 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         cost = TLS_CONNECTION_BYTES if port.certificates else CONNECTION_BYTES
         self.holder = AccountHolder(listener.http2.accounts, self.abort, cost, self._end_if_idle)
         self.in_handshake = False
+        self.peer = None
         with suppress(OSError):
-            peer = sock.getpeername()
-            self.holder.set_peer(peer)
-            self.holder.count_as_client(peer, is_connection=True)
+            self.peer = sock.getpeername()
+            self.holder.set_peer(self.peer)
+            self.holder.count_as_client(self.peer, is_connection=True)
         self.timer: asyncio.TimerHandle | None = None
         listener.sniffers.add(self)
 
@@ -126,8 +128,10 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
             report_ended_client("its TLS handshake took too long", self.holder.remote)
             raise
         except TlsError as error:
-            if isinstance(error, CertificateError):
-                self.listener.log_refusal(str(error), self.sock)
+            is_refused = isinstance(error, CertificateError)
+            if is_refused and self.listener.refusals.should_log(host_of(self.peer), str(error)):
+                fields = {"remote-addr": self.peer}
+                log.warning("a client was refused: %s", error, extra={"fields": fields})
             await linger(self.sock)
             raise
         accounts = self.holder.accounts
@@ -227,8 +231,7 @@ class ClientListener:
         self.reserve: list[socket.socket] = []
         """The connections that were accepted above the limit, oldest first."""
         self.files_task: asyncio.Task[None] | None = None
-        self.refusals: dict[str, float] = {}
-        """When each reason for refusing a client was last logged."""
+        self.refusals = Repeats()
 
     def serve_http1(self, http1: Http1Handler) -> None:
         """Pass HTTP/1.1 connections on the gRPC ports to `http1`, instead of refusing them."""
@@ -304,21 +307,6 @@ class ClientListener:
         from kvnode.net.tls.handshake import HandshakeThreads
 
         return HandshakeThreads()
-
-    def log_refusal(self, why: str, sock: socket.socket) -> None:
-        """Log a refused certificate. Clients keep retrying, so each reason has a pause."""
-        now = self.loop.time()
-        self.refusals = {
-            reason: logged_at
-            for reason, logged_at in self.refusals.items()
-            if now - logged_at < REFUSAL_LOG_SECONDS
-        }
-        if why not in self.refusals:
-            self.refusals[why] = now
-            peer = None
-            with suppress(OSError):
-                peer = sock.getpeername()
-            log.warning("a client was refused: %s", why, extra={"fields": {"remote-addr": peer}})
 
     async def watch_files(self, certificates: Certificates) -> None:
         """Switch the TLS ports to new certificates whenever the files change."""

@@ -159,9 +159,7 @@ def test_the_reason_for_a_refusal_is_sent_and_logged(
     days: tuple[float, float] | None,
     message: str,
     alert: str,
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(listener, "REFUSAL_LOG_SECONDS", 600.0)
     running = Running(certificates(ca, ca.server()))
     client = client_context(ca.root.cert)
     if days is not None:

@@ -1,0 +1,26 @@
+"""Keeps a lasting fault from filling the log: the same warning is written once a minute."""
+
+from __future__ import annotations
+
+from time import monotonic
+
+REPEAT_SECONDS = 60.0
+WARNINGS_MAX = 100  # different ones in that time, because a stranger may choose their text
+
+
+class Repeats:
+    """The warnings that one part of a process has logged in the current minute."""
+
+    def __init__(self) -> None:
+        self._logged: set[object] = set()
+        self._forget_at = 0.0
+
+    def should_log(self, *warning: object) -> bool:
+        """Returns whether the warning that these values identify is due, and notes it as logged."""
+        if monotonic() >= self._forget_at:
+            self._forget_at = monotonic() + REPEAT_SECONDS
+            self._logged.clear()
+        if warning in self._logged or len(self._logged) >= WARNINGS_MAX:
+            return False
+        self._logged.add(warning)
+        return True
