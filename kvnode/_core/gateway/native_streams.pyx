@@ -11,22 +11,16 @@ Invariants:
      stream.
   2. A message above PART_BYTES is sent in parts. Parts of different streams may interleave.
   3. Exactly one response, the last, has neither RESPONSE_MORE nor RESPONSE_PART.
-  4. A watch that is sending a large revision keeps one request for progress, and drops the others.
-     test_requests_for_progress_do_not_pile_up_above_the_limit needs this.
 """
 
 from libc.string cimport memcpy
 
-from kvnode._core.codec.field_numbers cimport TAG_WATCH_PROGRESS_REQUEST
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.native_connections cimport in_use, key_of
 from kvnode._core.http2.stream_state cimport Stream
 from kvnode._core.shared.codes cimport CODE_CANCELLED, CODE_OK, KIND_WATCH
 
 from kvnode.base.codes import REQUESTS, code_of
-
-# gRPC's prefix, and a request for progress
-cdef bytes PROGRESS_MESSAGE = b"\0\0\0\0\2" + bytes([TAG_WATCH_PROGRESS_REQUEST, 0])
 
 
 cdef class NativeStream(LocalClient):
@@ -38,8 +32,6 @@ cdef class NativeStream(LocalClient):
     cdef ClientConnection *conn
     cdef uint64_t key  # of the connection
     cdef uint32_t id
-    cdef bint is_watch
-    cdef bint asked  # for progress, since the stream has last sent something
     cdef bint bounded  # the client set a window
     cdef int64_t window  # bytes that may still be sent
     cdef bint waiting  # in table.waiting
@@ -49,7 +41,6 @@ cdef class NativeStream(LocalClient):
         self.conn = conn
         self.key = key_of(conn)
         self.id = item.id
-        self.is_watch = item.kind == KIND_WATCH
         self.bounded = item.window != 0
         self.window = item.window
         table.add(conn, self.id, self)
@@ -58,7 +49,7 @@ cdef class NativeStream(LocalClient):
             stream.user = conn.user
             stream.has_token = True
             # A watch on a member without a leader would stall, and the client would not notice.
-            stream.needs_leader = self.is_watch
+            stream.needs_leader = item.kind == KIND_WATCH
             self.streams.open_call(stream)
         return 0
 
@@ -71,16 +62,6 @@ cdef class NativeStream(LocalClient):
         if not stream.finished and not stream.route.client_streams:
             self.streams.half_close(stream)
         return 0
-
-    cdef int ask_progress(self) except -1:
-        """The same for a watch's request for progress (invariant 4)."""
-        cdef Stream *stream = self.streams.find(self.call)
-        if stream == NULL:
-            return 0
-        if self.asked and <int64_t> stream.queued > self.streams.accounts.limits.client_busy:
-            return 0
-        self.asked = True
-        return self.streams.feed(stream, PROGRESS_MESSAGE, len(PROGRESS_MESSAGE))
 
     cdef int widen(self, uint32_t n) except -1:
         self.window += n
@@ -112,7 +93,6 @@ cdef class NativeStream(LocalClient):
             )
             self.streams.take_output(stream, dst, n)
             self.window -= n
-            self.asked = False
         if stream.finished:
             code, detail = code_of(
                 stream.status, stream.text.p[: stream.text.n].decode("utf-8", "replace")
@@ -166,8 +146,6 @@ cdef class NativeStreams(ResponseWriter):
         if stream is None:
             stream = NativeStream()
             stream.open(self, conn, item)
-        elif stream.is_watch and item.size == 2 and p[:2] == PROGRESS_MESSAGE[-2:]:
-            return stream.ask_progress()
         return stream.send(p, item.size)
 
     cdef int widen(self, ClientConnection *conn, uint32_t id, uint32_t n) except -1:

@@ -13,7 +13,8 @@ Invariants:
    the response to a refused creation, and events continuing on a half-closed stream.
 4. A watch ends before it would get events from a snapshot in which its user may not read its keys.
 
-etcd drops a progress request if one of the stream's watchers lags. Here it waits until none does.
+etcd drops a progress request if one of the stream's watchers lags. Here it waits until none does,
+and until the stream's other requests are answered.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -123,7 +124,8 @@ cdef class WatchCalls(MethodHandler):
         cdef bint more = self.hub.run(self.allot_work())
         if self.progress_requests:
             for number in list(self.progress_requests):
-                if self.hub.answer_progress(self.hub.streams[number]):
+                stream = self.hub.streams[number]
+                if stream.inbox.n == 0 and self.hub.answer_progress(stream):
                     self.progress_requests.remove(number)
         return more or not self.ready.empty()
 
@@ -216,6 +218,10 @@ cdef class WatchCalls(MethodHandler):
         if decode_watch(p, n, &request) != CODE_OK:
             self.close(stream)
             return self.calls.finish_code(call, CODE_MALFORMED, streaming=True)
+        if request.kind == WATCH_PROGRESS:
+            # One response answers all of them, so they don't pile up in a full stream's inbox.
+            self.progress_requests.add(call.number)
+            return self.mark_ready(stream)
         if stream.inbox.n - stream.inbox_at + n + LENGTH_BYTES > self.inbox_max:
             self.close(stream)
             return self.calls.finish_code(call, CODE_TOO_MANY_REQUESTS)
@@ -267,11 +273,8 @@ cdef class WatchCalls(MethodHandler):
         decode_watch(body.p, body.n, &request)
         if request.kind == WATCH_CREATE:
             return self.on_create(stream, &request, body)
-        if request.kind == WATCH_CANCEL:
-            if hub.cancel(stream, request.watch_id):
-                hub.send_canceled(stream, request.watch_id, reason=b"")
-        elif request.kind == WATCH_PROGRESS:
-            self.progress_requests.add(stream.call.number)
+        if request.kind == WATCH_CANCEL and hub.cancel(stream, request.watch_id):
+            hub.send_canceled(stream, request.watch_id, reason=b"")
         return 0
 
     cdef int end_logged_out(self) except -1:
