@@ -32,7 +32,7 @@ cdef enum Output:
 cdef enum Queue:
     READS
     PLAIN_WRITES
-    VALUE_WRITES  # their responses can contain stored values
+    VALUE_WRITES  # their responses can contain stored values; also all native writes
     QUEUES
 
 # Copies of the thresholds that C code reads. config/memory_plan explains each.
@@ -203,6 +203,8 @@ cdef class MemoryAccounts:
 
     # The verdicts. WAIT: memory is tight. REFUSE: it is full.
     cdef Verdict for_gateway(self) noexcept nogil
+    # On reading any request, while those in execution take n bytes.
+    cdef Verdict for_execution(self, int64_t n) noexcept nogil
     # On a client's next request. WAIT: slow the client down.
     cdef Verdict for_request(self, const Account *account) noexcept nogil
     # On a client's next output of this kind: GO or WAIT.

@@ -196,6 +196,11 @@ cdef class MemoryAccounts:
             return REFUSE
         return WAIT if self.overloaded or self.held_bytes() > self.pools.tight else GO
 
+    cdef Verdict for_execution(self, int64_t n) noexcept nogil:
+        if n > self.limits.executing_max:
+            return REFUSE
+        return WAIT if n > self.limits.executing else GO
+
     cdef bint above_share(self, int64_t n) noexcept nogil:
         return self.for_gateway() == REFUSE and n > self.equal_share()
 

@@ -13,6 +13,7 @@ Invariants:
 
 from libc.stdint cimport uint8_t, uint64_t
 
+from kvnode._core.admission.memory_accounts cimport GO, REFUSE
 from kvnode._core.bytes.buf cimport (
     kv_buf,
     kv_get_varint,
@@ -146,7 +147,7 @@ cdef class KvMethods(MethodHandler):
         cdef RangeReq req
         cdef int code
         self.writer.request_turn(self.wake)
-        if self.proposer.held_bytes() + n > <uint64_t> self.proposer.accounts.limits.executing_max:
+        if self.proposer.accounts.for_execution(self.proposer.held_bytes() + n) == REFUSE:
             code = CODE_TOO_MANY_REQUESTS
         elif method == KIND_RANGE_STREAM:
             code = decode_range(p, n, &req) or check_range(&req)
@@ -157,7 +158,7 @@ cdef class KvMethods(MethodHandler):
         else:
             ref.arrived_us = self.calls.take_start(call)
             code = self.proposer.take(&ref, method, NULL, p, n)
-        if self.proposer.held_bytes() > <uint64_t> self.proposer.accounts.limits.executing:
+        if self.proposer.accounts.for_execution(self.proposer.held_bytes()) != GO:
             self.proposer.accounts.set_overloaded(True)  # stop reading now, not after this turn
         if code:
             self.proposer.writers.slow.note_refusal(&ref, method, kv_slice(p, n), code)

@@ -135,7 +135,6 @@ from kvnode.base.versions import FORMAT_FREE_PASSES, FORMAT_LEASE_OWNERS
 cdef enum:
     RELEASE_MAX = 100  # waiting requests released per client and turn
     ARENA_KEEP_REQUEST_BYTES = 65536  # a decoded Txn is up to 36 times its size
-    DELETES_PART = 4  # of the memory: other gateways add to the same entry
     KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
     QUOTA_WITHOUT_ROOM = 1  # the smallest stored_max, because the log's format takes 0 for no quota
     NO_TOKEN = 0  # no request from Python has it
@@ -499,8 +498,8 @@ cdef class Proposer:
             return code
         cdef uint64_t memory = waiting.estimate.bytes
         cdef uint64_t scans_max = self.scans_max
-        # A delete that needs a quarter of the memory counts as all scans, so it runs alone.
-        cdef uint64_t scans_for_memory = memory * DELETES_PART * scans_max // self.delete_bytes_max
+        # A delete that needs all of `parallel_deletes` counts as all scans, so it runs alone.
+        cdef uint64_t scans_for_memory = memory * scans_max // self.accounts.budget.parallel_deletes
         waiting.scans = min(waiting.scans + scans_for_memory, scans_max)
         waiting.needs_estimate = False
         return CODE_OK
@@ -717,7 +716,7 @@ cdef class Proposer:
     @property
     def overloaded(self) -> bool:
         """Whether so many requests are being executed that no client may be read."""
-        return self.held_bytes() > <uint64_t> self.accounts.limits.executing
+        return self.accounts.for_execution(self.held_bytes()) != GO
 
     @property
     def own_open_count(self) -> int:

@@ -171,10 +171,10 @@ cdef class PythonMethod(MethodHandler):
         cdef Stream *stream = self.streams.find(call)
         if python_call is None or stream == NULL:
             return 0
+        if self.streams.accounts.for_request(stream.account) == REFUSE:
+            return self.streams.refuse_for_memory(stream)
         if not stream.route.client_streams:
             self.streams.charge(call, 2 * n)  # the handler keeps the decoded request
-        if self.streams.accounts.exhausted:
-            return self.streams.refuse_for_memory(stream)
         return python_call.run(python_call.on_message, (p[:n],))
 
     cdef int on_half_close(self, CallHandle call, int method) except -1:

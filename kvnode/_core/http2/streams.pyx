@@ -509,7 +509,7 @@ cdef class Streams(CallTransport):
         cdef bytes message
         # One read can hold hundreds of messages that each grow a thousandfold.
         self.accounts.maybe_measure()
-        if self.accounts.exhausted or self.accounts.for_request(stream.account) == REFUSE:
+        if self.accounts.for_request(stream.account) == REFUSE:
             return self.refuse_for_memory(stream)
         inflate = zlib.decompressobj(wbits=GZIP_WBITS)
         try:
@@ -620,7 +620,7 @@ cdef class Streams(CallTransport):
     cdef int park(self, Stream *stream, bytes message) except -1:
         """Holds back a message. `on_parked` requests a read index and then calls `unpark`."""
         key = (stream.call.number, stream.call.generation)
-        if self.accounts.exhausted:
+        if self.accounts.for_request(stream.account) == REFUSE:
             return self.refuse_for_memory(stream)
         count_work(WORK_PYTHON)
         self.charge(stream.call, PARKED_BYTES + len(message or b""))
