@@ -220,7 +220,7 @@ cdef class MemoryAccounts:
         if account.number == NODE_ACCOUNT:
             return GO
         if output <= STREAM and account.out_bytes > self.limits.unread_real:
-            return WAIT
+            return WAIT  # test_huge_revisions_of_many_streams_wait needs this
         return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
 
     cdef Verdict for_read(self, const Account *account) noexcept nogil:

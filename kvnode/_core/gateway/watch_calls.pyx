@@ -7,8 +7,7 @@ starts after that write, whichever gateway acknowledged it.
 
 Invariants:
 1. A stream's requests are answered in order, and a watch's `created` precedes its events.
-2. The requests of a full stream wait until it has space. The stream is ended if they exceed
-   `inbox_max` bytes, so a client that never reads costs bounded memory.
+2. The requests of a full stream wait until it has space. They are charged to its client.
 3. The deterministic behaviour of etcd 3.7.1 (v3rpc/watch.go) is matched: watch ids, error texts,
    the response to a refused creation, and events continuing on a half-closed stream.
 4. A watch ends before it would get events from a snapshot in which its user may not read its keys.
@@ -38,7 +37,6 @@ from kvnode._core.shared.codes cimport (
     CODE_INVALID_AUTH_TOKEN,
     CODE_MALFORMED,
     CODE_OK,
-    CODE_TOO_MANY_REQUESTS,
     USER_UNRESOLVED,
 )
 from kvnode._core.watch.watch_structs cimport DEAD, PARKED, WatchStream, Watcher
@@ -73,19 +71,15 @@ cdef class WatchCalls(MethodHandler):
     cdef uint64_t epoch  # the auth epoch in which permissions were last checked
     cdef linked_list[WatchStream *] ready  # streams that need the next turn
     cdef set progress_requests  # the call numbers of streams with an unanswered one
-    cdef size_t inbox_max
     cdef uint64_t now_us
     cdef uint64_t resuming_until_us
     cdef uint64_t full_turn_due_us
 
-    def __cinit__(
-        self, WatchHub hub not None, Admission admission=None, *, size_t inbox_max=1 << 22
-    ):
+    def __cinit__(self, WatchHub hub not None, Admission admission=None):
         self.hub = hub
         self.admission = Admission() if admission is None else admission
         self.calls = hub.calls
         self.progress_requests = set()
-        self.inbox_max = inbox_max
 
     @property
     def wants_turn(self):
@@ -149,7 +143,7 @@ cdef class WatchCalls(MethodHandler):
             stream = entry.second
             numbers.add(entry.first)
             assert stream.ready == (entry.first in ready)
-            assert stream.inbox_at <= stream.inbox.n <= stream.inbox_at + self.inbox_max
+            assert stream.inbox_at <= stream.inbox.n
         assert <size_t> len(ready) == self.ready.size()
         assert numbers >= ready | self.progress_requests, "a closed stream is queued"
         self.hub.check()
@@ -222,9 +216,6 @@ cdef class WatchCalls(MethodHandler):
             # One response answers all of them, so they don't pile up in a full stream's inbox.
             self.progress_requests.add(call.number)
             return self.mark_ready(stream)
-        if stream.inbox.n - stream.inbox_at + n + LENGTH_BYTES > self.inbox_max:
-            self.close(stream)
-            return self.calls.finish_code(call, CODE_TOO_MANY_REQUESTS)
         if stream.inbox_at > stream.inbox.n // 2:
             stream.inbox.n -= stream.inbox_at
             memmove(stream.inbox.p, stream.inbox.p + stream.inbox_at, stream.inbox.n)

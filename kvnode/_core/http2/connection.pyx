@@ -93,10 +93,9 @@ cdef extern from *:
 cdef enum:
     READ_BYTES = 262144
     SHORT_READ_BYTES = 16384  # for a connection that may have to pause
-    LARGE_HEADERS_BYTES = 4096  # HPACK fits thousands of these into one read
     PING_BYTES = 30  # grpc-go sends a WINDOW_UPDATE and a PING after each response
     WRITE_BYTES = 262144
-    SHORT_WRITE_BYTES = 16384  # while the gateway's memory is used up
+    SHORT_WRITE_BYTES = 16384  # while memory is full: test_watchers_that_do_not_read_only_wait
     UNSENT_FRAME_BYTES = 256  # the cost of a frame in nghttp2's queue
     SETTING_BYTES = 6
     WORK_HEADER = 2  # besides its bytes
@@ -732,8 +731,6 @@ cdef class Connection:
             stream.reset = True  # the rest of the request must be ignored too
             return 0
         http2.charge(stream.call, headers.size)
-        if headers.size > LARGE_HEADERS_BYTES:
-            http2.accounts.maybe_measure()
         if self.refuse_if_over_limit(stream):
             return 0
         if stream.route != NULL and stream.route.ends_soon:
@@ -741,7 +738,8 @@ cdef class Connection:
         elif self.must_slow_down():
             self.queue.move(stream, LASTING)  # it may be short: bench/crowd's keep_alive_once
         if stream.route != NULL and waits_for_another_call(stream.route):
-            self.queue.on_behind()  # a turn starts 16 Locks, so a burst would hold up keep-alives
+            # A turn starts 16 Locks: test_open_calls_overtake_calls_that_are_slow_to_start.
+            self.queue.on_behind()
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route
             return http2.open_call(stream)

@@ -171,8 +171,6 @@ cdef class PythonMethod(MethodHandler):
         cdef Stream *stream = self.streams.find(call)
         if python_call is None or stream == NULL:
             return 0
-        if self.streams.accounts.for_request(stream.account) == REFUSE:
-            return self.streams.refuse_for_memory(stream)
         if not stream.route.client_streams:
             self.streams.charge(call, 2 * n)  # the handler keeps the decoded request
         return python_call.run(python_call.on_message, (p[:n],))
@@ -210,13 +208,16 @@ cdef class LocalClient:
         return stream
 
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
-        """Sends one request message."""
+        """Sends one request message. A later one that takes no memory is never refused."""
         cdef uint8_t prefix[PREFIX_BYTES]
-        if self.streams.accounts.for_request(stream.account) == REFUSE:
-            return self.streams.refuse_for_memory(stream)
+        cdef Account *account = stream.account
+        cdef Py_ssize_t held = account.in_bytes if stream.has_started else 0
         write_prefix(prefix, n)
         self.streams.feed(stream, prefix, PREFIX_BYTES)
-        return self.streams.feed(stream, p, n)
+        self.streams.feed(stream, p, n)
+        if account.in_bytes > held and self.streams.accounts.for_request(account) == REFUSE:
+            self.streams.refuse_for_memory(stream)
+        return 0
 
     cdef int drain(self, Stream *stream) except -1:
         """Is called by a flush when the stream has new output or has finished."""

@@ -620,8 +620,6 @@ cdef class Streams(CallTransport):
     cdef int park(self, Stream *stream, bytes message) except -1:
         """Holds back a message. `on_parked` requests a read index and then calls `unpark`."""
         key = (stream.call.number, stream.call.generation)
-        if self.accounts.for_request(stream.account) == REFUSE:
-            return self.refuse_for_memory(stream)
         count_work(WORK_PYTHON)
         self.charge(stream.call, PARKED_BYTES + len(message or b""))
         self.parked.setdefault(key, []).append(message)

@@ -68,6 +68,7 @@ cdef class TlsTransport:
 
     def get_buffer(self, sizehint):
         if self.accounts is not None and self.accounts.exhausted:
+            # test_an_attack_over_tls_stays_within_a_small_limit needs this.
             return self.buffer[:EXHAUSTED_READ_BYTES]
         return self.buffer
 

@@ -139,7 +139,7 @@ class MemoryGuard:
         if self.used > self.used_at_recount + GROWTH_BYTES:
             self.used_at_recount = self.used
             self.sockets.recount()
-            if self.used > self.budget.total:
+            if self.used > self.budget.total:  # test_libzmq_is_stopped_above_the_limit needs this
                 self.sockets.end_above(SMALL_BYTES)
 
     def tick(self) -> None:

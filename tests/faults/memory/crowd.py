@@ -6,6 +6,7 @@ import gzip
 import itertools
 import selectors
 import socket
+import ssl
 import struct
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -26,6 +27,13 @@ LOGIN = "/etcdserverpb.Auth/Authenticate"
 
 def plain(node: Node) -> socket.socket:
     return socket.create_connection(("127.0.0.1", node.port), timeout=30)
+
+
+def tls(node: Node) -> socket.socket:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context.wrap_socket(plain(node))
 
 
 def websocket(node: Node, path: str = "/v3/watch") -> socket.socket:
@@ -107,7 +115,7 @@ class Crowd(NamedTuple):
             for key, _ in selector.select(0.1):
                 try:
                     sent[key.data] += key.data.send(data[sent[key.data] :])
-                except BlockingIOError:
+                except (BlockingIOError, ssl.SSLWantWriteError):
                     continue
                 except OSError:
                     sent[key.data] = len(data)

@@ -19,16 +19,19 @@ import pytest
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
+from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
-from tests.faults.memory import crowd
+from tests.faults.memory import crowd, hoarder
 from tests.faults.memory.crowd import ETCD_PORT, NATIVE_PORT
+from tests.faults.memory.test_many_connections import metric
 from tests.oracle.requests import Put, PutBatch, Range, Txn
 from tests.support.clients import users
 from tests.support.clients.binding import Binding
 from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import find, why_missing
 from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
 
 ATTACKS = ETCD_PORT | NATIVE_PORT
 
@@ -85,6 +88,35 @@ def test_an_attack_stays_within_a_small_limit(tmp_path: Path, name: str) -> None
 def test_an_attack_stays_within_the_default_limit(tmp_path: Path, name: str) -> None:
     with bounded(tmp_path) as node:
         attack(node, name, 6)
+
+
+@pytest.mark.slow(seconds=15)
+@pytest.mark.parametrize("name", ["unfinished bodies", "unfinished puts", "indexed headers"])
+def test_an_attack_over_tls_stays_within_a_small_limit(tmp_path: Path, name: str) -> None:
+    with bounded(tmp_path, 64 * MIB, tls=True) as node, ExitStack() as stack:
+        ETCD_PORT[name]._replace(connect=crowd.tls).attack(node, stack, 6)
+
+
+@pytest.mark.slow(seconds=10)
+def test_watchers_that_do_not_read_only_wait(tmp_path: Path) -> None:
+    """An event exists once, but each transport keeps a copy of its last write."""
+    window = (256 * MIB).to_bytes(4)
+    request = (
+        hoarder.PREFACE
+        + hoarder.h2_frame(4, 0, 0, b"\0\4" + window)  # SETTINGS, with the streams' window
+        + hoarder.h2_frame(8, 0, 0, window)  # WINDOW_UPDATE
+        + hoarder.head(1, "/etcdserverpb.Watch/Watch")
+        + hoarder.data(1, hoarder.watch_create(b"k"), end=False)
+    )
+    with bounded(tmp_path, 64 * MIB) as node, ExitStack() as stack:
+        client = stack.enter_context(Client(node.endpoint, timeout=60))
+        crowd.Crowd(800, crowd.plain, lambda: request).attack(node, stack, 60)
+        wait_until(lambda: metric(node.port, "etcd_debugging_mvcc_watcher_total") == 800)
+        client.put("k", bytes(1_000_000))
+        wait_until(lambda: metric(node.port, "etcd_debugging_mvcc_events_total") == 800)
+        for _ in range(50):  # each takes a turn, in which the connections are written
+            client.get("other")
+        assert metric(node.port, "kvnode_clients_ended_total") == 0
 
 
 @pytest.mark.slow(seconds=20)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -99,6 +100,16 @@ def test_a_native_hoarder_is_ended_in_the_middle_of_a_turn() -> None:
         process.accounts.maybe_measure()
         with pytest.raises(ConnectionResetError):
             client.recv(1)
+
+
+@pytest.mark.parametrize("cost", [LIMIT, LIMIT + 1])
+def test_libzmq_is_stopped_above_the_limit(cost: int) -> None:
+    """Its thread goes on reading during a long turn, in which no tick can evict anybody."""
+    process = Process()
+    process.guard.sockets = sockets = Mock()
+    process.costs["frames"] = cost
+    process.guard.measure()
+    assert sockets.end_above.called == (cost > LIMIT)
 
 
 def test_idle_connections_make_nobody_wait() -> None:

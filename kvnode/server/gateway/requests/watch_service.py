@@ -61,7 +61,7 @@ class WatchService:
             progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
         )
         self.hub.identify(cluster.id, cluster.member)
-        self.calls = WatchCalls(self.hub, admission, inbox_max=budget.client_busy)
+        self.calls = WatchCalls(self.hub, admission)
         self.hub_has_work = False
         self.timer_due_us: int | None = None
         http2.route(WATCH, self.calls, number=0, client_streams=True, server_streams=True)

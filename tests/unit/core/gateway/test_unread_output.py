@@ -6,7 +6,7 @@ import pytest
 from google.protobuf.message import Message
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode.base.limits import MIB
+from kvnode.base.limits import GIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.clients.h2_client import Answer, Pair, message
@@ -37,8 +37,8 @@ SMALL = [
 class Reader:
     """A connection that reads only the calls that it is told to. The store has 5 MB."""
 
-    def __init__(self) -> None:
-        self.accounts = MemoryAccounts(GatewayBudget(client=CLIENT_BYTES))
+    def __init__(self, total: int = GIB) -> None:
+        self.accounts = MemoryAccounts(GatewayBudget(total, CLIENT_BYTES))
         self.member = MeteredMember(accounts=self.accounts)
         for number in range(50):
             put = pb.PutRequest(key=b"k%d" % number, value=bytes(VALUE_BYTES))
@@ -73,6 +73,31 @@ def test_unread_output_blocks_no_later_kind(kinds: int) -> None:
         assert len(reader.read(*reader.start(method, request)).data) > VALUE_BYTES, method
     for method, request in SMALL:
         assert reader.read(*reader.start(method, request)).status == 0, method
+
+
+def test_huge_revisions_of_many_streams_wait() -> None:
+    reader = Reader(total=16 * MIB)
+    reader.start("Watch/Watch", pb.WatchRequest(create_request={**ALL, "prev_kv": True}), 3)
+    reader.member.run()
+    reader.member.call("KV/DeleteRange", pb.DeleteRangeRequest(**ALL).SerializeToString())
+    reader.member.run()
+    assert (reader.accounts.out_bytes + reader.accounts.shared_bytes) // (50 * VALUE_BYTES) == 1
+
+
+def test_a_full_watch_keeps_any_requests_for_progress_but_limits_others() -> None:
+    reader = Reader()
+    (stream,) = reader.start(*UNREAD[1][:2])
+    reader.member.run()
+    before = reader.accounts.in_bytes
+    reader.pair.send(stream, message(pb.WatchRequest(progress_request={}).SerializeToString()) * 99)
+    reader.pair.run()
+    assert reader.accounts.in_bytes == before
+    create = pb.WatchRequest(create_request={"key": bytes(10_000)}).SerializeToString()
+    for _ in range(CLIENT_BYTES // 10_000 + 2):
+        reader.pair.send(stream, message(create))
+        reader.pair.run()
+    assert reader.accounts.in_bytes <= CLIENT_BYTES
+    assert reader.read(stream).status == 8  # RESOURCE_EXHAUSTED
 
 
 @pytest.mark.parametrize("step", [1, -1])
