@@ -5,7 +5,6 @@ cimport cython
 from kvnode.raft.node cimport RaftNode
 from kvnode.raft.ready cimport Ready
 from kvnode.raft.types cimport Message
-from kvnode.server.consensus.condition_timer cimport ConditionTimer
 from kvnode.server.consensus.entry_path cimport EntryPath
 from kvnode.server.consensus.member_links cimport MemberLinks
 from kvnode.server.consensus.proposals cimport Proposals
@@ -19,7 +18,7 @@ cdef class Consensus:
     cdef public list arrived
     cdef public EntryPath entries
     cdef public MemberLinks members
-    cdef public ConditionTimer round_timer
+    cdef public double widen_at
     cdef public object member, loop, server, wal, counters, gateways, leader, quota
     cdef public object applier, handover, disk, stall_monitor, retention, leases, old_copy_guard
     cdef public object incoming_snapshots, outgoing_snapshots

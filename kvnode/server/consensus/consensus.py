@@ -53,7 +53,6 @@ from kvnode.server.consensus.applier_link import ApplierLink
 from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.log_retention import LogRetention
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
-from kvnode.server.consensus.condition_timer import ConditionTimer
 from kvnode.server.consensus.entry_path import EntryPath
 from kvnode.server.consensus.leases.expiry import LEASE_FRAMES, LeaseKeeper
 from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks
@@ -159,7 +158,7 @@ class Consensus:
             counters,
         )
         self.surveys = SurveyRouter(context.member, server, self.send_to_gateways, members)
-        self.round_timer = ConditionTimer(loop, NARROW_ROUND_SECONDS)
+        self.widen_at = 0.0  # when a narrow round of reads asks all members; 0 if there is none
         self.ticks = 0
         self.ticks_per_heartbeat = ceil(config.heartbeat_interval / TICK_MS_MAX)
         self.register_callbacks(config.heartbeat_interval / self.ticks_per_heartbeat / 1000)
@@ -364,9 +363,16 @@ class Consensus:
             elif not self.entries.in_flight or self.proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
         self.take_readies()
-        if self.round_timer.poll(node.reads.narrow):
+        if not node.reads.narrow:
+            self.widen_at = 0.0
+        elif self.widen_at and self.loop.now >= self.widen_at:
+            self.widen_at = 0.0
             node.send_heartbeats()
             self.take_readies()
+        else:
+            # Nearly every round ends in time. A timer would still wake the loop afterwards.
+            self.widen_at = self.widen_at or self.loop.now + NARROW_ROUND_SECONDS
+            self.loop.turn_within(self.widen_at - self.loop.now)
         if self.incoming_snapshots.wants_turn:
             self.incoming_snapshots.end_turn(self.entries.durable_number)
         self.entries.feed_applier()
