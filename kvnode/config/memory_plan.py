@@ -102,7 +102,9 @@ class GatewayBudget:
         self.parallel_sorts = self.sorts // 8
         # The events of one revision, which can't be split. The guard evicts nobody for this much.
         self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
-        # The deletes that run at once, under a memory limit. Other gateways add to the same entry.
+        # One delete; 0 for no limit. It may take all the memory that the buffers would.
+        self.deletes = deletes
+        # The deletes that run at once. Other gateways add to the same entry.
         self.parallel_deletes = deletes // 4
         # The applier's responses to one batch of writes; 0 for no limit. Each process copies them.
         self.results = deletes * 2 // 5

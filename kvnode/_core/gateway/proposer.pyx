@@ -217,9 +217,8 @@ cdef class Proposer:
         max_batch_bytes,
         max_txn_ops,
         SharedCounters counters=None,
-        delete_bytes_max=0,
     ):
-        self.delete_bytes_max = delete_bytes_max
+        self.delete_bytes_max = writers.accounts.budget.deletes
         self.watched = InterestIndex(seed=0)  # empty until `attach_watches`
         self.counters = counters
         self.scans_max = OPEN_SCANS_MAX

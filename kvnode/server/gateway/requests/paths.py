@@ -129,7 +129,6 @@ def create_paths(
         max_batch_bytes=batch_bytes_max(config),
         max_txn_ops=config.max_txn_ops,
         counters=counters,
-        delete_bytes_max=config.delete_bytes_max,
     )
     return RequestPaths(
         admission=admission,
