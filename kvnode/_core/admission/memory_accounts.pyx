@@ -482,18 +482,15 @@ cdef class AccountHolder:
             return ""
         return self.account.address.data()[: self.account.address.size()].decode()
 
-    def set_author(self, bytes author not None) -> None:
-        cdef const uint8_t *p = author
-        if self.account != NULL:
-            self.account.author.assign(p, p + len(author))
-
-    def set_peer(self, peer) -> None:
-        """Records the client's address, for the log and its leases. Set the author first."""
-        cdef bytes grantor = grantor_of(self.author, peer)
+    def set_peer(self, peer, bytes author not None=b"") -> None:
+        """Records the client's address, for the log and its leases, and its writes' author."""
+        cdef bytes grantor = grantor_of(author, peer)
         cdef bytes address = address_of(peer).encode()
         cdef const uint8_t *p = address
         if self.account != NULL:
             self.account.address.assign(p, p + len(address))
+            p = author
+            self.account.author.assign(p, p + len(author))
             p = grantor
             self.account.grantor.assign(p, p + len(grantor))
             self.accounts.count_connection(self, -1)

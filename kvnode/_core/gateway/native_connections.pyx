@@ -448,8 +448,7 @@ cdef class NativeConnections(ResponseWriter):
         """Records the address and the name of a client, even if its HELLO will be rejected."""
         if self.is_open(number, generation):
             holder = self.holder_of[number]
-            holder.set_author(author_of(peer))
-            holder.set_peer(peer)
+            holder.set_peer(peer, author_of(peer))
             (<AcceptedSocket> self.socket_of[number]).holder.set_peer(peer)
             holder.set_name(name)
             holder.count_as_client(peer, is_connection=True)

@@ -524,8 +524,7 @@ cdef class Connection:
             raise MemoryError
         cost = TLS_CONNECTION_BYTES if web else CONNECTION_BYTES
         self.holder = AccountHolder(http2.accounts, transport.abort, cost, self.end_if_idle)
-        self.holder.set_author(author)
-        self.holder.set_peer(peer)
+        self.holder.set_peer(peer, author)
         self.holder.count_as_client(peer, is_connection=True)
         self.account = self.holder.account
         self.windows = RequestWindows(self.holder)

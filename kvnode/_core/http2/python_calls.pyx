@@ -266,8 +266,7 @@ cdef class LocalCall(LocalClient):
         self.chunks = []
         self.peer = peer
         self.holder = AccountHolder(accounts, self.evict)
-        self.holder.set_author(author)
-        self.holder.set_peer(peer)
+        self.holder.set_peer(peer, author)
 
     def send(self, bytes message not None) -> None:
         """Sends one request message."""

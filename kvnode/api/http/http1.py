@@ -82,8 +82,7 @@ class Http1Connection(asyncio.Protocol):
         self.peer = transport.get_extra_info("peername")
         cost = limits.CONNECTION_BYTES if self.scheme == "http" else limits.TLS_CONNECTION_BYTES
         self.holder = AccountHolder(site.accounts, transport.abort, cost, self._end_if_idle)
-        self.holder.set_author(author_of(self.peer, common_name(certificate)))
-        self.holder.set_peer(self.peer)
+        self.holder.set_peer(self.peer, author_of(self.peer, common_name(certificate)))
         self.holder.count_as_client(self.peer, is_connection=True)
         self.buffered_bytes = 0
         """The bytes that have arrived since the application last took any."""

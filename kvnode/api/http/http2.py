@@ -95,8 +95,7 @@ async def serve(call: WebCall, app: App, accounts: MemoryAccounts) -> None:
     scope["client"] = call.peer
     holder = exchange.holder
     scope["holder"] = holder
-    holder.set_author(call.author)
-    holder.set_peer(call.peer)
+    holder.set_peer(call.peer, call.author)
     holder.count_as_client(call.peer, is_connection=False)
     holder.add(request_cost(call.target, call.headers))
     try:
