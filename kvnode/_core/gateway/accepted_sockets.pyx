@@ -157,8 +157,7 @@ cdef class AcceptedSockets:
                 sock.on_closed()
                 self.silent.discard(sock)
         for sock in surplus:
-            if sock.fd >= 0:
-                sock.reset()
+            sock.reset()
         return 0
 
     def recount(self) -> None:

@@ -164,7 +164,9 @@ class Relay:
                     self.on_verified(handshake.path)
                     await self._check_client(handshake, host)
                 except TlsError as error:
-                    self._log_refusal(host, str(error))
+                    if self.refusals.should_log(host, str(error)):
+                        extra = {"fields": {"remote-addr": host}}
+                        connection_errors.log.warning("a peer was refused: %s", error, extra=extra)
                     await linger(sock)
                     return
             with socket.socket(socket.AF_UNIX) as local:
@@ -186,12 +188,6 @@ class Relay:
             yield
         finally:
             self.handshakes.pop(task, None)
-
-    def _log_refusal(self, host: str, why: str) -> None:
-        if self.refusals.should_log(host, why):
-            connection_errors.log.warning(
-                "a peer was refused: %s", why, extra={"fields": {"remote-addr": host}}
-            )
 
     async def _check_client(self, handshake: TlsHandshake, host: str) -> None:
         """Raises CertificateError if a member must not connect from the address `host`."""
