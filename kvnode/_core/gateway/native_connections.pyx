@@ -19,6 +19,7 @@ Invariants:
 docs/reference/protocol.md specifies the messages.
 """
 
+import asyncio
 from functools import partial
 
 from libc.errno cimport EAGAIN, EINTR
@@ -449,10 +450,19 @@ cdef class NativeConnections(ResponseWriter):
         if self.is_open(number, generation):
             holder = self.holder_of[number]
             holder.set_peer(peer, author_of(peer))
-            (<AcceptedSocket> self.socket_of[number]).holder.set_peer(peer)
             holder.set_name(name)
             holder.count_as_client(peer, is_connection=True)
             holder.count_read()
+            socket = <AcceptedSocket> self.socket_of[number]
+            socket.holder.set_peer(peer)
+            socket.holder.end_if_idle = partial(self._end_if_idle, number, generation, socket)
+
+    def _end_if_idle(self, uint32_t number, uint32_t generation, socket) -> bool:
+        cdef ClientConnection *conn = self.find(number, generation)
+        if conn != NULL and (conn.inflight or conn.streams or conn.active or conn.long_in.n):
+            return False
+        asyncio.get_running_loop().call_soon(socket.end)  # it polls, and the caller may be `poll`
+        return True
 
     def accept_hello(
         self,

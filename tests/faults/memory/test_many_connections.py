@@ -7,15 +7,18 @@ import resource
 import select
 import socket
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
 
+from kvnode.base.codes import Kind
 from kvnode.base.limits import GIB, MIB, RESERVED_CONNECTIONS
 from kvnode.client.client import Client
+from tests.faults.attacks.zmtp import Raw
 from tests.faults.memory.crowd import plain
 from tests.faults.memory.hoarder import PREFACE, head
+from tests.support.clients.binding import Binding, watch
 from tests.support.clients.http_requests import ask
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.metrics import values
@@ -96,9 +99,31 @@ def test_idle_connections_of_one_address_lock_nobody_out(
         assert ask(port, "GET", "/livez")[0] == 200
         for endpoint in (f"http://{node.address}", node.endpoint):
             stack.enter_context(Client(endpoint, timeout=30)).put("key", "value")
-        node.wait_line("most connections")
+        node.wait_line("it was idle")
         assert all("127.0.0.2" in line for line in list(node.tail) if "most connections" in line)
         assert not spared.poll(0)
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.usefixtures("many_files")
+@pytest.mark.parametrize("limit", ["memory", "descriptors"])
+def test_idle_native_connections_lock_nobody_out(tmp_path: Path, limit: str) -> None:
+    (port,) = free_ports(1)
+    with small_node(tmp_path, port, limit) as node, ExitStack() as stack:
+        watcher = stack.enter_context(closing(Binding(node.endpoint)))
+        watcher.hello()
+        watcher.stream(1, Kind.WATCH, watch(b"key"))
+        watcher.message(1)
+        oldest = stack.enter_context(Client(node.endpoint, timeout=20))
+        oldest.put("other", "value")
+        for _ in range(600):
+            with suppress(OSError):  # none may be old enough to give way
+                stack.enter_context(Raw(node.zmq_port)).hello()
+        for endpoint in (node.endpoint, f"http://{node.address}"):
+            stack.enter_context(Client(endpoint, timeout=20)).put("other", "value")
+        node.wait_line("it was idle")
+        oldest.put("key", "value")
+        assert b"value" in watcher.message(1).body
 
 
 @pytest.mark.slow(seconds=150)
