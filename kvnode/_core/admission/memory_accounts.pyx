@@ -329,6 +329,8 @@ cdef class MemoryAccounts:
             if (<AccountHolder> holder).give_way():
                 return True
             holders.move_to_end(holder)  # the next search does not begin with the busy ones
+        if holders and (source := (<AccountHolder> holder).source):
+            log.warning("the node is full; %s has the most connections, and none is idle", source)
         return False
 
     cdef int pause(self, AccountHolder holder, resume) except -1:

@@ -11,6 +11,7 @@ import pytest
 
 from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
 from kvnode._core.gateway.accepted_sockets import AcceptedSockets
+from kvnode._core.shared.connection_errors import rate_limit
 from kvnode.base.limits import KIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.server.gateway.memory_guard import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
@@ -118,6 +119,18 @@ def test_idle_connections_make_nobody_wait() -> None:
         last = AccountHolder(accounts, lambda: None, 64 * KIB)
     last.add(MIB)
     assert not last.wait_if_congested(lambda: None)
+
+
+def test_a_full_gateway_names_the_address_with_the_most_connections(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Leaked watches are not idle, so `kvnode top` can't connect to find them."""
+    rate_limit.counts.clear()
+    accounts = MemoryAccounts(GatewayBudget(LIMIT))
+    for host in ("10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.3"):
+        AccountHolder(accounts, lambda: None, LIMIT // 4).set_peer((host, 1))
+    assert not accounts.make_room() and not accounts.can_connect()
+    assert "10.0.0.2" in caplog.text
 
 
 def test_memory_that_clients_have_left_is_returned() -> None:
