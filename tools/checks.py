@@ -51,6 +51,7 @@ OUTSIDE_ALLOWED: dict[str, set[str]] = {
     "base/system/clock.py": {"time"},
     "base/connections/ports.py": {"socket"},
     "base/system/process_usage.py": {"time"},
+    "_core/gateway/native_connections.pyx": {"asyncio"},
     "_core/net/event_loop.pyx": {"select"},
     "_core/net/tls_transport.pyx": {"asyncio", "time"},
     "_core/shared/stack_dumps.pyx": {"threading"},
