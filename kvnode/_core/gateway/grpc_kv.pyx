@@ -11,7 +11,7 @@ Invariants:
   2. Calls are refused, not queued, while unanswered requests exceed `executing_max`.
 """
 
-from libc.stdint cimport uint8_t, uint64_t
+from libc.stdint cimport uint8_t
 
 from kvnode._core.admission.memory_accounts cimport GO, REFUSE
 from kvnode._core.bytes.buf cimport (

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from time import monotonic
+from kvnode.base.system.clock import monotonic_us
 
-REPEAT_SECONDS = 60.0
+REPEAT_US = 60_000_000
 WARNINGS_MAX = 100  # different ones in that time, because a stranger may choose their text
 
 
@@ -13,12 +13,12 @@ class Repeats:
 
     def __init__(self) -> None:
         self._logged: set[object] = set()
-        self._forget_at = 0.0
+        self._forget_at = 0
 
     def should_log(self, *warning: object) -> bool:
         """Returns whether the warning that these values identify is due, and notes it as logged."""
-        if monotonic() >= self._forget_at:
-            self._forget_at = monotonic() + REPEAT_SECONDS
+        if monotonic_us() >= self._forget_at:
+            self._forget_at = monotonic_us() + REPEAT_US
             self._logged.clear()
         if warning in self._logged or len(self._logged) >= WARNINGS_MAX:
             return False

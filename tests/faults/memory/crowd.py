@@ -19,10 +19,16 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.faults.memory import hoarder
 from tests.faults.memory.hoarder import MIB, PREFACE, h2_frame, head, literal
+from tests.support.clients.http_requests import ask
 from tests.support.clients.websocket import upgrade
+from tests.support.metrics import values
 from tests.support.servers.node import Node
 
 LOGIN = "/etcdserverpb.Auth/Authenticate"
+
+
+def metric(port: int, name: str) -> float:
+    return values(ask(port, "GET", "/metrics")[1].decode())[name, ""]
 
 
 def plain(node: Node) -> socket.socket:

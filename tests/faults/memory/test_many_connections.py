@@ -16,12 +16,11 @@ from kvnode.base.codes import Kind
 from kvnode.base.limits import GIB, MIB, RESERVED_CONNECTIONS
 from kvnode.client.client import Client
 from tests.faults.attacks.zmtp import Raw
-from tests.faults.memory.crowd import plain
+from tests.faults.memory.crowd import metric, plain
 from tests.faults.memory.hoarder import PREFACE, head
 from tests.support.clients.binding import Binding, watch
 from tests.support.clients.http_requests import ask
 from tests.support.faults.cgroups import memory_cgroup
-from tests.support.metrics import values
 from tests.support.servers import etcd
 from tests.support.servers.authority import Authority
 from tests.support.servers.node import Node
@@ -45,10 +44,6 @@ def small_node(folder: Path, metrics_port: int, limit: str) -> Node:
         "--max-all-clients-bytes=24MiB",
         prefix=("prlimit", "--nofile=500") if limit == "descriptors" else (),
     )
-
-
-def metric(port: int, name: str) -> float:
-    return values(ask(port, "GET", "/metrics")[1].decode())[name, ""]
 
 
 @pytest.mark.slow(seconds=10)

@@ -23,8 +23,7 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.faults.memory import crowd, hoarder
-from tests.faults.memory.crowd import ETCD_PORT, NATIVE_PORT
-from tests.faults.memory.test_many_connections import metric
+from tests.faults.memory.crowd import ETCD_PORT, NATIVE_PORT, metric
 from tests.oracle.requests import Put, PutBatch, Range, Txn
 from tests.support.clients import users
 from tests.support.clients.binding import Binding
