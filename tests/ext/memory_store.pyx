@@ -23,6 +23,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.stdio cimport FILE, fputs, stderr
 from libc.stdlib cimport abort as die, calloc, free, malloc
 from libc.string cimport memcpy, memset
+from posix.unistd cimport usleep
 
 from kvnode._core.bytes.buf cimport kv_slice, kv_slice_cmp
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
@@ -60,6 +61,8 @@ ctypedef struct mem_env:
     bint writing
     size_t readers
     uint64_t cursor_steps
+    uint64_t faults
+    unsigned int fault_us
     const char *error
 
 ctypedef struct mem_txn:
@@ -362,7 +365,14 @@ cdef void mem_end_read(void *txn) noexcept nogil:
 
 # ---- single operations -------------------------------------------------------------------------
 
+cdef void wait_for_page(mem_env *env) noexcept nogil:
+    if env.fault_us:
+        env.faults += 1
+        usleep(env.fault_us)
+
+
 cdef int mem_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil:
+    wait_for_page((<mem_txn *>txn).env)
     cdef item *it = find((<mem_txn *>txn).roots[tree], key)
     count_work(WORK_LOOKUP + (it.vlen // BYTES_PER_WORK if it != NULL else 0))
     if it == NULL:
@@ -484,6 +494,7 @@ cdef int mem_cursor_next(void *cur, kv_slice *k, kv_slice *v) noexcept nogil:
     if c.at == NULL:
         return ST_NOTFOUND
     c.txn.env.cursor_steps += 1
+    wait_for_page(c.txn.env)
     count_work(WORK_STEP)
     return settle(c, bound(c.txn.roots[c.tree], key_of(c.at), True, False), k, v)
 
@@ -528,6 +539,15 @@ cdef class MemStore(Store):
     def cursor_steps(self):
         """How often any cursor has moved to its next key."""
         return (<mem_env *>self.ops.env).cursor_steps
+
+    def slow_down(self, unsigned int fault_us):
+        """Makes each lookup and each step of a cursor sleep, as if its page were on a disk."""
+        (<mem_env *>self.ops.env).fault_us = fault_us
+
+    @property
+    def faults(self):
+        """How often it has slept."""
+        return (<mem_env *>self.ops.env).faults
 
     def begin_write(self):
         """Returns a WriteTxn. Fails if another one is active."""

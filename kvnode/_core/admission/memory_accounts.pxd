@@ -185,12 +185,15 @@ cdef class MemoryAccounts:
         account.turn_bytes += n
         count_work(n // BYTES_PER_WORK)
     # Adds to the client's work in this turn. In the next turn, clients that had to wait go first.
-    cdef inline int charge_work(self, const RequestHandle *ref, uint64_t work) except -1:
+    # Its share of the turn goes by the work clock's `elapsed`, and its load by the counted `work`.
+    cdef inline int charge_work(
+        self, const RequestHandle *ref, uint64_t work, uint64_t elapsed
+    ) except -1:
         cdef Account *account = self.of(ref)
         if account.served_turn != self.turn:
             account.served_turn = self.turn
             account.work = 0
-        account.work += work
+        account.work += elapsed
         return self.load.add_work(&account.client, ref.user, work)
     cdef inline void count_shared(self, Account *account, int64_t n) noexcept nogil:
         account.out_bytes += n

@@ -20,7 +20,7 @@ Invariants:
 import logging
 
 from cython.operator cimport dereference
-from libc.stdint cimport UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memset
 from libcpp.map cimport map as ordered_map
@@ -73,7 +73,7 @@ from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
 from kvnode._core.mvcc.meta_values cimport read_numbers
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.work cimport work_done
+from kvnode._core.shared.work cimport work_clock_after, work_clock_reached, work_done
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER
 from kvnode._core.codec.messages import decode_fields
@@ -308,7 +308,7 @@ def permits(list permissions, bytes key, bytes end, bint write):
 cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
     cdef LeaseCheck *check = <LeaseCheck *>context
     check.code = check_keys(check.rights, key, NO_END, check.write)
-    if check.code == CODE_OK and work_done() >= check.until:
+    if check.code == CODE_OK and work_clock_reached(check.until):
         check.code = GRANTS_UNDECIDED
     return check.code == CODE_OK
 
@@ -330,7 +330,7 @@ cdef int check_lease(PermissionCheck *check, int64_t lease, bint write) noexcept
     if visit_lease_keys(check.ops, check.txn, lease, &at, permits_attached, &lease_check) != REC_OK:
         return CODE_CORRUPT
     check.undecided = lease_check.code == GRANTS_UNDECIDED
-    if work_done() - before >= KNOWN_WORK_MIN:
+    if check.undecided or work_done() - before >= KNOWN_WORK_MIN:
         if check.undecided:
             at.sub += 1  # the check paused at a key that is permitted
         if lease_check.code == CODE_OK:
@@ -455,7 +455,7 @@ cdef int check_body(PermissionCheck *check, int kind, kv_slice body) noexcept no
 cdef inline PermissionCheck new_check(
     Grants *grants, const kv_store *ops, void *txn, uint32_t user
 ) noexcept nogil:
-    cdef uint64_t until = work_done() + grants.work_max if grants.work_max else UINT64_MAX
+    cdef uint64_t until = work_clock_after(grants.work_max)
     return PermissionCheck(
         grants=grants, ops=ops, txn=txn, rights=NULL, user=user, until=until, undecided=False
     )

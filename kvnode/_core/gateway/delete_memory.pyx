@@ -62,7 +62,13 @@ from kvnode._core.shared.codes cimport (
     KIND_TXN,
     KIND_TXN_BATCH,
 )
-from kvnode._core.shared.work cimport DECODED_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_done
+from kvnode._core.shared.work cimport (
+    DECODED_PER_WORK,
+    SLICE_WORK,
+    WORK_STEP,
+    count_work,
+    work_clock,
+)
 from kvnode._core.storage.store cimport (
     TREE_LEASE_KEYS,
     TreeScan,
@@ -92,7 +98,7 @@ cdef struct Estimator:
     kv_arena *arena
     uint64_t bytes_max
     bint has_response  # the items of a batch have none, so their prev_kv takes no memory
-    uint64_t until  # the work_done() at which a scan pauses
+    uint64_t until  # the work_clock() at which a scan pauses
     size_t scans_seen  # of the current Txn
 
 # The keys of a delete or a Range.
@@ -108,7 +114,7 @@ cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
     """Counts its decoding. A large one gets a longer slice, so that this is half of it at most."""
     cdef uint64_t decoding = WORK_STEP + body.n // DECODED_PER_WORK
     count_work(decoding)
-    estimator.until = work_done() + max(decoding, <uint64_t>SLICE_WORK)
+    estimator.until = work_clock() + max(decoding, <uint64_t>SLICE_WORK)
     estimator.scans_seen = 0
 
 
@@ -164,7 +170,7 @@ cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except
             rc = measure_key(estimator, &it, scan, size)
             keys += 1
         rc = rc or (iter_next(&it) if keys < scan.keys_max else <int>REC_NONE)
-        if work_done() >= estimator.until:
+        if work_clock() >= estimator.until:
             break
     estimate.next_key.clear()
     if rc == REC_OK:
@@ -172,7 +178,7 @@ cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except
     iter_close(&it)
     if rc not in (REC_OK, REC_NONE):
         return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
-    return ESTIMATE_PAUSED if work_done() >= estimator.until else CODE_OK
+    return ESTIMATE_PAUSED if work_clock() >= estimator.until else CODE_OK
 
 
 cdef int add_scan(Estimator *estimator, const Scan *scan, uint64_t *size) except -1:
@@ -252,7 +258,7 @@ cdef int add_encoded_txn(Estimator *estimator, kv_slice body, uint64_t *size) ex
 
 cdef int add_batch(Estimator *estimator, kv_slice body, uint64_t *size) except -1:
     cdef DeleteEstimate *estimate = estimator.estimate
-    cdef uint64_t until = work_done() + SLICE_WORK
+    cdef uint64_t until = work_clock() + SLICE_WORK
     cdef int code
     cdef kv_slice item
     cdef BatchIter items
@@ -263,7 +269,7 @@ cdef int add_batch(Estimator *estimator, kv_slice body, uint64_t *size) except -
             return code
         estimate.scans.clear()
         estimate.batch_at = items.p - body.p
-        if work_done() >= until:
+        if work_clock() >= until:
             return ESTIMATE_PAUSED
     return CODE_OK
 

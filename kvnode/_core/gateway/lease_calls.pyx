@@ -64,7 +64,7 @@ from kvnode._core.shared.codes cimport (
     KIND_LEASE_TIME_TO_LIVE,
     USER_NODE,
 )
-from kvnode._core.shared.work cimport CLIENT_WORK, QUEUE_WORK, WORK_PYTHON, count_work, work_done
+from kvnode._core.shared.work cimport CLIENT_WORK, QUEUE_WORK, WORK_PYTHON, count_work, work_clock
 
 from kvnode.base.errors import DecodeError
 
@@ -336,7 +336,7 @@ cdef class LeaseCalls(MethodHandler):
         """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
         cdef vector[LeaseRequest] requests, served_users
         cdef unordered_map[uint32_t, uint64_t] work  # by user
-        cdef uint64_t before, until = work_done() + QUEUE_WORK
+        cdef uint64_t before, until = work_clock() + QUEUE_WORK
         cdef int code
         requests.swap(batch.requests)
         for request in requests:
@@ -344,11 +344,11 @@ cdef class LeaseCalls(MethodHandler):
             while (
                 code == GRANTS_UNDECIDED
                 and work[request.user] < CLIENT_WORK
-                and work_done() < until
+                and work_clock() < until
             ):
-                before = work_done()
+                before = work_clock()
                 code = self.admission.admit_lease(reader, request.user, request.lease, write=True)
-                work[request.user] += work_done() - before
+                work[request.user] += work_clock() - before
             if code == CODE_OK:
                 batch.requests.push_back(request)
             elif code != GRANTS_UNDECIDED:
@@ -464,8 +464,8 @@ cdef class LeaseCalls(MethodHandler):
         return 0
 
     cdef int run_jobs(self, RangeReader reader) except -1:
-        cdef uint64_t until = work_done() + CLIENT_WORK
-        while self.jobs and work_done() < until:
+        cdef uint64_t until = work_clock() + CLIENT_WORK
+        while self.jobs and work_clock() < until:
             count_work(WORK_PYTHON)
             user, jobs = next(iter(self.jobs.items()))
             self.jobs.move_to_end(user)

@@ -116,6 +116,7 @@ from kvnode._core.shared.work cimport (
     QUEUE_WORK,
     WORK_REQUEST,
     count_work,
+    work_clock,
     work_done,
 )
 from kvnode._core.watch.watch_hub cimport WatchHub
@@ -418,7 +419,7 @@ cdef class Proposer:
         cdef vector[Refusal] refusals
         cdef int i, queue
         cdef bint progressed = False
-        cdef uint64_t until = work_done() + QUEUE_WORK
+        cdef uint64_t until = work_clock() + QUEUE_WORK
         self.scans_wait = False
         self.accounts.start_turn(todo)
         stable_sort(todo.begin(), todo.end(), &has_waited_longer)
@@ -442,7 +443,7 @@ cdef class Proposer:
         for _ in range(<int> RELEASE_MAX):
             if account.waiting[queue].empty():
                 break
-            if work_done() >= until or self.accounts.used_allowance(account):
+            if work_clock() >= until or self.accounts.used_allowance(account):
                 return True
             waiting = &account.waiting[queue].front()
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
@@ -471,6 +472,7 @@ cdef class Proposer:
             self.queue.enqueue(&waiting.ref, waiting.read_flags, p, n)
             return True
         cdef uint64_t before = work_done()
+        cdef uint64_t started = work_clock()
         # An expired write also goes into a proposal, which then ends without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
         if not self.add_write(
@@ -485,14 +487,15 @@ cdef class Proposer:
         ):
             return False
         # This also moves the client to the end of the round (invariant 6).
-        self.accounts.charge_work(&waiting.ref, work_done() - before)
+        self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         return True
 
     cdef int charge_deletes(self, WaitingRequest *waiting) except -1:
         """Adds a write's share of the memory to its scans. Returns as `estimate_step` does."""
         cdef uint64_t before = work_done()
+        cdef uint64_t started = work_clock()
         cdef int code = self.continue_estimate(waiting)
-        self.accounts.charge_work(&waiting.ref, work_done() - before)
+        self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         if code != CODE_OK:
             return code
         cdef uint64_t memory = waiting.estimate.bytes

@@ -34,7 +34,13 @@ from kvnode._core.shared.request_meters cimport (
     meter_ranges,
     meter_response,
 )
-from kvnode._core.shared.work cimport DECODED_PER_WORK, QUEUE_WORK, count_work, work_done
+from kvnode._core.shared.work cimport (
+    DECODED_PER_WORK,
+    QUEUE_WORK,
+    count_work,
+    work_clock,
+    work_done,
+)
 
 cdef enum:
     KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
@@ -215,7 +221,7 @@ cdef class ReadQueue:
         cdef ResponseWriter writer
         cdef const uint8_t *p
         cdef bint had_share
-        cdef uint64_t before, until = work_done() + QUEUE_WORK
+        cdef uint64_t before, started, until = work_clock() + QUEUE_WORK
         if reads.items.empty():
             return 0
         self.queued_ns = reads.since_ns
@@ -229,7 +235,8 @@ cdef class ReadQueue:
                 continue
             account = self.accounts.of(&item.ref)
             before = work_done()
-            had_share = self.accounts.used_allowance(account) or before >= until
+            started = work_clock()
+            had_share = self.accounts.used_allowance(account) or started >= until
             if had_share or self.accounts.for_read(account) != GO:
                 self.postpone(&item.ref, item.flags, p, item.n)
                 continue
@@ -238,7 +245,7 @@ cdef class ReadQueue:
                 self.serve_txn(reader, &item, p)
             else:
                 self.serve_range(reader, writer, &item, p)
-            self.accounts.charge_work(&item.ref, work_done() - before)
+            self.accounts.charge_work(&item.ref, work_done() - before, work_clock() - started)
         cdef uint64_t ended = meter_now_ns()
         meter_ranges(ended - self.started_ns, ended - reads.since_ns)
         clear_set(reads)

@@ -84,7 +84,7 @@ cdef int span_choose(
     uint64_t revision,
     bint only_empty,
 ) noexcept nogil
-# Continues until the state changes or work_done() reaches `until`. Each call may use a
+# Continues until the state changes or work_clock() reaches `until`. Each call may use a
 # newer snapshot.
 cdef int span_rewind(BlockSpan *span, const kv_store *ops, void *txn, uint64_t until) noexcept nogil
 cdef void span_free(BlockSpan *span) noexcept nogil

@@ -63,7 +63,7 @@ from kvnode._core.mvcc.records cimport (
     must,
     raise_for,
 )
-from kvnode._core.shared.work cimport count_work, work_done
+from kvnode._core.shared.work cimport count_work, work_clock, work_done
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX,
     TREE_BLOCKS,
@@ -333,7 +333,7 @@ cdef int add_changes(
 ) noexcept nogil:
     """Adds the block's changes in (*at, upto] to its tally, and advances *at.
 
-    Returns REC_NONE if it got to the end, and REC_OK if it stopped at the work `until`.
+    Returns REC_NONE if it got to the end, and REC_OK if it stopped at the work clock's `until`.
     """
     cdef ChangeIter it
     changes_open(&it, ops, txn, at[0])
@@ -346,7 +346,7 @@ cdef int add_changes(
             tally_add(&block.tally, it.change.live, it.change.entries)
         at[0] = RecordPosition(it.change.main, it.change.sub)
         # Stopping inside a chunk would make the next call read it again.
-        if it.rest.n == 0 and work_done() >= until:
+        if it.rest.n == 0 and work_clock() >= until:
             break
         rc = changes_next(&it)
     changes_close(&it)
@@ -697,7 +697,7 @@ cdef int span_rewind(
         KeyTally(live=0, entries=0),
     )
     cdef uint64_t before = work_done()
-    cdef uint64_t stop = before + span.work_left
+    cdef uint64_t stop = work_clock() + span.work_left
     cdef CountsHead head
     cdef int rc = head_get(ops, txn, &head)
     if rc != REC_OK or span.at.main < head.since:

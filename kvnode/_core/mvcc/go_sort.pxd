@@ -31,7 +31,7 @@ ctypedef struct Sorter:
     int repairs
     bint splits_equals
 
-# Sorts n elements until work_done() reaches `until`. Returns False if it must be called again.
+# Sorts n elements until work_clock() reaches `until`. Returns False if it must be called again.
 cdef bint go_sort(
     Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap, uint64_t until
 ) noexcept nogil

@@ -28,7 +28,7 @@ key and value. It leaves out the indexes and local state (applied index, progres
 Invariants:
 1. R and C are fixed at the start, so compaction and freeing between slices do not change the CRC.
 2. If freeing passes C before the last slice, the result is CODE_COMPACTED.
-3. A slice ends after about work_max units of 100 ns.
+3. A slice ends after about work_max units of the work clock (shared/work).
 4. The caller keeps freeing from passing `lowest` while the hash is computed.
 
 etcd also caches the hash of each compaction in memory. This module responds like a restarted etcd.
@@ -70,6 +70,7 @@ from kvnode._core.shared.codes cimport (
     CODE_FUTURE_REV,
     CODE_UNAVAILABLE,
 )
+from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work, work_clock, work_clock_reached
 from kvnode._core.storage.store cimport (
     TREE_AUTH,
     TREE_LEASES,
@@ -86,9 +87,6 @@ from kvnode._core.storage.store cimport (
 kv_crc_init()
 
 cdef enum:
-    WORK_RECORD = 2
-    WORK_LOOKUP = 15  # a random index entry, and a record or two
-    WORK_BYTES = 512  # bytes per unit: two CRCs, and a copy if the record is chunked
     REV_BYTES = 18  # etcd's name of a record, with the mark of a tombstone
     HASHED_TREES = 5
 
@@ -186,17 +184,18 @@ cdef class HistoryHash:
         cdef int rc = REC_OK
         cdef kv_slice last = kv_slice(self.last.p, self.last.n)
         cdef TreeScan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)
-        cdef uint64_t spent = 0
+        cdef uint64_t until = work_clock() + work_max
+        cdef bint advanced = False
         while rc == REC_OK and scan_next(&scan):
-            if spent == 0 and kv_slice_cmp(scan.key, last) == 0:
+            if not advanced and kv_slice_cmp(scan.key, last) == 0:
                 continue
-            spent += WORK_RECORD + scan.value.n // WORK_BYTES
+            advanced = True
             if tree == TREE_REVS:
-                rc = self.add_chunk(scan.key, scan.value, &spent)
+                rc = self.add_chunk(scan.key, scan.value)
             elif tree != TREE_META or not is_local(scan.key):
                 self.crc = kv_crc32c(self.crc, scan.key.p, scan.key.n)
                 self.crc = kv_crc32c(self.crc, scan.value.p, scan.value.n)
-            if spent >= work_max:
+            if work_clock_reached(until):
                 kv_buf_clear(&self.last)
                 kv_put_bytes(&self.last, scan.key.p, scan.key.n)
                 break
@@ -204,7 +203,7 @@ cdef class HistoryHash:
             rc = REC_NOMEM
         return scan_close(&scan) or rc or scan.status
 
-    cdef int add_chunk(self, kv_slice key, kv_slice value, uint64_t *spent) noexcept nogil:
+    cdef int add_chunk(self, kv_slice key, kv_slice value) noexcept nogil:
         """Adds the record that starts with this chunk, if any. Returns REC_NONE after R."""
         cdef uint64_t main
         cdef uint32_t sub, chunk
@@ -214,9 +213,9 @@ cdef class HistoryHash:
             return rc
         if self.revision < 0 or main > <uint64_t>self.revision:
             return REC_NONE
-        return decode_record(value, main, sub, &record) or self.add_record(&record, spent)
+        return decode_record(value, main, sub, &record) or self.add_record(&record)
 
-    cdef int add_record(self, Record *record, uint64_t *spent) noexcept nogil:
+    cdef int add_record(self, Record *record) noexcept nogil:
         """Adds a record to the CRCs that include it."""
         cdef bint in_crc = True
         cdef bint in_fallback = True
@@ -224,21 +223,21 @@ cdef class HistoryHash:
         if <int64_t>record.main <= self.compact_revision:
             if record.flags & REC_TOMBSTONE:
                 return REC_OK
-            rc = self.find_visibility(record, self.revision, &in_crc, spent)
+            rc = self.find_visibility(record, self.revision, &in_crc)
             self.has_live_key |= in_crc
             in_fallback = False
             if rc == REC_OK and not self.has_live_key:
-                rc = self.find_visibility(record, self.compact_revision, &in_fallback, spent)
+                rc = self.find_visibility(record, self.compact_revision, &in_fallback)
                 self.crcs_differ |= in_fallback
         elif self.crcs_differ and not self.has_live_key and not record.flags & REC_TOMBSTONE:
             # Both CRCs include this record, but it may show that a key is live at R.
-            rc = self.find_visibility(record, self.revision, &self.has_live_key, spent)
+            rc = self.find_visibility(record, self.revision, &self.has_live_key)
         if rc != REC_OK or not (in_crc or in_fallback):
             return rc
         rc = finish_record(&self.reader.store.ops, self.reader.txn, record, &self.scratch)
         if rc != REC_OK:
             return rc
-        spent[0] += record.kv_bytes // WORK_BYTES
+        count_work(record.kv_bytes // BYTES_PER_WORK)
         if in_crc:
             self.crc = sum_record(self.crc, record)
         if in_fallback and not self.has_live_key:
@@ -246,7 +245,7 @@ cdef class HistoryHash:
         return REC_OK
 
     cdef int find_visibility(
-        self, const Record *record, int64_t at, bint *is_visible, uint64_t *spent
+        self, const Record *record, int64_t at, bint *is_visible
     ) noexcept nogil:
         """Sets *is_visible to whether the record is its key's version at revision `at`."""
         cdef const kv_store *ops = &self.reader.store.ops
@@ -262,7 +261,6 @@ cdef class HistoryHash:
             or index_get(ops, txn, key, &entry)
             or index_at(ops, txn, key, &entry, at, floor, &main, &sub, &steps)
         )
-        spent[0] += WORK_LOOKUP
         is_visible[0] = rc == REC_OK and main == record.main and sub == record.sub
         return REC_OK if rc == REC_NONE else rc
 

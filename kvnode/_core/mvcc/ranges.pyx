@@ -23,11 +23,11 @@ Invariants:
    those between them from counts.pyx, unless visiting is cheaper. It skips deleted keys likewise.
 5. In each message, only the first key of a revision has its stamp. That needs a set of revisions.
 
-Callers handle permissions and read indexes, and turn a request's time into its revision. The store
-counts the work (shared/work), so no clock is needed.
+Callers handle permissions and read indexes, and turn a request's time into its revision. The work
+clock (shared/work) ends a slice.
 """
 
-from libc.stdint cimport INT64_MAX, UINT64_MAX, uint8_t
+from libc.stdint cimport INT64_MAX, uint8_t
 from libc.stdlib cimport free as c_free, realloc
 from libc.string cimport memcpy, memset
 
@@ -88,7 +88,7 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
-from kvnode._core.shared.work cimport WORK_STEP, count_work, work_done
+from kvnode._core.shared.work cimport WORK_STEP, count_work, work_clock_after, work_clock_reached
 
 kv_crc_init()
 
@@ -394,7 +394,7 @@ cdef int scan(
         if rc != REC_OK:
             break
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
-        out_of_work = advanced and work_done() >= until
+        out_of_work = advanced and work_clock_reached(until)
         if state.stopped or out_of_work or (bytes_max and out.n - base >= bytes_max):
             rc = RANGE_MORE
             break
@@ -505,7 +505,7 @@ cdef int emit_items(
         if state.items_at >= state.items_n or (state.limit and state.emitted >= state.limit):
             break
         state.stopped = state.stop_at and state.emitted >= state.stop_at
-        if state.stopped or work_done() >= until or (bytes_max and out.n - base >= bytes_max):
+        if state.stopped or work_clock_reached(until) or (bytes_max and out.n - base >= bytes_max):
             return RANGE_MORE
         visible.main = state.items[state.items_at].main
         visible.sub = state.items[state.items_at].sub
@@ -531,7 +531,7 @@ cdef int range_step(
     size_t bytes_max,
     kv_buf *out,
 ) noexcept nogil:
-    cdef uint64_t until = work_done() + work_max if work_max else UINT64_MAX
+    cdef uint64_t until = work_clock_after(work_max)
     cdef int rc
     if state.phase == PHASE_DONE:
         return REC_OK

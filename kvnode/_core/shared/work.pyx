@@ -1,25 +1,40 @@
 """Counts the work of each thread, in the places where it is done.
 
 The stores count each lookup, each step of a cursor and the bytes that they return. The accounts
-count the bytes of responses. So a handler counts nothing itself. Whoever runs handlers pauses them:
+count the bytes of responses. So a handler counts nothing itself.
 
-    until = work_done() + QUEUE_WORK
-    while queue and work_done() < until:
+The count can't know that a page is on a slow disk, where a lookup takes 3,000 times as long. So
+turns and slices end by the *work clock*, which advances with the count and with real time:
+
+    until = work_clock() + QUEUE_WORK
+    while queue and work_clock() < until:
         serve(queue.popleft())
 
-Invariant: the count decides only when work is done, never its result. It differs between members.
-The verdicts on requests in the log come from txn/work_budget.
+Invariants:
+  1. The count and the clock decide only when work is done, never its result. They differ between
+     members. The verdicts on requests in the log come from txn/work_budget.
+  2. Until `use_real_time`, the clock equals the count. So the simulator is deterministic.
 """
+
+from posix.time cimport CLOCK_MONOTONIC_COARSE, clock_gettime, timespec
 
 cdef extern from * nogil:
     """
-    static __thread uint64_t kv_work;
+    static __thread uint64_t kv_work, kv_time, kv_time_read_at;
     """
     uint64_t kv_work
+    uint64_t kv_time  # the real time that the clock has last taken over, in units
+    uint64_t kv_time_read_at  # the value of kv_work at the last reading
 
 cdef enum:
     WORK_TASK = 8192
+    # The coarse clock is cheap, but usually jumps by 4 ms. At this rate, that is less than a slice.
+    NS_PER_WORK = 500
+    WORK_PER_READING = 16  # reading the time would add a tenth to each step of a cursor
 
+cdef bint uses_real_time = False
+
+SLICE_SHARE = SLICE_WORK
 QUEUE_SHARE = QUEUE_WORK
 
 
@@ -31,6 +46,36 @@ cdef void count_work(uint64_t units) noexcept nogil:
 cpdef uint64_t work_done() noexcept nogil:
     """Returns the units that this thread has counted since it started."""
     return kv_work
+
+
+cdef uint64_t read_time() noexcept nogil:
+    global kv_time_read_at
+    cdef timespec now
+    kv_time_read_at = kv_work
+    if not uses_real_time:
+        return kv_time
+    clock_gettime(CLOCK_MONOTONIC_COARSE, &now)
+    return (<uint64_t>now.tv_sec * 1_000_000_000 + now.tv_nsec) // NS_PER_WORK
+
+
+cpdef uint64_t work_clock() noexcept nogil:
+    """Returns this thread's count plus the real time, in units. Only differences mean something."""
+    global kv_time
+    kv_time = read_time()
+    return kv_work + kv_time
+
+
+cdef bint work_clock_reached(uint64_t until) noexcept nogil:
+    # One jump of the coarse clock proves no wait. It would turn a short read into a long one.
+    if kv_work - kv_time_read_at >= WORK_PER_READING and read_time() - kv_time >= SLICE_WORK:
+        return work_clock() >= until
+    return kv_work + kv_time >= until
+
+
+def use_real_time(bint enabled=True):
+    """Makes the work clock of this process advance with real time too. Call it between turns."""
+    global uses_real_time
+    uses_real_time = enabled
 
 
 def count_python_call(size_t request_bytes):

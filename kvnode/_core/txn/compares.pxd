@@ -26,10 +26,15 @@ ctypedef struct CompareRun:
     uint64_t work  # of the last slice (work_budget.pxd)
     Passes *passes  # where it counts as a pass, or NULL; only for a compare without slices
 
-# Compares until about `work_max` is spent; 0 = unbounded. Returns REC_OK when run.holds is known,
+# Compares until it has spent `cost_max` (txn/work_budget) or `work_max` (shared/work); 0 =
+# unbounded. Only the cost is the same on all members. Returns REC_OK when run.holds is known,
 # RANGE_MORE if it must be called again, or a failure (records.pxd).
 cdef int compare_step(
-    CompareRun *run, const CompareView *view, const Compare *compare, uint64_t work_max
+    CompareRun *run,
+    const CompareView *view,
+    const Compare *compare,
+    uint64_t cost_max,
+    uint64_t work_max,
 ) noexcept nogil
 
 # Checks the revision of a Range inside a Txn, and returns CODE_*.

@@ -47,6 +47,7 @@ from kvnode._core.mvcc.records cimport (
     required,
 )
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
+from kvnode._core.shared.work cimport work_clock_after, work_clock_reached
 from kvnode._core.txn.passes cimport pass_end, pass_end_early, pass_visit
 from kvnode._core.txn.work_budget cimport COST_READ, read_cost, step_cost
 
@@ -120,12 +121,17 @@ cdef inline int load_key(
 
 
 cdef int compare_step(
-    CompareRun *run, const CompareView *view, const Compare *compare, uint64_t work_max
+    CompareRun *run,
+    const CompareView *view,
+    const Compare *compare,
+    uint64_t cost_max,
+    uint64_t work_max,
 ) noexcept nogil:
     cdef kv_slice start = kv_slice(run.at.p, run.at.n)
     cdef IndexIter it
     cdef KeyValue kv
     cdef uint64_t key_work
+    cdef uint64_t until = work_clock_after(work_max)
     cdef int rc = REC_OK
     if start.n == 0:
         start = compare.key
@@ -138,7 +144,7 @@ cdef int compare_step(
         rc = iter_next(&it)
         if rc != REC_OK:
             break
-        if work_max and run.work >= work_max:
+        if (cost_max and run.work >= cost_max) or (run.work and work_clock_reached(until)):
             rc = RANGE_MORE
             break
         key_work = step_cost(&it, view.uncounted)

@@ -35,7 +35,7 @@ from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, re
 from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
-from kvnode._core.shared.work cimport WORK_REQUEST, count_work, work_done
+from kvnode._core.shared.work cimport WORK_REQUEST, count_work, work_clock
 from kvnode._core.txn.compares cimport CompareView, check_range_op, compare_step
 
 cdef extern from *:
@@ -180,7 +180,9 @@ cdef int decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noexcep
         return choose_branch(txn, succeeded=True)
     if view.floor > view.revision:
         return REC_NONE
-    cdef int rc = compare_step(&txn.compare, &view, &request.compare[txn.compares_done], work_max)
+    cdef int rc = compare_step(
+        &txn.compare, &view, &request.compare[txn.compares_done], cost_max=0, work_max=work_max
+    )
     if rc != REC_OK:
         return rc
     txn.compares_done += 1
@@ -236,17 +238,19 @@ cdef int read_txn_step(
 ) noexcept nogil:
     cdef size_t out_max = out.n + bytes_max
     cdef int rc
-    cdef uint64_t until = work_done() + work_max
+    cdef uint64_t now = work_clock()
+    cdef uint64_t until = now + work_max
     while txn.part != NULL and not txn.code:
-        if work_done() >= until or out.n >= out_max:
+        if now >= until or out.n >= out_max:
             return RANGE_MORE
         if txn.measured:
-            rc = emit(txn, reader, until - work_done(), out_max - out.n, out)
+            rc = emit(txn, reader, until - now, out_max - out.n, out)
         elif txn.part.op.kind == OP_TXN:
-            rc = decide(txn, reader, until - work_done())
+            rc = decide(txn, reader, until - now)
         else:
-            rc = measure(txn, reader, until - work_done(), out)
+            rc = measure(txn, reader, until - now, out)
         count_work(WORK_REQUEST)
+        now = work_clock()
         if out.err:
             return REC_NOMEM
         if rc == REC_OK:

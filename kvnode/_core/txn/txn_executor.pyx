@@ -187,7 +187,7 @@ cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil
     taken[0] = True
     while code == CODE_OK and taken[0] and i < request.compare_n:
         compare.passes = passes_for(run.budget, request.compare[i].range_end)
-        rc = compare_step(&compare, &view, &request.compare[i], scan_limit(run.budget))
+        rc = compare_step(&compare, &view, &request.compare[i], scan_limit(run.budget), work_max=0)
         if rc == RANGE_MORE:  # it needs too much work, so `charge` refuses it below
             kv_buf_free(&compare.at)
         else:

@@ -70,7 +70,7 @@ from kvnode._core.mvcc.records cimport (
     record_key,
 )
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
-from kvnode._core.shared.work cimport work_done
+from kvnode._core.shared.work cimport work_clock
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_checks cimport WatcherCensus
 from kvnode._core.watch.watch_structs cimport (
@@ -561,7 +561,7 @@ cdef class WatchHub:
         cdef const kv_store *ops = &self.reader.store.ops
         cdef uint8_t seek[REC_KEY_BYTES]
         cdef kv_slice key, value
-        cdef uint64_t main, counted = work_done()
+        cdef uint64_t main, counted = work_clock()
         cdef uint32_t sub, chunk
         cdef void *cursor
         cdef bint full
@@ -598,8 +598,8 @@ cdef class WatchHub:
                 rc = self.add_record(value, reading, sub, spent)
                 if rc != REC_OK:
                     break
-            spent[0] += WORK_RECORD + work_done() - counted
-            counted = work_done()
+            spent[0] += WORK_RECORD + work_clock() - counted
+            counted = work_clock()
             status = ops.cursor_next(cursor, &key, &value)
         ops.cursor_close(cursor)
         self.slice_spent += spent[0]
