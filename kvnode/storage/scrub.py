@@ -7,9 +7,9 @@ Callers: the applier between batches, `kvnode verify`.
 
 Invariants:
   1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries and the rest of
-     their block, in one snapshot. The scrubber pins no pages between slices.
-  2. On average the scrubber reads at most `bytes_per_second`. In a database of B bytes it finds any
-     corrupt record within about B / bytes_per_second seconds.
+     their block, in one snapshot. The work clock ends it sooner. No pages stay pinned after it.
+  2. The scrubber spreads a pass over its period, but works for at most a twentieth of the time. So
+     a pass takes longer if most pages have to come from a slow disk.
   3. verify() changes no data.
   4. A pass ends even if writes extend a tree faster than it is read. The next pass has the rest.
 """
@@ -17,6 +17,7 @@ Invariants:
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -24,6 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.fsck import CheckedSlice, StoreChecker
 from kvnode._core.storage.lmdb_store import TREE_NAMES, LmdbStore
 from kvnode._core.storage.store import Store
@@ -44,10 +46,11 @@ from kvnode.storage.flush_position import applied_position
 from kvnode.storage.store import open_lmdb
 
 SLICE_KEYS = 250
-ENTRY_BYTES = 100  # the assumed cost of an entry in the small trees, with page overhead
-COUNTED_BYTES = 10  # the same for an entry that is only counted
-BURST_SECONDS = 1.0
-PASS_PAUSE_SECONDS = 0.1  # without a pause, an empty store would be scanned nonstop
+# The rest after a slice, as a multiple of its time. The upper bound ends a small pass early.
+REST_FACTOR_MIN = 19
+REST_FACTOR_MAX = 500
+REST_SECONDS_MAX = 10.0  # the process may have been frozen during the slice
+VISITS_PER_ENTRY = 3  # a pass checks its place in the tree, its content, and its count
 SHOWN_KEY_BYTES = 80
 
 
@@ -87,12 +90,15 @@ class ScanTotals:
     leased_keys: int = 0
 
 
+def _entry_count(store: Store) -> int:
+    with ReadTxn(store) as txn:
+        return sum(map(txn.entries, range(TREE_COUNT)))
+
+
 def _slices(
     store: Store, check: Callable[[bytes, int], CheckedSlice], at: bytes | None, limit: int
 ) -> Iterator[CheckedSlice]:
-    with ReadTxn(store) as txn:
-        # Invariant 4: stop after twice as many records as all trees have now.
-        left = 2 * sum(map(txn.entries, range(TREE_COUNT)))
+    left = 2 * _entry_count(store)  # invariant 4
     while at is not None and left >= 0:
         part = check(at, limit)
         yield part
@@ -107,64 +113,66 @@ def _findings(part: CheckedSlice) -> list[Finding]:
 def scan(
     store: Store, totals: ScanTotals, whole_trees: bool = False
 ) -> Iterator[tuple[list[Finding], int]]:
-    """Checks the whole store and adds to `totals`. Yields (findings, bytes read) per slice.
+    """Checks the whole store and adds to `totals`. Yields (findings, entries read) per slice.
 
     whole_trees: check the structure of each tree in one slice, which also counts its entries.
     """
-    checker = StoreChecker(store)
+    checker = StoreChecker(store, SLICE_SHARE)
     with ReadTxn(store) as txn:
         smallest_first = sorted(range(TREE_COUNT), key=txn.entries)
     bytes_max = sys.maxsize if whole_trees else SLICE_RANGE_BYTES
     for tree in smallest_first:
         for part in _slices(store, partial(checker.structure, tree), b"", bytes_max):
-            yield _findings(part), part.records * COUNTED_BYTES
+            yield _findings(part), part.records
     for part in _slices(store, checker.records, b"", SLICE_RANGE_BYTES):
         totals.records += part.records
         totals.heads += part.heads
         totals.sparse += part.sparse
         totals.record_bytes += part.size
-        yield _findings(part), part.size
+        yield _findings(part), part.records
     for part in _slices(store, checker.keys, b"\x00", SLICE_KEYS):
         totals.keys += part.records
         totals.deleted_keys += part.tombstones
         totals.leased_keys += part.leased
-        yield _findings(part), part.records * ENTRY_BYTES
+        yield _findings(part), part.records
     for part in _slices(store, checker.blocks, b"", SLICE_KEYS):
-        yield _findings(part), part.records * COUNTED_BYTES
+        yield _findings(part), part.records
     for part in _slices(store, checker.changes, b"", SLICE_RANGE_BYTES):
-        yield _findings(part), part.size
+        yield _findings(part), part.records
     for name in ("history", "leases", "attached", "owners", "stamps"):
         for part in _slices(store, getattr(checker, name), b"", SLICE_KEYS):
             setattr(totals, name, getattr(totals, name) + part.records)
-            yield _findings(part), part.records * ENTRY_BYTES
+            yield _findings(part), part.records
 
 
 class Scrubber:
-    """Scans one store over and over at `bytes_per_second`. Times are monotonic seconds."""
+    """Scans one store over and over, once in `period` seconds. `clock` is in monotonic seconds."""
 
-    def __init__(self, store: Store, bytes_per_second: int, now: float) -> None:
+    def __init__(
+        self, store: Store, period: float, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self.store = store
-        self.rate = bytes_per_second
+        self.period = period
+        self.clock = clock
         self.passes = 0
-        self.due_at = now
+        self.rest_seconds = 0.0
+        """How long the caller should wait before the next slice."""
         self._scan = scan(store, ScanTotals())
 
-    def slice(self, now: float) -> list[Finding]:
-        """Checks one slice if it is due. Any finding means that this member's data is corrupt.
-
-        Blocking: about a millisecond, plus page faults.
-        """
-        if now < self.due_at:
+    def slice(self) -> list[Finding]:
+        """Checks one slice. Any finding means that this member's data is corrupt. Blocking."""
+        started = self.clock()
+        step = next(self._scan, None)
+        if step is None:
+            self.passes += 1
+            self._scan = scan(self.store, ScanTotals())
             return []
-        if step := next(self._scan, None):
-            findings, size = step
-            # After waiting for a busy writer the scrubber may catch up, but only briefly.
-            self.due_at = max(self.due_at, now - BURST_SECONDS) + size / self.rate
-            return findings
-        self.passes += 1
-        self._scan = scan(self.store, ScanTotals())
-        self.due_at = now + PASS_PAUSE_SECONDS
-        return []
+        findings, entries = step
+        seconds = self.clock() - started
+        planned = self.period * entries / max(1, VISITS_PER_ENTRY * _entry_count(self.store))
+        rest = max(planned - seconds, REST_FACTOR_MIN * seconds)
+        self.rest_seconds = min(rest, REST_FACTOR_MAX * seconds, REST_SECONDS_MAX)
+        return findings
 
 
 @dataclass

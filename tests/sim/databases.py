@@ -287,14 +287,14 @@ class SnapshotCopy(Worker):
 class Scrubber(scrub.Scrubber):
     """The real scrubber, slowed down. It must find nothing but the damage that a fault declares."""
 
-    def __init__(self, member: Member, store: LayeredStore, rate: int, now: float) -> None:
-        super().__init__(store, rate, now)
+    def __init__(self, member: Member, store: LayeredStore, period: float) -> None:
+        super().__init__(store, period)
         self.member = member
 
-    def slice(self, now: float) -> list[scrub.Finding]:
-        if found := super().slice(max(now, self.due_at)):
+    def slice(self) -> list[scrub.Finding]:
+        if found := super().slice():
             raise self.member.sim.violated(
                 f"the database of {self.member.id} is corrupt: {found[0]}"
             )
-        self.due_at = now + SCRUB_SECONDS
+        self.rest_seconds = SCRUB_SECONDS
         return [scrub.Finding("keys", b"", "simulated damage")] if self.member.damaged else []

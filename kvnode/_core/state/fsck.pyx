@@ -90,6 +90,7 @@ from kvnode._core.mvcc.records cimport (
     record_key,
 )
 from kvnode._core.mvcc.stamps cimport check_stamp_entry, read_stamp
+from kvnode._core.shared.work cimport work_clock_after, work_clock_reached
 from kvnode._core.storage.store cimport (
     ST_OK,
     TREE_BLOCKS,
@@ -142,10 +143,12 @@ cdef class CheckedSlice:
     cdef uint64_t compact
     cdef int tree
     cdef bint full  # FINDINGS_MAX is reached
+    cdef uint64_t until  # on the work clock
     cdef kv_buf buf
 
-    cdef start(self, ReadTxn txn, int tree):
+    cdef start(self, ReadTxn txn, int tree, uint64_t work_max):
         cdef kv_slice value
+        self.until = work_clock_after(work_max)
         self.findings = []
         self.ops = txn.ops
         self.txn = txn.txn
@@ -159,6 +162,11 @@ cdef int report(CheckedSlice slice, kv_slice key, const char *text) except -1 wi
     if not slice.full:
         slice.findings.append((slice.tree, bytes_of(key)[:KEY_SHOWN_BYTES], text.decode()))
     slice.full = len(slice.findings) == FINDINGS_MAX
+
+
+cdef bint must_pause(CheckedSlice slice) noexcept nogil:
+    """A slice checks at least one entry, however long that takes."""
+    return slice.full or (slice.records != 0 and work_clock_reached(slice.until))
 
 
 cdef int pause_at(CheckedSlice slice, kv_slice key) except -1 with gil:
@@ -307,7 +315,7 @@ cdef bint scan_records(CheckedSlice slice, kv_slice start, uint64_t bytes_max) e
         if decode_record_key(scan.key, &main, &sub, &chunk) != REC_OK:
             report(slice, scan.key, b"key is not a revision")
             continue
-        if chunk == 0 and (slice.size >= bytes_max or slice.full):
+        if chunk == 0 and (slice.size >= bytes_max or must_pause(slice)):
             pause_at(slice, scan.key)
             break
         slice.size += scan.key.n + scan.value.n
@@ -365,7 +373,7 @@ cdef bint scan_keys(CheckedSlice slice, kv_slice start, uint64_t count_max) exce
     cdef IndexIter it
     iter_init(&it, slice.ops, slice.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
     cdef int rc = iter_next(&it)
-    while rc == REC_OK and slice.records < count_max and not slice.full:
+    while rc == REC_OK and slice.records < count_max and not must_pause(slice):
         check_entry(slice, it.key, &it.entry)
         rc = iter_next(&it)
     if rc == REC_OK:
@@ -399,7 +407,7 @@ cdef bint scan_blocks(CheckedSlice slice, kv_slice start, uint64_t count_max) ex
         rc = block_find(slice.ops, slice.txn, start, &block)
         if rc == REC_OK and kv_slice_cmp(block.lower, start) != 0:
             report(slice, start, b"no block starts where this one ends")
-        if rc == REC_OK and (slice.records >= count_max or slice.full):
+        if rc == REC_OK and (slice.records >= count_max or must_pause(slice)):
             pause_at(slice, start)
             break
     if rc == REC_CORRUPT:
@@ -435,7 +443,7 @@ cdef bint scan_changes(CheckedSlice slice, kv_slice start, uint64_t bytes_max) e
         slice.size += sizeof(it.change) + it.key.n
         if it.change.main > slice.compact and not matches_record(slice, &it):
             report(slice, it.key, b"a counted creation or deletion differs from its record")
-        if slice.size >= bytes_max or slice.full:
+        if slice.size >= bytes_max or must_pause(slice):
             pause_at(slice, record_key(space, it.change.main, it.change.sub, chunk=0))
             break
         rc = changes_next(&it)
@@ -504,7 +512,7 @@ cdef int check_attached(CheckedSlice slice, kv_slice name) except -1 nogil:
 cdef bint scan_entries(CheckedSlice slice, kv_slice start, uint64_t count_max) except -1 nogil:
     cdef TreeScan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
     while scan_next(&scan):
-        if slice.records >= count_max or slice.full:
+        if slice.records >= count_max or must_pause(slice):
             pause_at(slice, scan.key)
             break
         if slice.tree in (TREE_HIST, TREE_LEASE_KEYS) and scan.value.n:
@@ -537,6 +545,8 @@ cdef bint scan_structure(CheckedSlice slice, kv_slice start, uint64_t bytes_max)
             report(slice, scan.key, b"the key is out of order")
         elif slice.ops.get(slice.txn, slice.tree, scan.key, &value) != ST_OK:
             report(slice, scan.key, b"a search does not find the key")
+        # The clock must not split a small tree, whose entries would then go uncounted. This slice
+        # reads only neighbouring entries, so it waits for few pages.
         if slice.size >= bytes_max or slice.full:
             pause_at(slice, scan.key)
             whole = False
@@ -588,18 +598,23 @@ cdef class ExitOnCrash:
 
 
 cdef class StoreChecker:
-    """Checks one store, one slice per call. Each call starts at the first key >= `start`."""
+    """Checks one store, one slice per call. Each call starts at the first key >= `start`.
+
+    A slice also ends after `work_max` on the work clock (shared/work), unless that is 0.
+    """
 
     cdef Store store
+    cdef uint64_t work_max
 
-    def __cinit__(self, Store store not None):
+    def __cinit__(self, Store store not None, uint64_t work_max=0):
+        self.work_max = work_max
         self.store = store
 
     cdef CheckedSlice run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
         cdef ReadTxn txn = ReadTxn(self.store)
         cdef CheckedSlice slice = CheckedSlice()
         cdef bint readable
-        slice.start(txn, tree)
+        slice.start(txn, tree, self.work_max)
         try:
             with nogil:
                 readable = scan(slice, start, limit)

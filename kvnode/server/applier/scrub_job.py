@@ -9,7 +9,6 @@ import logging
 from dataclasses import dataclass
 
 from kvnode._core.shared.counters import DAMAGE
-from kvnode.base.limits import MIB
 from kvnode.net.frames import Frame
 from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.consensus_link import ConsensusLink
@@ -19,7 +18,6 @@ from kvnode.storage.scrub import Scrubber
 
 log = logging.getLogger("applier")
 
-BYTES_PER_SECOND_MIN = MIB // 4
 RELEASE_SECONDS = 2.0
 REPORT_SECONDS = 0.5
 PAUSE_SECONDS_MIN = 0.005
@@ -36,6 +34,7 @@ class ScrubJob:
     period: float
     scrubber: Scrubber | None = None
     next_pass_at: float = 0.0
+    next_slice_at: float = 0.0
     finding_count: int = 0
     last_finding: str = ""
     report_at: float = 0.0
@@ -47,11 +46,12 @@ class ScrubJob:
         now = self.loop.now
         scrubber = self.scrubber
         if scrubber is None or self._needs_new_pass(scrubber):
-            rate = max(BYTES_PER_SECOND_MIN, int(self.state.machine.used_bytes() / self.period) + 1)
-            scrubber = self.scrubber = self.io.scrubber(database.store, rate, now)
+            scrubber = self.scrubber = self.io.scrubber(database.store, self.period)
             self.next_pass_at = now + self.period
-        is_between_passes = scrubber.passes > 0
-        findings = () if is_between_passes else scrubber.slice(now)
+        findings = []
+        if not scrubber.passes and now >= self.next_slice_at:
+            findings = scrubber.slice()
+            self.next_slice_at = self.loop.clock_us() / 1e6 + scrubber.rest_seconds
         for finding in findings:
             self.finding_count += 1
             self.last_finding = str(finding)
@@ -68,7 +68,7 @@ class ScrubJob:
             self.report_at = now + REPORT_SECONDS
             self.io.counters.set(DAMAGE, self.finding_count)
             self.consensus.send(Frame.DAMAGED, self.last_finding.encode(errors="replace"))
-        due_at = self.next_pass_at if scrubber.passes else scrubber.due_at
+        due_at = self.next_pass_at if scrubber.passes else self.next_slice_at
         pause_max = REPORT_SECONDS if self.finding_count else RELEASE_SECONDS
         pause = max(PAUSE_SECONDS_MIN, due_at - now)
         self.loop.after(min(pause, pause_max), self.run_slice)

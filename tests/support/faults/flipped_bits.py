@@ -98,9 +98,9 @@ def break_page_headers(path: Path) -> None:
 
 def scrubber_finds(state: Path) -> bool:
     with closing(open_database(state)[0]) as store:
-        scrubber = Scrubber(store, 1, 0.0)
+        scrubber = Scrubber(store, period=1.0)
         while not scrubber.passes:
-            if scrubber.slice(scrubber.due_at):
+            if scrubber.slice():
                 return True
     return False
 

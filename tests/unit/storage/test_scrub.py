@@ -160,34 +160,44 @@ def test_corruption_is_detected(store, how: str) -> None:
     assert all(str(f).startswith(f"tree {f.tree}") for f in found)
 
 
-def test_scrubber_keeps_its_rate_across_passes() -> None:
+def time_a_pass(period: float, step_seconds: float) -> tuple[float, float]:
+    """Returns how long a pass works and rests, if each step of a cursor takes `step_seconds`."""
     store = MemStore()
     history(store).close()
-    now = 0.0
-    scrubber = Scrubber(store, bytes_per_second=200_000, now=0.0)
-    while scrubber.passes < 2:
-        assert scrubber.slice(now) == []
-        now += 0.05
-    size = scan(store)[0].record_bytes
-    assert size / 200_000 * 0.7 < now / 2 < size / 200_000 * 1.3 + 2
+    scrubber = Scrubber(store, period, clock=lambda: store.cursor_steps * step_seconds)
+    started, rested = scrubber.clock(), 0.0
+    while not scrubber.passes:
+        rested += scrubber.rest_seconds
+        assert scrubber.slice() == []
+    return scrubber.clock() - started, rested
+
+
+def test_a_pass_is_spread_over_its_period() -> None:
+    assert 1 < sum(time_a_pass(period=2.0, step_seconds=5e-6)) < 2
+
+
+def test_a_small_store_is_checked_sooner() -> None:
+    assert sum(time_a_pass(period=3600.0, step_seconds=1e-6)) < 2
+
+
+def test_on_a_slow_disk_the_scrubber_mostly_rests() -> None:
+    worked, rested = time_a_pass(period=0.1, step_seconds=1e-4)
+    assert rested == pytest.approx(19 * worked)
 
 
 def test_scrubber_detects_corruption_within_a_pass_during_writes(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 30)
     writer = history(store)
-    now = 0.0
-    scrubber = Scrubber(store, 8 << 20, 0.0)
+    scrubber = Scrubber(store, period=1.0)
     for step in range(50):
-        assert scrubber.slice(now) == []
+        assert scrubber.slice() == []
         writer.write((b"k1", b"%d" % step))
         writer.commit()
-        now += 1.0
     corrupt(writer, "flip")
     writer.close()
     passes, found = scrubber.passes, []
     while scrubber.passes < passes + 2:
-        found += scrubber.slice(now)
-        now += 1.0
+        found += scrubber.slice()
     assert found
     store.close()
 
@@ -198,13 +208,13 @@ def test_a_pass_ends_although_writes_outrun_it(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(scrub, "SLICE_KEYS", 1000)
     store = MemStore()
     writer = Writer(store)
-    scrubber = Scrubber(store, 1 << 30, 0.0)
-    for step in range(10_000):
+    scrubber = Scrubber(store, period=1.0)
+    for _ in range(10_000):
         if scrubber.passes:
             break
         writer.write((b"a", b"1"), (b"b", b"2"))
         writer.commit()
-        assert scrubber.slice(step) == []
+        assert scrubber.slice() == []
     writer.close()
     assert scrubber.passes
 
