@@ -30,7 +30,13 @@ cdef bint freeing_pending(const FreeingProgress *progress, uint64_t limit) noexc
 
 # Examines or deletes about `budget` records in the writer's transaction. The caller stores the
 # progress and commits. Returns the number deleted, and adds the work to *paid. A whole pass pays
-# the bytes of the records that it examines.
+# the bytes of the records that it examines. The slice also ends after `work_max` on the work
+# clock, unless that is 0.
 cdef int64_t free_slice(
-    KeyWriter *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
+    KeyWriter *writer,
+    FreeingProgress *progress,
+    uint64_t limit,
+    uint64_t budget,
+    uint64_t work_max,
+    uint64_t *paid,
 ) except -1 nogil

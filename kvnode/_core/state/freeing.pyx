@@ -47,6 +47,7 @@ from kvnode._core.mvcc.records cimport (
     record_key,
 )
 from kvnode._core.mvcc.tombstone_gaps cimport gaps_clear
+from kvnode._core.shared.work cimport work_clock_after, work_clock_reached
 from kvnode._core.storage.store cimport TREE_REVS, TreeScan, scan_close, scan_next, scan_open
 
 cdef enum:
@@ -88,6 +89,10 @@ cdef int pop_oldest(kv_buf *heap, DueRecord *due) except -1 nogil:
 
 # --- slices ---------------------------------------------------------------------------------------
 
+cdef inline bint slice_has_ended(uint64_t spent, uint64_t budget, uint64_t until) noexcept nogil:
+    return spent >= budget or (spent != 0 and work_clock_reached(until))
+
+
 cdef int examine(FreeingProgress *progress, const Record *record, uint64_t *paid) except -1 nogil:
     """Adds what this record makes due to the window."""
     cdef bint is_tombstone = record.flags & REC_TOMBSTONE != 0
@@ -111,7 +116,7 @@ cdef int examine(FreeingProgress *progress, const Record *record, uint64_t *paid
 
 
 cdef bint collect(
-    KeyWriter *writer, FreeingProgress *progress, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, FreeingProgress *progress, uint64_t budget, uint64_t until, uint64_t *paid
 ) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
     cdef DueWindow *window = &progress.window
@@ -131,7 +136,7 @@ cdef bint collect(
             window.end_main = main
             window.end_sub = sub
             # Never pause at (limit, 0), because that position means "done".
-            if spent >= budget and (main < limit or sub > 0):
+            if slice_has_ended(spent, budget, until) and (main < limit or sub > 0):
                 must(scan_close(&scan))
                 return True
             must(decode_record(scan.value, main, sub, &record))
@@ -145,7 +150,7 @@ cdef bint collect(
 
 
 cdef int64_t delete_oldest(
-    KeyWriter *writer, DueWindow *window, uint64_t budget, uint64_t *paid
+    KeyWriter *writer, DueWindow *window, uint64_t budget, uint64_t until, uint64_t *paid
 ) except -1 nogil:
     """Deletes about `budget` due records. Returns how many of them still existed."""
     cdef kv_buf *copy = &writer.keys
@@ -155,7 +160,7 @@ cdef int64_t delete_oldest(
     cdef Record record
     cdef DueRecord due
     cdef int rc
-    while window.due.n and spent < budget:
+    while window.due.n and not slice_has_ended(spent, budget, until):
         pop_oldest(&window.due, &due)
         paid[0] += due.unpaid_bytes
         spent += 1
@@ -185,20 +190,26 @@ cdef int open_window(FreeingProgress *progress, uint64_t limit) except -1 nogil:
 
 
 cdef int64_t free_slice(
-    KeyWriter *writer, FreeingProgress *progress, uint64_t limit, uint64_t budget, uint64_t *paid
+    KeyWriter *writer,
+    FreeingProgress *progress,
+    uint64_t limit,
+    uint64_t budget,
+    uint64_t work_max,
+    uint64_t *paid,
 ) except -1 nogil:
     cdef DueWindow *window = &progress.window
     cdef int64_t deleted = 0
+    cdef uint64_t until = work_clock_after(work_max)
     if not window.due.n:
         open_window(progress, limit)
     if limit != progress.pass_limit:
         window.is_complete = True
     elif not window.is_complete:
-        pass_goes_on = collect(writer, progress, budget, paid)
+        pass_goes_on = collect(writer, progress, budget, until, paid)
         window.is_complete = not pass_goes_on or window.due.n >= window.bytes_max
     if window.is_complete:
         # Enough for all that one slice can collect: two for each record, and one more record.
-        deleted = delete_oldest(writer, window, 2 * (budget + 1), paid)
+        deleted = delete_oldest(writer, window, 2 * (budget + 1), until, paid)
     if not window.due.n:
         progress.cursor_main = window.end_main
         progress.cursor_sub = window.end_sub

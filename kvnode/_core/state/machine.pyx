@@ -672,10 +672,11 @@ cdef class Machine:
 
     # --- freeing and status
 
-    def free_some(self, unsigned long long budget, lowest_reading=None):
+    def free_some(self, unsigned long long budget, lowest_reading=None, uint64_t work_max=0):
         """Runs one slice of freeing, about `budget` records. Returns whether more is left.
 
         `lowest_reading` is the lowest revision that is still being read on this node, or None.
+        The slice also ends after `work_max` on the work clock (shared/work), unless that is 0.
         """
         cdef MachineState *machine = &self.state
         cdef int64_t deleted = 0
@@ -692,7 +693,12 @@ cdef class Machine:
             with nogil:
                 start(machine)
                 deleted = free_slice(
-                    &machine.executor.writer, &machine.freeing, limit, budget or 1, &self.paid_bytes
+                    &machine.executor.writer,
+                    &machine.freeing,
+                    limit,
+                    budget or 1,
+                    work_max,
+                    &self.paid_bytes,
                 )
                 store_compact(machine)
                 must(commit(machine))

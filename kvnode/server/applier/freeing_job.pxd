@@ -1,12 +1,15 @@
 """C types for freeing_job.py."""
 
 from kvnode.server.applier.state_writer cimport StateWriter
+from kvnode.state.debt cimport WorkDebt
 
-cdef int BYTES_PER_BUSY_US
+cdef int BUSY_PART
 
 cdef class FreeingJob:  # in the order of the dataclass
     cdef public StateWriter state
     cdef public object loop, reads, records_max, on_done, small_write_at, slices
+    cdef public WorkDebt time_debt
+    cdef public object slice_us
 
     cpdef charge_time(self, long long busy_us)
     cpdef on_small_write(self)

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
 from kvnode._core.shared.counters import READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
+from kvnode.state.debt import WorkDebt
 from kvnode.storage.disk.files import DiskFullError
 
 RECORDS = 500
@@ -22,7 +24,8 @@ UNFLUSHED_SLICES_MAX = 20
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
-BYTES_PER_BUSY_US = 8  # gives freeing about a sixth of a busy applier's time
+BUSY_PART = 10  # of a batch's time is charged, which gives freeing a sixth of a busy applier
+ALLOWANCE_US = 1000  # about one slice
 
 
 @dataclass
@@ -66,10 +69,12 @@ class FreeingJob:
     on_done: Callable[[], None]
     small_write_at: float = -BUSY_SECONDS
     slices: int = 0  # of the current pass
+    time_debt: WorkDebt = field(default_factory=partial(WorkDebt, ALLOWANCE_US))
+    slice_us: int = 0  # how long the last slice took
 
     def charge_time(self, busy_us: int) -> None:
         """Charges a batch for its time. Even one that stores nothing prevents idle turns."""
-        self.state.freeing_debt.charge(BYTES_PER_BUSY_US * busy_us)
+        self.time_debt.charge(busy_us // BUSY_PART)
 
     def on_small_write(self) -> None:
         """Makes the slices of idle turns shorter for BUSY_SECONDS."""
@@ -78,7 +83,7 @@ class FreeingJob:
     @property
     def wants_turn(self) -> bool:
         """Whether writes owe a slice, which has to run before the next batch."""
-        return self.state.freeing_debt.is_due
+        return self.state.freeing_debt.is_due or self.time_debt.is_due
 
     def is_in_progress(self) -> bool:
         """Returns whether a compaction has more to free. Its first slice may not have run yet."""
@@ -93,17 +98,23 @@ class FreeingJob:
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS
         more = self.run_slice(THROTTLED_RECORDS if throttled else RECORDS)
         if more and throttled:
-            self.loop.after(THROTTLED_PAUSE_SECONDS, self.loop.want_idle)
+            self.loop.after(max(THROTTLED_PAUSE_SECONDS, self.slice_us / 1e6), self.loop.want_idle)
         return more and not throttled
 
     def run_slice(self, records: int = RECORDS) -> bool:
         """Frees about `records` records. Returns whether more are left."""
         database = self.state.database
         commits = database.store.commits
+        started_us = self.loop.clock_us()
         try:
             more = self.state.free(min(records, self.records_max), self.reads.poll())
         except (FlushNeededError, DiskFullError):
             return True  # the next slice waits for the flusher
+        self.slice_us = self.loop.clock_us() - started_us
+        if more:
+            self.time_debt.pay(self.slice_us)
+        else:
+            self.time_debt.clear()
         self.slices += database.store.commits - commits
         if self.slices and not more:
             if self.slices > UNFLUSHED_SLICES_MAX:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from kvnode._core.shared import metrics
+from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import TREE_META
@@ -35,6 +36,7 @@ log = logging.getLogger("applier")
 
 _TYPE_OFFSET = 16  # in an entry's header
 FREEING_ALLOWANCE_BYTES = 64 * KIB  # about one slice
+FREEING_WORK = 3 * SLICE_SHARE  # a slice normally needs less, unless it waits for the disk
 WAIT_POLL_SECONDS = 0.002  # while a write waits for a flush or a defragmentation
 
 Result = TypeVar("Result")
@@ -105,7 +107,7 @@ class StateWriter:
 
     def free(self, records: int, lowest_reading: int | None) -> bool:
         """Runs `Machine.free_some`, and pays the debt with it. Errors: as for `write`."""
-        more = self.write(lambda machine: machine.free_some(records, lowest_reading))
+        more = self.write(lambda machine: machine.free_some(records, lowest_reading, FREEING_WORK))
         if more:
             self.freeing_debt.pay(self.machine.paid_bytes)
         else:

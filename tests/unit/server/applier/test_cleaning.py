@@ -5,7 +5,6 @@ from __future__ import annotations
 import select
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import count
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -152,7 +151,9 @@ def test_freeing_goes_on_beside_requests_that_store_nothing(busy: Busy) -> None:
     for _ in range(20):
         busy.write(puts())
     busy.compact()
-    busy.loop.clock_us = partial(next, count(step=5000))
+    store = busy.applier.database.store
+    # A batch takes 5 ms, and a slice 1 ms.
+    busy.loop.clock_us = lambda: 4000 * busy.machine.applied_index + 1000 * store.commits
     for _ in range(20):
         assert busy.write([Delete(b"absent")]) <= 3, "the work is spread over the requests"
     assert not busy.machine.free_some(1)
