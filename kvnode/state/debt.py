@@ -1,8 +1,8 @@
 """Makes writes pay for the background work that they cause (docs/design/cleaning.md).
 
-Callers: freeing and defragmentation in the applier, which count bytes, and the lessor, which counts
-leases. Each keeps one `WorkDebt` for its job. The debt decides only when work is done, and never
-what a request returns. So it may differ between members, and a restart may forget it.
+Callers: flushes, freeing and defragmentation in the applier, which count bytes or time, and the
+lessor, which counts leases. The debt decides only when work is done, and never what a request
+returns. So it may differ between members, and a restart may forget it.
 
 Invariant: if the caller works while the debt `is_due`, a job with a backlog of B is done before
 writes have added more than B + `allowance` to it, plus one batch.

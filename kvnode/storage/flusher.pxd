@@ -11,7 +11,8 @@ cdef class Flusher:
     cdef list _requests
     cdef Py_ssize_t _flushes, _log_bytes, _unseen_bytes
     cdef double _committed_at, _started_at, _retry_at, _space_at, _progress_at, _postponed_until
-    cdef object _failure, _due_at, _free_at_failure, _empty_bytes, _fitting_bytes, _room
+    cdef double _flush_seconds
+    cdef object _pace, _failure, _due_at, _free_at_failure, _empty_bytes, _fitting_bytes, _room
 
     cpdef committed(self, Py_ssize_t log_bytes=*)
     cpdef bint must_wait(self)
@@ -19,6 +20,8 @@ cdef class Flusher:
     cpdef decide_shortage(self, waiting_bytes=*)
     cpdef bint poll(self)
     cdef bint _active_is_full(self)
+    cdef _active_bytes(self)
+    cdef _active_bytes_max(self)
     cdef bint _is_postponed(self)
     cdef bint _is_due(self)
     cdef bint _collect(self)

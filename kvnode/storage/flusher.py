@@ -12,7 +12,8 @@ Invariants:
  F2 `index` is durable in the database. The log is cut only below it.
  F3 A table is dropped only after its flush. If the disk is full it stays, and is tried again.
  F4 Any other failure is fatal: the disk may have lost what it had accepted.
- F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load.
+ F5 Writes wait while the tables have no memory left, so the disk's speed bounds the load. A
+    running flush slows them down before that (storage/flush_pace).
  F6 The size at which a table is frozen shrinks as the disk fills up, so that its flush normally
     fits. If memory is scarce, that size also shrinks as the database grows, because a flush holds
     the pages that it changes in memory.
@@ -49,17 +50,21 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
 from kvnode.base.system.thread_activity import ActivityMonitor
+from kvnode.state.debt import WorkDebt
 from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space
 from kvnode.storage.disk.disk_space import DiskSpace, RoomEstimate, Shortage
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.disk.worker import Worker
+from kvnode.storage.flush_pace import FlushPace
 from kvnode.storage.layout import DATA, require_flushed
 
 log = logging.getLogger("applier")
 
 # Two tables of this part of the memory leave a fifth for the transaction that is running.
 TABLE_PART = 0.4
+# During a flush, the active table may take half of that fifth, as its reserve (storage/flush_pace).
+TABLES_PART = 0.9
 # A failing write fills the disk for a moment, so it is rarely repeated unless there is more space.
 RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
@@ -241,6 +246,8 @@ class Flusher:
         self._space_at = 0.0  # when the next look at the space is due
         self._started_at = 0.0  # of the running flush
         self._progress_at = 0.0  # of the running flush
+        self._pace: FlushPace | None = None  # of the running flush
+        self._flush_seconds = 0.0  # how long the last one took
         self._postponed_until = _NEVER
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
@@ -276,6 +283,24 @@ class Flusher:
         frozen = len(self.store.tables) - 1
         is_full = frozen > 1 or (frozen == 1 and self._active_is_full())
         return is_full or self._draining or self._is_postponed()
+
+    def update_debt(self) -> WorkDebt:
+        """Returns what writes owe to the running flush by now.
+
+        They owe nothing to one that hangs. They then fill the table, so that a leader is replaced.
+        """
+        if self._pace is None or self.hangs():
+            return WorkDebt()
+        self._pace.update(self.clock(), self._active_bytes(), self._active_bytes_max())
+        return self._pace.debt
+
+    def has_spare_room(self) -> bool:
+        """Returns whether background work may add to the table without making writes wait."""
+        return not self.must_wait() and self.update_debt().owed <= 0
+
+    def room_bytes(self) -> int:
+        """Returns how much more the active table may take."""
+        return max(0, self._active_bytes_max() - self._active_bytes())
 
     def hangs(self) -> bool:
         """Returns whether a flush has made no progress for longer than a working disk needs."""
@@ -357,10 +382,20 @@ class Flusher:
         return sum(table.has_changes for table in self.store.tables)
 
     def _active_is_full(self) -> bool:
-        # Once the disk is full, a small table would only make writes wait sooner.
-        limit = self.table_bytes if self.disk_full else min(self.table_bytes, self._fitting_bytes)
+        return self._active_bytes() >= self._active_bytes_max()
+
+    def _active_bytes(self) -> int:
         # Entries that change little count too, so that the log and its replay stay short.
-        return max(self.store.tables[0].used_bytes, self._log_bytes) >= limit
+        return max(self.store.tables[0].used_bytes, self._log_bytes)
+
+    def _active_bytes_max(self) -> int:
+        limit = self.table_bytes
+        if self.disk_full:
+            return limit  # a small table would only make writes wait sooner
+        if self.running:
+            frozen_bytes = max(limit, self.store.tables[-1].used_bytes)
+            limit = max(limit, int(TABLES_PART * self.store.memory_bytes) - frozen_bytes)
+        return min(limit, self._fitting_bytes)
 
     def _look_at_space(self) -> None:
         now = self.clock()
@@ -405,6 +440,9 @@ class Flusher:
             hit("frozen")
         self.running = True
         self._started_at = self._progress_at = self.clock()
+        self._pace = FlushPace(
+            self._started_at, self._flush_seconds, self._active_bytes(), self._active_bytes_max()
+        )
         self.thread.submit(partial(self.target.write, self.store.tables[-1]))
 
     def _collect(self) -> bool:
@@ -412,6 +450,8 @@ class Flusher:
         if outcome is None:
             return False
         self.running = False
+        self._pace = None
+        self._flush_seconds = self.clock() - self._started_at
         if isinstance(outcome, Exception):
             self._on_failure(outcome)
             return False

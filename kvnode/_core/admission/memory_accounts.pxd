@@ -80,6 +80,7 @@ cdef struct WaitingRequest:
     cpp_bool returns_values  # of a write
     int scans  # of a write
     double deadline  # of a write (gateway/deadlines)
+    uint64_t turn  # in which a write began to wait
     DeleteEstimate estimate
     vector[uint8_t] body
 
@@ -99,6 +100,8 @@ cdef cppclass Account:
     uint64_t turn
     uint64_t work  # done for it during `served_turn`
     uint64_t served_turn
+    uint64_t write_turn  # the last one in which a waiting write was served
+    uint64_t write_bytes  # of its open writes
     int running_reads  # long reads that don't wait for room
     bint starved  # it is in MemoryAccounts.starved
     linked_list[WaitingRequest] waiting[<int> QUEUES]

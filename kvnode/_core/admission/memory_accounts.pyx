@@ -93,6 +93,7 @@ cdef class MemoryAccounts:
         self.free_numbers.pop_back()
         account.refs = 1
         account.served_turn = self.turn  # so that it does not overtake the clients that wait
+        account.write_turn = self.turn
         account.estimate = ESTIMATE_FIRST
         return account
 
@@ -433,6 +434,7 @@ cdef class MemoryAccounts:
             ref.expected = <uint32_t> account.estimate
             account.expected += ref.expected
         account.refs += 1
+        account.write_bytes += ref.size
         return True
 
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil:
@@ -442,6 +444,7 @@ cdef class MemoryAccounts:
             account.expected -= ref.expected
             # The estimate rises at once and falls slowly.
             account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
+        account.write_bytes -= ref.size
         self.unref(account)
 
 

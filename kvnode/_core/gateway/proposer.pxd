@@ -77,6 +77,8 @@ cdef class Proposer:
         int open_scans  # in all unanswered writes
         int batch_scans  # those in the current proposal
         bint scans_wait  # a write is waiting for open_scans to fall, and none may overtake it
+        readonly uint64_t held_clients  # how many the write window has stopped in this turn
+        uint64_t window_sharers  # the same for the last turn
         int closed_code  # requests are refused with this code, unless it is CODE_OK
         bint closed_to_all  # including serializable reads and Python's own
         readonly bint session_ended  # the own session has expired, so nothing is executed
@@ -97,6 +99,9 @@ cdef class Proposer:
     cdef uint64_t held_bytes(self) noexcept nogil
     cdef int take_range(self, const RequestHandle *ref, const uint8_t *p, size_t n) except -1
     cdef size_t bytes_max_of(self, int kind) noexcept
+    cdef bint release_writes(
+        self, Account *account, uint64_t until, vector[Refusal] &refusals
+    ) except -1
     cdef bint release_client(
         self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
     ) except -1
@@ -114,6 +119,7 @@ cdef class Proposer:
         double deadline,
         bint returns_values,
     ) except -1
+    cdef bint fits_window(self, const Account *client, size_t n, double deadline) noexcept
     cdef int use_deadline(self, double deadline) except -1
     cdef int settle(
         self, RequestHandle *ref, int code, int state, const uint8_t *p, size_t n

@@ -15,6 +15,7 @@ class Proposer:
     format: Final[int]
     session_ended: Final[bool]
     open_bytes: Final[int]
+    held_clients: Final[int]
     def __init__(
         self,
         writers: ResponseWriters,

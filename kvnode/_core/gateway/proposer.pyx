@@ -23,6 +23,8 @@ Invariants:
   9. After a failed allocation, a buffer may hold part of a request. Its `err` stays set, so `seal`
      raises MemoryError, and the gateway restarts.
  10. A proposal's deadline is the earliest of its writes' deadlines.
+ 11. Once the open writes fill the applier's write window, clients take turns and share it. A small
+     write passes them if its client has no other. So a bulk load waits here, and not in the log.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -39,14 +41,12 @@ from kvnode._core.admission.memory_accounts cimport (
     GO,
     NODE_ACCOUNT,
     PLAIN_WRITES,
-    QUEUES,
     READS,
     VALUE_WRITES,
     Queue,
 )
 from kvnode._core.auth.grants cimport GRANTS_UNDECIDED
 from kvnode._core.bytes.buf cimport (
-    kv_arena,
     kv_arena_free,
     kv_arena_init,
     kv_arena_reset,
@@ -83,27 +83,29 @@ from kvnode._core.codec.envelope cimport (
     res_results,
 )
 from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
-from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.codec.request_checks cimport RequestShape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport (
     CompactReq,
     RangeReq,
-    TxnReq,
     decode_compact,
     decode_range,
-    decode_txn,
 )
 from kvnode._core.codec.lease_messages cimport lease_grant_complete
 from kvnode._core.gateway.delete_memory cimport ESTIMATE_PAUSED, estimate_has_started, estimate_step
 from kvnode._core.gateway.group_slots cimport requests_of
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
+from kvnode._core.gateway.shortages cimport SHORTAGE_ALL, may_add_data, shortage_of
 from kvnode._core.gateway.slow_requests cimport NO_START
+from kvnode._core.gateway.write_turns cimport (
+    has_waited_longer_to_write,
+    is_its_turn,
+    older_write_queue,
+    passes_window,
+)
 from kvnode._core.mvcc.range_reader cimport RangeReader
-from kvnode._core.txn.txn_executor cimport txn_has_put
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.counters cimport LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, STORED_MAX
+from kvnode._core.shared.counters cimport STORED_MAX, WRITE_WINDOW
 from kvnode._core.shared.kind_properties cimport (
-    frees_space,
     is_batch,
     is_write,
     may_only_read,
@@ -134,40 +136,17 @@ from kvnode.base.versions import FORMAT_FREE_PASSES, FORMAT_LEASE_OWNERS
 
 
 cdef enum:
-    RELEASE_MAX = 100  # waiting requests released per client and turn
+    READS_RELEASED_MAX = 100  # per client and turn; their work is counted only when they are served
+    WRITES_RELEASED_MAX = 4096
     ARENA_KEEP_REQUEST_BYTES = 65536  # a decoded Txn is up to 36 times its size
     KEEP_BYTES = 1 << 20  # a buffer up to this size is kept for reuse
     QUOTA_WITHOUT_ROOM = 1  # the smallest stored_max, because the log's format takes 0 for no quota
     NO_TOKEN = 0  # no request from Python has it
-    SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
 
 cdef double DEADLINE_SPREAD_SECONDS = 0.5  # between the writes of one proposal
 cdef size_t overhead_bytes = GRPC_OVERHEAD_BYTES
 cdef uint8_t format_lease_owners = FORMAT_LEASE_OWNERS
 cdef bytes UPGRADE_ADVICE = b"format 3 allows more, after `kvnode upgrade finish`"
-
-
-cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
-    if counters is None:
-        return 0
-    return max(
-        counters.load(SHORTAGE),
-        counters.load(LOG_SHORTAGE),
-        counters.load(QUORUM_SHORTAGE),
-    )
-
-
-cdef bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept:
-    """Returns whether a valid write may make the database larger."""
-    cdef TxnReq txn
-    cdef Publication publication
-    if kind == KIND_PUBLISH:
-        decode_publication(kv_slice(p, n), &publication)
-        return publication.puts.count != 0
-    if kind != KIND_TXN:
-        return not frees_space(kind)
-    kv_arena_reset(arena)
-    return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
 
 
 cdef cpp_bool has_waited_longer(Account *a, Account *b) noexcept nogil:
@@ -259,6 +238,7 @@ cdef class Proposer:
         cdef uint64_t size = 0
         cdef int scans = self.batch_scans
         groups = Counter()  # by proposal
+        write_bytes = Counter()  # by account
         sequences = set()
         self.slots.list_used(slots)
         for slot in slots:
@@ -267,6 +247,11 @@ cdef class Proposer:
                 sequences.add(slot.sequence)
             for i in range(slot.count):
                 assert self.accounts.of(requests_of(slot) + i).refs, "a write has lost its account"
+                write_bytes[requests_of(slot)[i].account] += requests_of(slot)[i].size
+        for ref in self.own_refs:
+            write_bytes[ref.account] += ref.size
+        for account in self.accounts.table:
+            assert account.write_bytes == write_bytes[account.number]
         assert sequences == {sequence for sequence in self.own_open}
         assert groups.pop(self.proposal_next, 0) == self.batch_groups
         assert groups.keys() == self.batches.keys()
@@ -343,6 +328,7 @@ cdef class Proposer:
         waiting.returns_values = returns_values
         waiting.scans = scans
         waiting.deadline = deadline
+        waiting.turn = self.accounts.turn
         waiting.needs_estimate = needs_estimate
         if place != NULL:
             waiting.place = place[0]
@@ -384,6 +370,9 @@ cdef class Proposer:
         if scans and (self.scans_wait or self.open_scans + scans > self.scans_max):
             self.scans_wait = True
             return False
+        if not self.fits_window(client, n, deadline):
+            self.held_clients += 1
+            return False
         if not self.accounts.start_write(&ref, reads=returns_values):
             return False
         self.use_deadline(deadline)
@@ -410,6 +399,16 @@ cdef class Proposer:
             self.add_own(&ref, &request)
         return True
 
+    cdef bint fits_window(self, const Account *client, size_t n, double deadline) noexcept:
+        """Returns whether invariant 11 lets a write of `n` bytes start."""
+        cdef uint64_t window = 0 if self.counters is None else self.counters.load(WRITE_WINDOW)
+        cdef uint64_t unsealed = self.own_body.n + (self.batch.n if self.batch_groups else 0)
+        if self.open_bytes + unsealed < window:
+            if is_its_turn(client, window, self.window_sharers, self.held_clients != 0):
+                return True
+        cdef double seconds_left = deadline - self.deadlines.running_at
+        return window == 0 or passes_window(self.accounts, client, n, seconds_left)
+
     def release_waiting(self) -> bool:
         """Starts the waiting requests of clients that have space again. Call it after each turn.
 
@@ -417,20 +416,36 @@ cdef class Proposer:
         """
         cdef vector[Account *] todo
         cdef vector[Refusal] refusals
-        cdef int i, queue
+        cdef int i
         cdef bint progressed = False
         cdef uint64_t until = work_clock() + QUEUE_WORK
         self.scans_wait = False
         self.accounts.start_turn(todo)
-        stable_sort(todo.begin(), todo.end(), &has_waited_longer)
+        self.window_sharers = self.held_clients
+        self.held_clients = 0
+        for i in range(2):  # reads and writes go first in turn, because they share the work
+            if (self.accounts.turn + i) % 2:
+                stable_sort(todo.begin(), todo.end(), &has_waited_longer)
+                for account in todo:
+                    progressed |= self.release_client(account, READS, until, refusals)
+            else:
+                stable_sort(todo.begin(), todo.end(), &has_waited_longer_to_write)
+                for account in todo:
+                    progressed |= self.release_writes(account, until, refusals)
         for account in todo:
-            for i in range(<int> QUEUES):  # each goes first in turn, because they share the work
-                queue = (self.accounts.turn + i) % QUEUES
-                progressed |= self.release_client(account, queue, until, refusals)
             self.accounts.put_back(account)
         for refusal in refusals:  # last, because a response may close its client's account
             self.writers.of(&refusal.ref).refuse(&refusal.ref, refusal.code)
         return progressed
+
+    cdef bint release_writes(
+        self, Account *account, uint64_t until, vector[Refusal] &refusals
+    ) except -1:
+        """Runs `release_client` on both queues of writes, starting with the older write."""
+        cdef int first = older_write_queue(account)
+        cdef int second = VALUE_WRITES if first == PLAIN_WRITES else PLAIN_WRITES
+        cdef bint progressed = self.release_client(account, first, until, refusals)
+        return self.release_client(account, second, until, refusals) or progressed
 
     cdef bint release_client(
         self, Account *account, int queue, uint64_t until, vector[Refusal] &refusals
@@ -440,7 +455,7 @@ cdef class Proposer:
         cdef kv_slice body
         cdef int _, code
         cdef bint progressed = False
-        for _ in range(<int> RELEASE_MAX):
+        for _ in range(<int> (READS_RELEASED_MAX if queue == READS else WRITES_RELEASED_MAX)):
             if account.waiting[queue].empty():
                 break
             if work_clock() >= until or self.accounts.used_allowance(account):
@@ -486,7 +501,8 @@ cdef class Proposer:
             waiting.returns_values,
         ):
             return False
-        # This also moves the client to the end of the round (invariant 6).
+        # The client moves to the end of the round (invariants 6 and 11).
+        self.accounts.of(&waiting.ref).write_turn = self.accounts.turn
         self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         return True
 
@@ -495,6 +511,7 @@ cdef class Proposer:
         cdef uint64_t before = work_done()
         cdef uint64_t started = work_clock()
         cdef int code = self.continue_estimate(waiting)
+        self.accounts.of(&waiting.ref).write_turn = self.accounts.turn
         self.accounts.charge_work(&waiting.ref, work_done() - before, work_clock() - started)
         if code != CODE_OK:
             return code

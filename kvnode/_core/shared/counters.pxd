@@ -12,6 +12,7 @@ cpdef enum:
     GENERATION = 4
     DAMAGE = 5  # findings of the scrubber since the applier's start
     WAITING = 6  # bit n: gateway n wants to learn of each commit at once
+    WRITE_WINDOW = 7  # bytes of writes that a gateway may have open (server/applier/write_window)
     READING = 8  # + gateway number: lowest revision it is reading, 0 = none
     # + gateway number: monotonic microseconds of the gateway's last heartbeat, or 0 if it is not
     # forwarding keep-alives

@@ -5,11 +5,12 @@ cimport cython
 from kvnode.server.applier.freeing_job cimport FreeingJob
 from kvnode.server.applier.state_writer cimport StateWriter
 from kvnode.server.applier.pending_entries cimport PendingEntries
+from kvnode.server.applier.write_window cimport WriteWindow
 from kvnode.storage.flusher cimport Flusher
 
 cdef dict armed
-cdef object APPLIED, APPLIER_LIVENESS, SHORTAGE, WAITING, _RESULTS, count_applied
-cdef int _FEED, SMALL_BYTES, REPORT_BYTES
+cdef object APPLIED, APPLIER_LIVENESS, SHORTAGE, WAITING, WRITE_WINDOW, _RESULTS, count_applied
+cdef int _FEED, SMALL_BYTES, REPORT_BYTES, PAYBACK
 
 cdef class Applier:
     cdef public StateWriter state
@@ -17,7 +18,8 @@ cdef class Applier:
     cdef public FreeingJob freeing
     cdef public dict gateways, gateway_bits
     cdef public Py_ssize_t batch_bytes_max, unreported_bytes
-    cdef public object stall_counted_at_us
+    cdef public WriteWindow window
+    cdef public object stall_counted_at_us, waiting_since_us, debt_wait_us_max
     cdef public bint report_scheduled
     cdef public object config, loop, io, incarnation, counters, database, compact_revision
     cdef public object server, consensus, defrag, copier, flush_fd
@@ -25,7 +27,10 @@ cdef class Applier:
     cpdef send_lease_changes(self)
     @cython.locals(flusher=Flusher)
     cpdef try_apply(self)
-    cpdef apply(self)
+    @cython.locals(started_us=cython.longlong, busy_us=cython.longlong)
+    cpdef apply(self, long long waited_us)
+    @cython.locals(flusher=Flusher)
+    cpdef publish_window(self)
     cpdef send_results(self, results)
     cpdef after_commit(self, Py_ssize_t size)
     @cython.locals(flusher=Flusher)

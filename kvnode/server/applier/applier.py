@@ -40,6 +40,7 @@ from kvnode._core.shared.counters import (
     SHORTAGE,
     STORED_MAX,
     WAITING,
+    WRITE_WINDOW,
 )
 from kvnode._core.shared.request_meters import count_applied
 from kvnode._core.storage.store_txn import TREE_META
@@ -66,9 +67,11 @@ from kvnode.server.applier.pending_entries import PendingEntries
 from kvnode.server.applier.scrub_job import ScrubJob
 from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
+from kvnode.server.applier.write_window import WINDOW_BYTES_MIN, WriteWindow
 from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, ProcessContext, set_up_child
+from kvnode.state.debt import PAYBACK
 from kvnode.state.quota import stored_max
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import DiskFullError
@@ -83,6 +86,10 @@ NEAR_QUOTA_REPORT_SECONDS = 0.02
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16  # of the memory for tables, so that a batch normally fits
+# A batch waits this long for debts at most, or twice as long as the last batch took. The writes
+# that have caused a debt are already applied, so the wait may hit any client.
+DEBT_WAIT_US = 500_000
+WINDOW_ROOM_PART = 4  # of the table's room during a flush, so that the open writes can't fill it
 SPACE_POLL_SECONDS = 0.2
 FIRST_SCRUB_SECONDS = 1.0
 ALL_GATEWAYS = (1 << 64) - 1
@@ -103,6 +110,9 @@ class Applier:
         self.pending = PendingEntries()
         self.batch_bytes_max = min(BATCH_BYTES_MAX, config.memtable_bytes // BATCH_PART)
         self.stall_counted_at_us: int | None = None  # set while writes wait for a flush
+        self.waiting_since_us: int | None = None  # of the next batch
+        self.debt_wait_us_max = DEBT_WAIT_US
+        self.window = WriteWindow()
         self.compact_revision = state.machine.compact_revision
         self.report_scheduled = False
         self.unreported_bytes = 0
@@ -223,6 +233,14 @@ class Applier:
         """Returns how much of the quota is left, or 0 if there is no quota."""
         return max(0, self.config.quota_backend_bytes - self.state.machine.used_bytes())
 
+    def publish_window(self) -> None:
+        """Tells the gateways how many bytes of writes they may have open."""
+        flusher = self.database.flusher
+        size = self.window.size
+        if flusher.running:
+            size = min(size, WINDOW_BYTES_MIN + flusher.room_bytes() // WINDOW_ROOM_PART)
+        self.counters.set(WRITE_WINDOW, size)
+
     def publish_tables(self) -> None:
         """Updates the metrics of the memtables."""
         sizes = [table.used_bytes for table in self.database.store.tables if table.has_changes]
@@ -240,26 +258,35 @@ class Applier:
         self.poll_flush()
 
     def try_apply(self) -> None:
-        """Applies one batch, unless a flush, a defragmentation or freeing has to go first."""
+        """Applies one batch, unless the tables are full or a debt has to be paid first."""
         flusher = self.database.flusher
+        now_us = self.loop.clock_us()
+        if self.waiting_since_us is None:
+            self.waiting_since_us = now_us
+        may_wait = now_us - self.waiting_since_us < self.debt_wait_us_max
         must_wait = flusher.must_wait()
+        if not must_wait and flusher.running:
+            debt = flusher.update_debt()
+            if debt.is_due and not may_wait:
+                debt.clear()  # the room is gone, and later writes can't bring it back
+            must_wait = debt.is_due
         if must_wait or self.stall_counted_at_us is not None:
             self.count_stall(continues=must_wait)
         if not must_wait and self.defrag.wants_turn:
             self.defrag.update_debt()
-            must_wait = self.defrag.blocks_writes()
+            must_wait = may_wait and self.defrag.blocks_writes()
         if must_wait:
             self.loop.turn_within(WAIT_POLL_SECONDS)
             return
         if self.freeing.wants_turn:
             has_more = self.freeing.run_slice()
-            if has_more:
+            if has_more and (may_wait or flusher.must_wait()):
                 self.loop.turn_within(0)
                 return
-        self.apply()
+        self.apply(now_us - self.waiting_since_us)
 
     def count_stall(self, continues: bool) -> None:
-        """Counts how often, and for how long, writes wait because the memtables are full."""
+        """Counts how often, and for how long, writes wait for a flush."""
         now_us = self.loop.clock_us()
         if self.stall_counted_at_us is None:
             metrics.WRITE_STALLS.add()
@@ -267,8 +294,8 @@ class Applier:
             metrics.WRITE_STALL_US.add(now_us - self.stall_counted_at_us)
         self.stall_counted_at_us = now_us if continues else None
 
-    def apply(self) -> None:
-        """Applies one batch of committed entries and sends the results."""
+    def apply(self, waited_us: int) -> None:
+        """Applies one batch of committed entries after `waited_us`, and sends the results."""
         batch, size = self.pending.take(self.batch_bytes_max, self.state.entries_max)
         if armed:
             hit("apply")
@@ -283,6 +310,10 @@ class Applier:
         count_applied(busy_us * 1000)
         if armed:
             hit("committed")
+        self.waiting_since_us = None
+        self.debt_wait_us_max = max(DEBT_WAIT_US, PAYBACK * busy_us)
+        self.window.on_applied(size, (waited_us + busy_us) / 1e6, (started_us + busy_us) / 1e6)
+        self.publish_window()
         self.send_lease_changes()
         self.counters.set(APPLIED, self.state.machine.applied_index)
         if members_changed:
@@ -338,6 +369,8 @@ class Applier:
 
     def on_timer(self) -> None:
         """Makes space on a full disk. Its turn also starts a due flush, and resumes freeing."""
+        self.window.on_timer(self.loop.now)
+        self.publish_window()
         self.loop.want_idle()
         flusher = self.database.flusher
         if flusher.is_blocked():
@@ -430,6 +463,7 @@ class Applier:
         self.counters.set(APPLIED, self.state.machine.applied_index)
         self.counters.set(GENERATION, self.database.generation)
         self.publish_quota()
+        self.publish_window()
 
 
 def serve(

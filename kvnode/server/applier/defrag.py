@@ -9,7 +9,7 @@ Invariants:
   2. During a build, the log is kept from the new generation's last flush.
   3. An abandoned or interrupted build leaves the current generation unchanged.
   4. The copy starts after a flush, so it holds nothing that was freed before the request.
-  5. Catching up pauses while the copy's memtables are full.
+  5. Catching up keeps pace with the copy's flushes.
   6. A full disk ends the build, which frees the copy's space.
   7. A build starts unasked only if the disk is nearly full and the copy at least halves the file.
   8. If the copy would not fit, the build first waits until compacted history has been freed.
@@ -210,7 +210,7 @@ class Defragmenter:
             self.abandon(str(self.copy.database.flusher.disk_full), Code.NO_SPACE)
         elif applied == target:
             self._switch(self.copy)
-        elif self.copy.database.flusher.must_wait():
+        elif self._waits_for_flush(self.copy):
             self.loop.after(WAIT_POLL_SECONDS, self.catch_up)
         elif self.copy.freeing_debt.is_due:
             self._try_write(partial(self.copy.free, RECORDS, self.state.machine.freed_revision))
@@ -218,6 +218,12 @@ class Defragmenter:
         else:
             self.fetching_to = target
             self.consensus.send(Frame.FETCH, Fetch(applied + 1, target).encode())
+
+    def _waits_for_flush(self, copy: StateWriter) -> bool:
+        """The last round is not paced, because writes wait for it. Earlier ones leave it room."""
+        flusher = copy.database.flusher
+        is_paced = self.phase is DefragPhase.CATCHING_UP
+        return flusher.must_wait() or (is_paced and not flusher.has_spare_room())
 
     def on_fetched(self, payload: bytes) -> None:
         """Applies a chunk of log entries to the copy."""

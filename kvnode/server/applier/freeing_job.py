@@ -92,7 +92,7 @@ class FreeingJob:
 
     def on_idle(self) -> bool:
         """Runs a slice. Returns whether the next one should follow immediately."""
-        if self.state.database.flusher.must_wait():
+        if not self.state.database.flusher.has_spare_room():
             self.loop.after(WAIT_POLL_SECONDS, self.loop.want_idle)
             return False
         throttled = self.loop.now < self.small_write_at + BUSY_SECONDS

@@ -208,6 +208,8 @@ class Gateway:
         self.paths.proposals.tick(serving=self.paths.availability.session_ready)
         self.paths.reads.tick()
         self.paths.leases.tick()
+        if self.paths.proposer.held_clients:
+            self.turns.soon()  # their deadlines come closer, even if no result arrives
         if self.counters.get(QUARANTINE) and not self.quarantined:
             self.turns.soon()  # an applier that can't write its quarantine file sends no frame
 

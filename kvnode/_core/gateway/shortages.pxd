@@ -1,0 +1,37 @@
+"""Tells which writes a gateway must refuse while a disk is full. Inline functions only."""
+
+from libc.stdint cimport uint8_t, uint64_t
+
+from kvnode._core.bytes.buf cimport kv_arena, kv_arena_reset, kv_slice
+from kvnode._core.codec.kv_messages cimport TxnReq, decode_txn
+from kvnode._core.codec.publish_request cimport Publication, decode_publication
+from kvnode._core.shared.codes cimport CODE_OK, KIND_PUBLISH, KIND_TXN
+from kvnode._core.shared.counters cimport LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
+from kvnode._core.shared.kind_properties cimport frees_space
+from kvnode._core.txn.txn_executor cimport txn_has_put
+
+cdef enum:
+    SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
+
+
+cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
+    if counters is None:
+        return 0
+    return max(
+        counters.load(SHORTAGE),
+        counters.load(LOG_SHORTAGE),
+        counters.load(QUORUM_SHORTAGE),
+    )
+
+
+cdef inline bint may_add_data(int kind, const uint8_t *p, size_t n, kv_arena *arena) noexcept:
+    """Returns whether a valid write may make the database larger."""
+    cdef TxnReq txn
+    cdef Publication publication
+    if kind == KIND_PUBLISH:
+        decode_publication(kv_slice(p, n), &publication)
+        return publication.puts.count != 0
+    if kind != KIND_TXN:
+        return not frees_space(kind)
+    kv_arena_reset(arena)
+    return decode_txn(p, n, &txn, arena) != CODE_OK or txn_has_put(&txn)
