@@ -130,9 +130,7 @@ def _read_sources(
 
 def _check_memory(config: Config, warnings: list[str]) -> None:
     """Warns if flags let the node outgrow its memory limit."""
-    clients = config.gateways * config.gateway_budget.total
-    buffers = config.buffers._replace(memtable=config.memtable_bytes, clients=clients)
-    most = config.fixed_memory_bytes + buffers.total
+    most = config.planned_memory_bytes
     if 0 < config.memory_limit_bytes < most:
         warnings.append(
             f"the memory limit is {config.memory_limit_bytes // MIB} MiB, but under load this node "

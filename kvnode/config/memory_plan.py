@@ -24,6 +24,8 @@ GATEWAY_BYTES = 16 * MIB
 CRYPTO_BYTES = 24 * MIB  # OpenSSL and the relay
 BUFFERS_BYTES_MIN = 48 * MIB
 TABLE_COPIES = 1.5  # a flushed table stays until its last reader has left it
+TABLES_BYTES_MAX = 1024 * MIB  # as they grow with the index; a crash replays up to this much
+SPARE_PART = 2  # they leave half of the spare memory to the page cache, or to a defragmentation
 QUEUES = 6  # for the applier, for followers, and the entries in transit
 CLIENT_PART = 6  # one client may take a sixth of the memory for all clients
 
@@ -59,6 +61,12 @@ def buffers_within(size: int) -> BufferSizes:
     usual = BufferSizes()
     total = min(max(size, BUFFERS_BYTES_MIN), usual.total)
     return BufferSizes(*(part * total // usual.total for part in usual))
+
+
+def table_growth_within(spare: int) -> int:
+    """Returns by how much the memtables may grow, if the plan leaves `spare` bytes free."""
+    fitting = int(max(0, spare) / SPARE_PART / TABLE_COPIES) // MIB * MIB
+    return min(fitting, TABLES_BYTES_MAX - MEMTABLE_BYTES_DEFAULT)
 
 
 class GatewayBudget:

@@ -38,6 +38,8 @@ class Config(OptionValues):
 
     listen_zmq_explicit: bool = False
     """Whether the user set --listen-zmq-urls. If so, a busy port is an error."""
+    memtable_explicit: bool = False
+    """Whether the user set --memtable-bytes. If so, the tables don't grow with the index."""
     machine_bytes: int = 0
     """The machine's memory, or 0 if it is unknown. It sizes the buffers. Unlike a limit, it
     refuses no start, delete or import, because the machine may have swap."""
@@ -66,12 +68,30 @@ class Config(OptionValues):
         return memory_plan.fixed_bytes(self.gateways, uses_crypto)
 
     @property
+    def usable_memory_bytes(self) -> int:
+        """The lower of the memory limit and the machine's memory, or 0 if both are unknown."""
+        return min(filter(None, (self.memory_limit_bytes, self.machine_bytes)), default=0)
+
+    @property
     def buffers(self) -> memory_plan.BufferSizes:
         """The sizes that fit the memory limit and the machine. Flags override some of them."""
-        known = [size for size in (self.memory_limit_bytes, self.machine_bytes) if size]
-        if not known:
+        if not self.usable_memory_bytes:
             return memory_plan.BufferSizes()
-        return memory_plan.buffers_within(min(known) - self.fixed_memory_bytes)
+        return memory_plan.buffers_within(self.usable_memory_bytes - self.fixed_memory_bytes)
+
+    @property
+    def planned_memory_bytes(self) -> int:
+        """The memory of the node if all buffers are full, before the memtables grow."""
+        clients = self.gateways * self.gateway_budget.total
+        buffers = self.buffers._replace(memtable=self.memtable_bytes, clients=clients)
+        return self.fixed_memory_bytes + buffers.total
+
+    @property
+    def memtable_growth_bytes(self) -> int:
+        """By how much the memtables may grow with the index."""
+        if self.memtable_explicit:
+            return 0
+        return memory_plan.table_growth_within(self.usable_memory_bytes - self.planned_memory_bytes)
 
     @property
     def delete_bytes_max(self) -> int:

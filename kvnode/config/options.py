@@ -317,7 +317,8 @@ class OptionValues:
     memtable_bytes: int = _size(
         limits.MEMTABLE_BYTES_DEFAULT,
         "Memory for changes that are not in the database yet. More "
-        "means fewer disk writes and a slower restart.",
+        "means fewer disk writes and a slower restart. Unless it is set, it grows with a large "
+        "index, up to 1 GiB, if memory is free.",
         between(1 << 20, 16 << 30),
         etcd=False,
     )
@@ -330,7 +331,11 @@ class OptionValues:
         limits.SNAPSHOT_RATE_DEFAULT, "Rate limit for sending snapshots, per member (0 = none)."
     )
     scrub_period: float = _own(
-        3600.0, "Read and check all stored data once per period (0 = never).", between(0), unit="s"
+        3600.0,
+        "Read and check all stored data once per period (0 = never). "
+        "On a slow disk, a pass can take longer.",
+        between(0),
+        unit="s",
     )
 
     log_level: str = _option(

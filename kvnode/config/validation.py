@@ -62,6 +62,7 @@ def _fit_memory(config: Config, settings: Mapping[str, Any], machine_bytes: int)
     return dataclasses.replace(
         config,
         memtable_bytes=settings.get("memtable-bytes", buffers.memtable),
+        memtable_explicit="memtable-bytes" in settings,
         max_client_bytes=settings.get("max-client-bytes", client_bytes),
         max_all_clients_bytes=settings.get("max-all-clients-bytes", buffers.clients),
     )

@@ -65,6 +65,8 @@ log = logging.getLogger("applier")
 TABLE_PART = 0.4
 # During a flush, the active table may take half of that fifth, as its reserve (storage/flush_pace).
 TABLES_PART = 0.9
+SMALL_INDEX_BYTES = 128 * MIB  # about a million keys
+GROWTH_FACTOR = 2  # bytes of memory for each further byte of the index
 # A failing write fills the disk for a moment, so it is rarely repeated unless there is more space.
 RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
@@ -80,11 +82,21 @@ _NO_SHORTAGE = Shortage.NONE
 @dataclass(frozen=True)
 class FlushPolicy:
     """All tables together take at most `memory_bytes`, and the pages that a flush changes take
-    `pages_bytes`. A change is flushed after `seconds`."""
+    `pages_bytes`. A change is flushed after `seconds`. With a large index, the tables may take up
+    to `growth_bytes` more."""
 
     seconds: float = FLUSH_SECONDS
     memory_bytes: int = MEMTABLE_BYTES_DEFAULT
     pages_bytes: int = FLUSH_PAGES_BYTES
+    growth_bytes: int = 0
+
+    def memory_for(self, index_bytes: int) -> int:
+        """Returns the memory for all tables in front of an index of this size.
+
+        A flush of random keys rewrites most of the index, so a table must be large in proportion.
+        """
+        wanted = GROWTH_FACTOR * max(0, index_bytes - SMALL_INDEX_BYTES)
+        return self.memory_bytes + min(wanted, self.growth_bytes)
 
     @property
     def has_little_memory(self) -> bool:
@@ -108,6 +120,9 @@ class FlushTarget(Protocol):
 
     def page_bytes(self) -> int:
         """Returns the size of the file's pages. The machine that created the file has set it."""
+
+    def index_bytes(self) -> int:
+        """Returns the size of the key index."""
 
     def reusable_bytes(self) -> int:
         """Returns the size of the free pages inside the file."""
@@ -171,6 +186,9 @@ class LmdbFlushTarget:
 
     def page_bytes(self) -> int:
         return self.store.page_bytes
+
+    def index_bytes(self) -> int:
+        return disk_space.index_bytes(self.store)
 
     def reusable_bytes(self) -> int:
         return disk_space.reusable_bytes(self.store)
@@ -434,9 +452,7 @@ class Flusher:
             raise self._failure
         if len(self.store.tables) == 1:
             hit("freezing")
-            self.store.freeze()
-            self._log_bytes = 0
-            self._due_at = None
+            self._freeze()
             hit("frozen")
         self.running = True
         self._started_at = self._progress_at = self.clock()
@@ -444,6 +460,16 @@ class Flusher:
             self._started_at, self._flush_seconds, self._active_bytes(), self._active_bytes_max()
         )
         self.thread.submit(partial(self.target.write, self.store.tables[-1]))
+
+    def _freeze(self) -> None:
+        store = self.store
+        # If the index has shrunk, the table that is frozen now must still leave room for the next.
+        needed = min(store.memory_bytes, int(store.tables[0].used_bytes / TABLE_PART))
+        store.freeze(max(needed, self.policy.memory_for(self.target.index_bytes())))
+        self.table_bytes = int(store.memory_bytes * TABLE_PART)
+        self._empty_bytes = store.tables[0].used_bytes
+        self._log_bytes = 0
+        self._due_at = None
 
     def _collect(self) -> bool:
         outcome = self.thread.collect()

@@ -32,7 +32,7 @@ from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
 from kvnode.storage import layout
 from kvnode.storage.disk import files
-from kvnode.storage.disk.disk_space import DiskSpace
+from kvnode.storage.disk.disk_space import DiskSpace, index_bytes
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FlushPosition, applied_position, read_flushed, seal
 from kvnode.storage.flusher import Flusher, FlushPolicy, LmdbFlushTarget
@@ -188,8 +188,9 @@ class WritableDatabase:
             # A writer that was killed in a commit may have made it durable but not yet visible.
             # LMDB repairs that when the next one takes the write lock.
             database.begin_write().abort()
+            memory_bytes = self.policy.memory_for(index_bytes(database))
             self.store = LayeredStore(
-                database, self.registry, self.generation, self.policy.memory_bytes, random_u64()
+                database, self.registry, self.generation, memory_bytes, random_u64()
             )
             self.flusher = Flusher(
                 self.store,

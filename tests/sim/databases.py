@@ -90,6 +90,9 @@ class Database:
     def page_bytes(self) -> int:
         return 4096
 
+    def index_bytes(self) -> int:
+        return 0
+
     def reusable_bytes(self) -> int:
         return 0
 

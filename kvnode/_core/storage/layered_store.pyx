@@ -643,8 +643,12 @@ cdef class LayeredStore(Store):
         """The number of transactions that have changed something."""
         return self.env.commits
 
-    def freeze(self):
-        """Starts a new active table. The previous one is frozen, or dropped if it is empty."""
+    def freeze(self, uint64_t memory_bytes=0):
+        """Starts a new active table. The previous one is frozen, or dropped if it is empty.
+
+        memory_bytes: if not 0, all tables may take this much from now on.
+        """
+        self.memory_bytes = memory_bytes or self.memory_bytes
         cdef int dropped = 1 if self.tables and not self.tables[0].has_changes else 0
         assert len(self.tables) - dropped < LAYERS_MAX, "too many frozen tables"
         fd = memfd_create("kvnode-memtable")

@@ -29,6 +29,12 @@ class AddressSpaceError(ConfigError, DiskError):
         )
 
 
+def is_limited() -> bool:
+    """Returns whether `ulimit -v` is set."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_AS)
+    return limit != resource.RLIM_INFINITY
+
+
 def can_map(size: int) -> bool:
     """Returns whether a range of `size` bytes is free."""
     try:

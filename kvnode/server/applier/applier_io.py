@@ -11,7 +11,8 @@ from pathlib import Path
 
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
-from kvnode.base.system import malloc
+from kvnode.base.system import address_space, malloc
+from kvnode.config.node_config import Config
 from kvnode.net.process_sockets import Dealer, Router
 from kvnode.server.process import ProcessContext
 from kvnode.storage import generation, quarantine
@@ -21,6 +22,11 @@ from kvnode.storage.reader_tables import ReaderTableLinks
 from kvnode.storage.scrub import Scrubber
 from kvnode.storage.snapshot.send import SnapshotCopy
 from kvnode.storage.store import WritableDatabase, open_for_write
+
+
+def _growth_bytes(config: Config) -> int:
+    """Under `ulimit -v`, the start has checked the address space only for the smallest tables."""
+    return 0 if address_space.is_limited() else config.memtable_growth_bytes
 
 
 class ApplierIO:
@@ -37,7 +43,12 @@ class ApplierIO:
         self.open_database: Callable[[], WritableDatabase] = lambda: open_for_write(
             root,
             config.quota_backend_bytes,
-            FlushPolicy(config.flush_interval, config.memtable_bytes, config.buffers.flush_pages),
+            FlushPolicy(
+                config.flush_interval,
+                config.memtable_bytes,
+                config.buffers.flush_pages,
+                _growth_bytes(config),
+            ),
             ReaderTableLinks(layout.run, layout.tables),
             layout.memtables,
         )

@@ -166,11 +166,16 @@ def reusable_bytes(store: LmdbStore) -> int:
         return max(0, pages * store.page_bytes - txn.used_bytes())
 
 
+def index_bytes(store: LmdbStore) -> int:
+    """Returns the size of the key index, as of the last flush."""
+    return store.tree_bytes(TREE_KEYS) + store.tree_bytes(TREE_TAILS)
+
+
 def deletion_bytes(store: LmdbStore, space: DiskSpace) -> int:
     """Returns an estimate of the space for deleting all keys, and defragmenting after that."""
-    index_bytes = store.tree_bytes(TREE_KEYS) + store.tree_bytes(TREE_TAILS)
+    size = DELETE_INDEX_FACTOR * index_bytes(store)
     with store.begin_read() as txn:
-        size = DELETE_INDEX_FACTOR * index_bytes + DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
+        size += DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
         size += DELETE_TAIL_BYTES * txn.entries(TREE_TAILS)
         if space.free() >= size + 2 * space.reserve:
             return size

@@ -91,3 +91,20 @@ def test_a_small_machine_switches_on_no_refusal() -> None:
     assert not warnings and not config.delete_bytes_max
     assert config.gateway_budget.client == Config().gateway_budget.client
     assert min(config.buffers) > MIB
+
+
+@pytest.mark.parametrize(
+    ("flags", "limit", "grows"),
+    [
+        ([], 0, True),
+        ([], 3 * GIB, True),
+        ([], 2 * GIB, False),
+        (["--max-all-clients-bytes=2GiB"], 3 * GIB, False),
+        (["--memtable-bytes=144MiB"], 0, False),
+    ],
+)
+def test_memtables_grow_only_into_free_memory(flags: list[str], limit: int, grows: bool) -> None:
+    config = load_config(flags, {}, limit).config
+    growth = config.memtable_growth_bytes
+    assert (growth > 0) == grows and config.memtable_bytes + growth <= GIB
+    assert not grows or config.planned_memory_bytes + 3 * growth <= config.usable_memory_bytes

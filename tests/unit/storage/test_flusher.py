@@ -286,3 +286,28 @@ def test_a_flush_that_finds_damage_keeps_the_type_of_its_error(database: Writabl
             finish(database)
     finally:
         failpoint.put("flush-written", None)
+
+
+def test_the_tables_grow_and_shrink_with_the_index(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def memory_with(index_bytes: int) -> int:
+        for _ in range(2):  # a table is sized before the previous one is in the index
+            with database.store.begin_write() as txn:
+                for number in range(500):
+                    txn.delete(TREE_KEYS, b"%03d" % number)
+                for number in range(index_bytes // 1000 + 1):
+                    txn.put(TREE_KEYS, b"%03d" % number, bytes(1000))
+                txn.commit()
+            database.flusher.flush_now()
+        assert database.flusher.table_bytes == int(0.4 * database.store.memory_bytes)
+        return database.store.memory_bytes
+
+    monkeypatch.setattr("kvnode.storage.flusher.SMALL_INDEX_BYTES", 100_000)
+    policy = FlushPolicy(30.0, MIB, growth_bytes=MIB // 2)
+    database = open_for_write(tmp_path, policy=policy)
+    assert MIB == memory_with(30_000) < memory_with(120_000) < memory_with(400_000) == 1.5 * MIB
+    database.close()
+    database = open_for_write(tmp_path, policy=policy)
+    assert database.store.memory_bytes == 1.5 * MIB and memory_with(0) == MIB
+    database.close()
