@@ -72,6 +72,7 @@ RETRY_SECONDS = 10.0
 MORE_SPACE_BYTES = MIB
 QUIET_SECONDS = 1.0
 HANG_SECONDS = 20.0
+PROGRESS_SECONDS = 0.25
 SPACE_SECONDS = 0.1  # between two looks at the free space, or SPACE_BYTES of entries
 SPACE_BYTES = MIB
 FULL_PART = 8  # the disk is full if less than this part of its reserve is free
@@ -363,9 +364,7 @@ class Flusher:
         if done or self.clock() >= self._space_at or self._unseen_bytes >= SPACE_BYTES:
             self._look_at_space()
             if self.running:
-                self._progress_at = self.activity.last_progress(
-                    self.thread.id, self._started_at, self.clock()
-                )
+                self._look_at_progress()
         while self._requests:
             awaited_flush, then = self._requests[0]
             if awaited_flush > self._flushes:
@@ -376,12 +375,18 @@ class Flusher:
             self._start()
         return done
 
-    def flush_now(self) -> None:
-        """Flushes all tables. Blocking. Errors: DiskError, such as DiskFullError."""
+    def flush_now(self, on_progress: Callable[[float], None] | None = None) -> None:
+        """Flushes all tables. Blocking. Errors: DiskError, such as DiskFullError.
+
+        Meanwhile `on_progress` is regularly called with the time of the flush's last progress.
+        """
         while self.unflushed_tables():
             if not self.running:
                 self._start()
-            self.thread.wait_outcome()
+            while not self.thread.wait_outcome(PROGRESS_SECONDS):
+                if on_progress is not None:
+                    self._look_at_progress()
+                    on_progress(self._progress_at)
             self._collect()
             if self.disk_full:
                 raise self.disk_full
@@ -414,6 +419,10 @@ class Flusher:
             frozen_bytes = max(limit, self.store.tables[-1].used_bytes)
             limit = max(limit, int(TABLES_PART * self.store.memory_bytes) - frozen_bytes)
         return min(limit, self._fitting_bytes)
+
+    def _look_at_progress(self) -> None:
+        now = self.clock()
+        self._progress_at = self.activity.last_progress(self.thread.id, self._started_at, now)
 
     def _look_at_space(self) -> None:
         now = self.clock()

@@ -232,9 +232,9 @@ class WritableDatabase:
         self.flusher.close()
         self.store.close()
 
-    def close_clean(self) -> None:
-        """Flushes the tables and closes. Blocking. Durability: on return."""
-        self.flusher.flush_now()
+    def close_clean(self, on_progress: Callable[[float], None] | None = None) -> None:
+        """Runs `Flusher.flush_now` and closes. Blocking. Durability: on return."""
+        self.flusher.flush_now(on_progress)
         self.close()
 
     def close(self) -> None:

@@ -133,9 +133,10 @@ class FlushThread:
     def collect(self) -> int | Exception | None:
         return self.outcomes.popleft() if self.outcomes else None
 
-    def wait_outcome(self) -> None:
+    def wait_outcome(self, seconds: float) -> bool:
         while not self.outcomes:
             self._run_job()
+        return True
 
     def close(self) -> None:
         self.jobs.clear()

@@ -141,10 +141,10 @@ class Applier:
         loop.on_idle(self.freeing.on_idle)
 
     def stop(self) -> None:
-        """Shuts down cleanly, with a final flush."""
+        """Shuts down with a final flush. The supervisor waits while that makes progress."""
         self.defrag.abandon("the node is stopping")
         self.copier.stop()
-        self.database.close_clean()
+        self.database.close_clean(lambda at: self.counters.set(APPLIER_LIVENESS, int(at * 1e6)))
         self.loop.stop()
 
     # --- consensus ------------------------------------------------------------------------------

@@ -46,7 +46,7 @@ from math import inf
 import setproctitle
 
 from kvnode._core.shared import meters, metrics
-from kvnode._core.shared.counters import APPLIED, QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import APPLIED, APPLIER_LIVENESS, QUARANTINE, SharedCounters
 from kvnode._core.state.fsck import CRASH_SIGNALS
 from kvnode.base import failpoint, typed_modules
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, DiskError
@@ -101,6 +101,7 @@ log = logging.getLogger("supervisor")
 STOP_DEADLINES = {"gateway": 2.0, "consensus": 3.0, "applier": 4.5}
 """The order in which the roles stop, and the seconds after SIGTERM at which each is killed."""
 STOP_SECONDS_MIN = 0.1  # for a process whose deadline has passed
+FLUSH_SILENCE_SECONDS = 2.0  # the applier outlives its deadline while its last flush makes progress
 RESTARTS_MAX = 6
 FAULTS_MAX = 3
 
@@ -494,12 +495,19 @@ class Supervisor:
             if child.role == role and child.process is not None
         }
 
+    def _is_flushing(self) -> bool:
+        progress_at = self.counters.get(APPLIER_LIVENESS) / 1e6
+        return time.monotonic() < progress_at + FLUSH_SILENCE_SECONDS
+
     def _stop(self, role: str, deadline: float) -> None:
         running = self._running(role)
         for process in running.values():
             process.send(signal.SIGTERM)
         for title, process in running.items():
-            if process.wait(max(STOP_SECONDS_MIN, deadline - time.monotonic())) is None:
+            status = process.wait(max(STOP_SECONDS_MIN, deadline - time.monotonic()))
+            while status is None and role == "applier" and self._is_flushing():
+                status = process.wait(STOP_SECONDS_MIN)
+            if status is None:
                 log.warning("a process did not stop in time", extra={"fields": {"process": title}})
                 process.send(signal.SIGKILL)
                 process.wait()

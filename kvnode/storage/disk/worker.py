@@ -49,11 +49,11 @@ class Worker(Generic[Result]):
         os.eventfd_read(self._event)  # waits if the thread has not written it yet
         return self._outcomes.popleft()
 
-    def wait_outcome(self) -> None:
-        """Blocks until there is an outcome to collect."""
+    def wait_outcome(self, seconds: float | None = None) -> bool:
+        """Blocks until there is an outcome to collect. Returns False if `seconds` pass first."""
         poll = select.poll()
         poll.register(self._event, select.POLLIN)
-        poll.poll()
+        return bool(poll.poll(None if seconds is None else seconds * 1000))
 
     def close(self) -> None:
         """Waits for the queued jobs, then stops the thread and discards uncollected outcomes."""

@@ -124,3 +124,37 @@ def test_only_frequent_crashes_stop_the_node() -> None:
 
     assert stops(1, 0) and not stops(1, RESTARTS_SECONDS)
     assert not stops(-signal.SIGKILL, 0) and not stops(EXIT_NO_SPACE, 0)
+
+
+SLOW_FLUSH = """
+import time
+from kvnode.cli.main import main
+from kvnode.storage.flusher import LmdbFlushTarget
+
+write = LmdbFlushTarget.write
+
+
+def slow_write(self, table):
+    for seconds in {pauses}:
+        time.sleep(seconds)
+    return write(self, table)
+
+
+LmdbFlushTarget.write = slow_write
+main()
+"""
+
+
+@pytest.mark.slow(seconds=15)
+@pytest.mark.parametrize(("pauses", "is_killed"), [([0.1] * 60, False), ([15], True)])
+def test_a_stop_waits_for_a_slow_flush_but_not_for_a_hung_one(
+    tmp_path: Path, pauses: list[float], is_killed: bool
+) -> None:
+    node = Node(tmp_path / "data")
+    node.argv[1:3] = ["-c", SLOW_FLUSH.format(pauses=pauses)]
+    with node:
+        with Client(node.endpoint) as client:
+            client.put(b"k", b"v")
+        node.stop()
+    killed = [line for line in node.tail if "did not stop in time" in line]
+    assert any("applier" in line for line in killed) == is_killed
