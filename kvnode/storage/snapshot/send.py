@@ -18,6 +18,7 @@ import os
 import shutil
 from contextlib import closing, suppress
 from pathlib import Path
+from threading import Thread
 
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
@@ -129,5 +130,6 @@ class OutgoingFile:
 
     def remove(self) -> None:
         """Closes and deletes the file."""
-        os.close(self._fd)
         remove_outgoing(self.root, self.name.file)
+        # The last close frees gigabytes of pages and blocks. Heartbeats must not wait for that.
+        Thread(target=os.close, args=(self._fd,), name="remove", daemon=True).start()

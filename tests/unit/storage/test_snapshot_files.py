@@ -8,8 +8,10 @@ import select
 import signal
 import subprocess
 import sys
+import threading
 from contextlib import closing
 from pathlib import Path
+from queue import SimpleQueue
 from unittest import mock
 
 import pytest
@@ -74,6 +76,21 @@ def test_a_copy_has_a_tail_and_does_not_pin(snapshot: tuple[OutgoingFile, Conten
         file.read(len(raw) - 10, 20)
     file.remove()
     assert not file.path.exists()
+
+
+def test_another_thread_frees_a_removed_files_blocks(
+    snapshot: tuple[OutgoingFile, Content], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def note_close(fd: int) -> None:
+        if os.readlink(f"/proc/self/fd/{fd}") == f"{file.path} (deleted)":
+            closers.put(threading.current_thread())
+        close(fd)
+
+    file, _ = snapshot
+    close, closers = os.close, SimpleQueue[threading.Thread]()
+    monkeypatch.setattr(os, "close", note_close)
+    file.remove()
+    assert closers.get(timeout=60) is not threading.current_thread()
 
 
 def test_a_received_file_becomes_the_generation_in_use(
