@@ -17,17 +17,22 @@ ctypedef struct OpenPage:
     kv_buf heads  # entry headers, with offsets relative to `data`
     kv_buf data
 
+ctypedef struct OpenTree:
+    int top  # its highest level
+    OpenPage levels[LEVELS_MAX]
+
 
 cdef class BoltWriter:
     cdef bint counting  # pages are only numbered, not written
     cdef uint64_t next  # number of the next page
     cdef uint64_t root  # the root page of the tree of buckets, set by `finish`
     cdef dict roots  # name -> root page of each finished bucket
-    cdef int top
-    cdef OpenPage levels[LEVELS_MAX]
+    cdef OpenTree trees[2]
+    cdef OpenTree *tree  # the one that `add` and `end_bucket` work on
     cdef kv_buf out
 
     cdef int add(self, kv_slice key, kv_slice value, uint32_t flags=*) except -1 nogil
+    cdef void switch_tree(self) noexcept nogil
     cdef end_bucket(self, bytes name)
     cdef finish(self)
     cdef bytes take(self)

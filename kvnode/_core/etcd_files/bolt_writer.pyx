@@ -50,12 +50,14 @@ cdef class BoltWriter:
     """Counts pages. Given `plan`, a finished counting writer, it writes them instead.
 
     For each bucket in order, `add` its entries and call `end_bucket`. Then call `finish`.
+    With `switch_tree`, a later bucket can get its entries early.
     """
 
     def __cinit__(self, BoltWriter plan=None):
         self.counting = plan is None
         self.next = FREELIST_PAGE + 1
         self.roots = {}
+        self.tree = &self.trees[0]
         if plan is None:
             return
         for number in range(<int>BOLT_META_PAGES):
@@ -79,10 +81,11 @@ cdef class BoltWriter:
         self.new_page(PageHeader(number=FREELIST_PAGE, kind=BOLT_FREE, count=0, overflow=0))
 
     def __dealloc__(self):
-        cdef int i
-        for i in range(LEVELS_MAX):
-            kv_buf_free(&self.levels[i].heads)
-            kv_buf_free(&self.levels[i].data)
+        cdef int tree, height
+        for tree in range(2):
+            for height in range(LEVELS_MAX):
+                kv_buf_free(&self.trees[tree].levels[height].heads)
+                kv_buf_free(&self.trees[tree].levels[height].data)
         kv_buf_free(&self.out)
 
     cdef int add(self, kv_slice key, kv_slice value, uint32_t flags=0) except -1 nogil:
@@ -91,6 +94,10 @@ cdef class BoltWriter:
             flags=flags, offset=0, key_bytes=key.n, value_bytes=value.n
         )
         self.add_entry(height=0, entry=<uint8_t *>&entry, key=key, value=value)
+
+    cdef void switch_tree(self) noexcept nogil:
+        """Continues with the other open bucket. The pages of the two are mixed in the file."""
+        self.tree = &self.trees[1] if self.tree == &self.trees[0] else &self.trees[0]
 
     cdef end_bucket(self, bytes name):
         self.roots[name] = self.end_tree()
@@ -126,9 +133,9 @@ cdef class BoltWriter:
         if height == LEVELS_MAX:
             with gil:
                 raise MemoryError
-        cdef OpenPage *level = &self.levels[height]
+        cdef OpenPage *level = &self.tree.levels[height]
         cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
-        self.top = max(self.top, height)
+        self.tree.top = max(self.tree.top, height)
         if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
             self.close_page(height, is_root=False)
         if level.count == 0:
@@ -143,7 +150,7 @@ cdef class BoltWriter:
 
     cdef uint64_t close_page(self, int height, bint is_root) except 0 nogil:
         """Writes a level's open page, links it from its parent, and returns its number."""
-        cdef OpenPage *level = &self.levels[height]
+        cdef OpenPage *level = &self.tree.levels[height]
         cdef size_t i
         cdef size_t heads = BOLT_HEAD_BYTES * <size_t>level.count
         cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES
@@ -174,8 +181,8 @@ cdef class BoltWriter:
     cdef uint64_t end_tree(self) except 0:
         """Closes all open pages and returns the number of the root page."""
         cdef int height = 0
-        while height < self.top:  # closing a page may add a level
+        while height < self.tree.top:  # closing a page may add a level
             self.close_page(height, is_root=False)
             height += 1
-        self.top = 0
+        self.tree.top = 0
         return self.close_page(height, is_root=True)

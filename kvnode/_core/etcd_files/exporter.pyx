@@ -15,7 +15,8 @@ Four buckets come from the store's trees:
              this bucket too. A stamp inside a KeyValue would change etcd's HashKV
 
 The start of the file refers to its last page, so `plan` first visits all entries to count pages.
-It only reads the header of each record.
+It only reads the header of each record. The stamps are written beside their records, so that an
+export walks the records only twice.
 
 Invariants:
 1. No record with a bad checksum is written. Damage aborts the export before the file is complete.
@@ -72,24 +73,18 @@ from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
 
-cdef enum:
-    RELEASE_BYTES = 2 << 20  # bytes read between releases; reading one page may map 16
-
 STAMPS = b"kvnode_stamps"
-TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS, STAMPS: TREE_REVS}
+TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS}
 
 
 cdef class Exporter:
     """Call `plan` once, then `read` until it returns b"". Both block, mostly without the GIL.
 
-    `release` is called regularly to release the memory that reading has mapped.
     Errors: CorruptionError if a record is damaged, DiskError if the store cannot be read.
     """
 
     cdef ReadTxn txn
     cdef dict small
-    cdef object release
-    cdef size_t unreleased  # bytes read since the last release
     cdef list pending  # unfinished buckets: (name, iterator over a small bucket's entries)
     cdef void *cursor
     cdef BoltWriter pages
@@ -99,11 +94,10 @@ cdef class Exporter:
     cdef Stamp stamp  # the last one that was written
     cdef bint stopped
 
-    def __cinit__(self, ReadTxn txn not None, dict small not None, release):
+    def __cinit__(self, ReadTxn txn not None, dict small not None):
         txn.require_open()
         self.txn = txn
         self.small = small
-        self.release = release
         self.start(BoltWriter())
 
     def __dealloc__(self):
@@ -135,7 +129,7 @@ cdef class Exporter:
                 key, value = entry
                 self.pages.add(slice_of(key), slice_of(value))
                 continue
-            has_more = name in TREES and self.copy_some(TREES[name], name == STAMPS, enough)
+            has_more = name in TREES and self.copy_some(TREES[name], enough)
             if not has_more:
                 self.end_bucket(name)
         return b"" if self.stopped else self.pages.take()
@@ -144,6 +138,7 @@ cdef class Exporter:
         """Completes the first pending bucket, and after the last one the file."""
         if name == STAMPS:
             self.change_stamp(self.revision + 1, Stamp(time_ms=0, author=0, has_message=False))
+            self.pages.switch_tree()
         self.pages.end_bucket(name)
         del self.pending[0]
         if not self.pending:
@@ -155,7 +150,7 @@ cdef class Exporter:
         self.stamped = 0
         self.pending = [
             (name, iter(sorted(self.small.get(name, {}).items())))
-            for name in sorted([*TREES, *self.small])
+            for name in sorted([*TREES, STAMPS, *self.small])
         ]
 
     cdef bint needs_more(self, size_t enough) noexcept nogil:
@@ -173,21 +168,15 @@ cdef class Exporter:
 
     # --- the store's trees ------------------------------------------------------------------------
 
-    cdef bint copy_some(self, int tree, bint stamps, size_t enough) except -1:
-        """Copies the next entries of a tree, or only their stamps. Returns False at its end."""
+    cdef bint copy_some(self, int tree, size_t enough) except -1:
+        """Copies the next entries of a tree. Returns False at its end."""
         cdef kv_slice key, value
-        if self.unreleased >= RELEASE_BYTES:
-            self.unreleased = 0
-            self.release()
         with nogil:
-            while self.needs_more(enough) and self.unreleased < RELEASE_BYTES:
+            while self.needs_more(enough):
                 if not self.advance(tree, &key, &value):
                     self.close_cursor()
                     return False
-                self.unreleased += key.n + value.n
-                if stamps:
-                    self.add_stamp(key, value)
-                elif tree == TREE_REVS:
+                if tree == TREE_REVS:
                     self.add_record(key, value)
                 elif tree == TREE_LEASES:
                     self.add_lease(key, value)
@@ -232,12 +221,7 @@ cdef class Exporter:
                 self.raise_if_failed(key_of_kv(record.kv, &user_key))
                 message.n = user_key.p + user_key.n - message.p
         self.pages.add(etcd_record_name(name, self.revision, sub, tombstone), message)
-
-    cdef int add_stamp(self, kv_slice key, kv_slice value) except -1 nogil:
-        """add_record has already checked the record."""
-        cdef uint32_t sub, chunk
-        self.raise_if_failed(decode_record_key(key, &self.revision, &sub, &chunk))
-        if chunk == 0 and self.revision != self.stamped:
+        if self.revision != self.stamped:
             self.stamped = self.revision
             self.change_stamp(self.revision, stamp_of_head(value.p))
 
@@ -257,7 +241,9 @@ cdef class Exporter:
         put_stamp(&self.scratch, &texts)
         self.raise_if_failed(REC_NOMEM if self.scratch.err else REC_OK)
         kv_store_be64(name, revision)
+        self.pages.switch_tree()
         self.pages.add(kv_slice(&name[0], 8), kv_slice(self.scratch.p, self.scratch.n))
+        self.pages.switch_tree()
 
     cdef int add_lease(self, kv_slice key, kv_slice value) except -1 nogil:
         cdef uint8_t message[4 * 11 + OWNER_BYTES_MAX]  # with four tags and varints

@@ -49,7 +49,7 @@ def save_stopped(data_dir: str, path: Path) -> int:
         with closing(store):
             revision = apply_log(store, wal).revision
             with store.begin_read() as txn, atomic_file(path, shared=True) as file:
-                exporter = Exporter(txn, small_buckets(txn, ()), database.release)
+                exporter = Exporter(txn, small_buckets(txn, ()))
                 exporter.plan()
                 digest = hashlib.sha256()
                 while pages := exporter.read(MIB):

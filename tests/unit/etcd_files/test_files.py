@@ -22,6 +22,7 @@ from kvnode.client.results import SnapshotPart
 from kvnode.etcd_files.buckets import fill_store, small_buckets
 from kvnode.etcd_files.wal import read_log
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
+from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.offline.restore import new_identity, restore
 from kvnode.storage import scrub
@@ -58,7 +59,7 @@ def test_random_states_survive_export_and_import(tmp_path: Path, seed: int) -> N
         maker.saw(pair.machine)
         pair.machine.free_some(3)
     with stores[0].begin_read() as txn:
-        exporter = Exporter(txn, small_buckets(txn, []), stores[0].release)
+        exporter = Exporter(txn, small_buckets(txn, []))
         length = exporter.plan()
         data = b"".join(iter(lambda: exporter.read(1000), b""))
     assert len(data) == length
@@ -97,25 +98,24 @@ def test_imported_keys_are_counted_at_every_revision(tmp_path: Path) -> None:
     store.close()
 
 
-def test_an_export_releases_the_pages_it_has_read(tmp_path: Path) -> None:
-    store, released = LmdbStore(tmp_path, 1 << 28), []
-    with opened(
-        build(
-            {
-                b"key": [record(2 + i, b"k%d" % i, bytes(10_000)) for i in range(1000)],
-                b"meta": sorted(META.items()),
-            }
-        )
-    ) as file:
-        fill_store(store, file)
-    with store.begin_read() as txn:
-        exporter = Exporter(txn, small_buckets(txn, []), lambda: released.append(txn))
-        exporter.plan()
-        assert len(released) == 9  # 10 MB, for the keys and for the stamps, every 2 MiB
-        while exporter.read(100_000):
-            pass
-        assert len(released) == 19
-    store.close()
+def test_many_pages_of_stamps_are_exported_beside_their_records(tmp_path: Path) -> None:
+    revisions = range(2, 20_000)
+    records = [record(revision, b"k%d" % revision, b"v") for revision in revisions]
+    stamps = [
+        (revision.to_bytes(8), kv_pb2.Stamp(time_ms=10**12 + revision).SerializeToString())
+        for revision in revisions
+    ]
+    stamps.append((revisions.stop.to_bytes(8), b""))
+    buckets = {b"key": records, b"kvnode_stamps": stamps}
+    with closing(LmdbStore(tmp_path, 1 << 28)) as store:
+        with opened(build(buckets | {b"meta": sorted(META.items())})) as file:
+            fill_store(store, file)
+        with store.begin_read() as txn:
+            exporter = Exporter(txn, small_buckets(txn, []))
+            data = exporter.read(exporter.plan())
+    with opened(data) as file:
+        assert {name: list(file.entries(name).items()) for name in buckets} == buckets
+    assert data.index(stamps[0][1]) < data.index(records[1000][1]), "they took a walk of their own"
 
 
 # The checksums are the output of `endpoint hashkv` at the time of `snapshot save`. Each snapshot

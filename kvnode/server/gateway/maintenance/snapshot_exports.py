@@ -87,8 +87,7 @@ class RunningExport:
         self.database_released = threading.Event()
         self.txn = view.begin_read()
         buckets = small_buckets(self.txn, founders)
-        assert view.store is not None
-        self.exporter: Exporter | None = Exporter(self.txn, buckets, view.store.base.release)
+        self.exporter: Exporter | None = Exporter(self.txn, buckets)
         self.thread = threading.Thread(target=self._run, name="export", daemon=True)
         self.thread.start()
         view.borrow(self.release_database)

@@ -300,7 +300,7 @@ def test_fsck_finds_every_damaged_or_missing_text_and_a_leaked_message() -> None
 
 def exported(store: Store) -> dict[bytes, Any]:
     with store.begin_read() as txn:
-        exporter = Exporter(txn, small_buckets(txn, []), lambda: None)
+        exporter = Exporter(txn, small_buckets(txn, []))
         exporter.plan()
         with opened(exporter.read(1 << 30)) as file:
             return {name: [row[:2] for row in file.walk(name)] for name in file.buckets}
