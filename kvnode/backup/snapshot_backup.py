@@ -90,7 +90,7 @@ def identify(client: Client, backup: Backup, store: str, revision: int) -> Finge
 def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
     """Writes a snapshot into a scratch file, rewinds the file, and returns the manifest.
 
-    count_keys: counting holds all keys in memory.
+    count_keys: counting sorts the keys, which takes about 50 MB and holds the GIL.
     Errors: the client's, CorruptionError.
     """
     taken = int(time.time())
@@ -98,9 +98,13 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
     now = client.range(NO_KEY).header
     receive(client.snapshot(), file)
     with closing(source_of(file)) as source:
-        keys = int(source.summary()["totalKey"]) if count_keys else 0
+        if count_keys:
+            summary = source.summary()
+            keys, newest = int(summary["totalKey"]), int(summary["revision"])
+        else:
+            keys, newest = 0, newest_revision(source.file)
         meta = read_meta(source.file)
-        revision = max(newest_revision(source.file), meta.revision_min)
+        revision = max(newest, meta.revision_min)
     if revision < now.revision:
         raise UnavailableError(
             f"the member that sent the snapshot is at revision {revision}, "

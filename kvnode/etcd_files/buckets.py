@@ -26,6 +26,7 @@ import json
 import re
 import struct
 from collections.abc import Iterable
+from tempfile import TemporaryFile
 
 from google.protobuf.message import DecodeError
 
@@ -201,8 +202,8 @@ def fill_store(
     """
     meta = read_meta(file)
     history = HistoryFilter()
-    importer = Importer(store, store.release, history)
-    with scratch() as waiting:
+    with scratch() as waiting, TemporaryFile(dir=store.path) as key_file:
+        importer = Importer(store, key_file, history)
         if bump:
             # Up to a finished compaction, each key has only one record.
             first = meta.compacted + 1 if meta.compaction_done else 1

@@ -15,6 +15,7 @@ from pathlib import Path
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.summary import summarize
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.files.folders import scratch
 from kvnode.base.limits import MIB
 from kvnode.etcd_snapshot.meta_bucket import read_meta
 
@@ -76,8 +77,12 @@ class EtcdDatabaseFile:
             )
 
     def summary(self) -> dict[str, int | str]:
-        """Returns the fields of `etcdutl snapshot status`. Blocking. Errors: CorruptionError."""
-        crc, revision, keys = summarize(self.file)
+        """Returns the fields of `etcdutl snapshot status`.
+
+        Blocking. Errors: CorruptionError, OSError.
+        """
+        with scratch() as key_file:
+            crc, revision, keys = summarize(self.file, key_file)
         return {
             "hash": crc,
             "revision": revision,

@@ -1,11 +1,10 @@
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
+from typing import BinaryIO
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import WriteTxn
-
-class KeyTable: ...
 
 class ChangeWalk:
     def __init__(self, files: Iterable[object]) -> None: ...
@@ -14,9 +13,7 @@ class StampBucket:
     def __init__(self, file: BoltReader) -> None: ...
 
 class Importer:
-    def __init__(
-        self, store: Store, release: Callable[[], None], history: HistoryFilter
-    ) -> None: ...
+    def __init__(self, store: Store, key_file: BinaryIO, history: HistoryFilter) -> None: ...
     def run(
         self, file: BoltReader, upto: int, changes: Iterable[object] = ()
     ) -> tuple[int, int]: ...

@@ -11,32 +11,30 @@ Invariants:
 1. The same file yields the same store and the same state hash on every member.
 2. Memory is bounded by one transaction of about SLICE_BYTES and one KeyTable. The import takes many
    transactions, so the caller must only publish the store once it is complete.
+3. The index of the short keys is written once, in key order. Records arrive in revision order, so
+   any part of them would change nearly every page of it.
 """
 
 from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
-from libc.stdlib cimport calloc, free, qsort
-from libc.string cimport memcpy, memset
+from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
-    kv_arena,
-    kv_arena_alloc,
-    kv_arena_free,
     kv_buf,
     kv_buf_clear,
     kv_buf_free,
     kv_load_be64,
     kv_put_bytes,
     kv_slice,
-    kv_slice_cmp,
 )
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
-from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name, fnv1a
+from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
+from kvnode._core.etcd_files.key_sorter cimport KeyTable
 from kvnode._core.etcd_files.lease_fields cimport (
     FIELD_LEASE_OWNER,
     FIELD_LEASE_REMAINING_TTL,
@@ -86,75 +84,9 @@ from kvnode.base.limits import ENDED_LEASE_SECONDS, MISSING_LEASE_SECONDS
 
 cdef enum:
     SLICE_BYTES = 8 << 20
-    TABLE_BYTES = 96 << 20
-    TABLE_SLOTS = 1 << 21  # a row takes at least 64 bytes, so at most 3/4 of them are used
-    WRITE_ROWS = 50000  # rows per transaction: a few megabytes of pages
-
-ctypedef struct KeyRow:
-    IndexEntry entry
-    size_t key_bytes  # the key follows the row
 
 # Imports one entry of a bucket and returns a REC_*.
 ctypedef int (*AddEntry)(Importer, kv_slice, kv_slice) except -2 nogil
-
-
-cdef inline kv_slice key_of(const KeyRow *row) noexcept nogil:
-    return kv_slice(<const uint8_t *>(row + 1), row.key_bytes)
-
-
-cdef int compare_rows(const void *a, const void *b) noexcept nogil:
-    return kv_slice_cmp(key_of((<KeyRow **>a)[0]), key_of((<KeyRow **>b)[0]))
-
-
-cdef class KeyTable:
-    """A hash table that collects index entries, so that they can be written in key order.
-
-    Records arrive in revision order. Writing each index entry at once would dirty nearly every
-    page of the index in every transaction. For a million keys, that took twice as long as the rest
-    of the import and wrote several gigabytes.
-    """
-
-    cdef KeyRow **slots
-    cdef kv_arena rows
-    cdef size_t used  # bytes of rows; the caller stops adding at TABLE_BYTES
-
-    def __cinit__(self):
-        self.slots = <KeyRow **>calloc(TABLE_SLOTS, sizeof(KeyRow *))
-        if self.slots == NULL:
-            raise MemoryError
-
-    def __dealloc__(self):
-        free(self.slots)
-        kv_arena_free(&self.rows)
-
-    cdef KeyRow *row(self, kv_slice key) noexcept nogil:
-        """Returns the key's row, which is zeroed if it is new. Returns NULL if out of memory."""
-        cdef uint64_t h = fnv1a(key.p, key.n)
-        cdef size_t at = (h ^ h >> 32) % TABLE_SLOTS
-        cdef size_t size = (sizeof(KeyRow) + key.n + 15) // 16 * 16
-        while self.slots[at] != NULL:
-            if kv_slice_cmp(key_of(self.slots[at]), key) == 0:
-                return self.slots[at]
-            at = (at + 1) % TABLE_SLOTS
-        cdef KeyRow *row = <KeyRow *>kv_arena_alloc(&self.rows, size)
-        if row != NULL:
-            memset(row, 0, sizeof(KeyRow))
-            row.key_bytes = key.n
-            memcpy(row + 1, key.p, key.n)
-            self.slots[at] = row
-            self.used += size
-        return row
-
-    cdef size_t sort(self) noexcept nogil:
-        """Turns `slots` into a list in key order and returns its length. This ends all lookups."""
-        cdef size_t at
-        cdef size_t count = 0
-        for at in range(<size_t>TABLE_SLOTS):
-            if self.slots[at] != NULL:
-                self.slots[count] = self.slots[at]
-                count += 1
-        qsort(self.slots, count, sizeof(KeyRow *), compare_rows)
-        return count
 
 
 cdef class StampBucket:
@@ -230,28 +162,25 @@ cdef class ChangeWalk:
 cdef class Importer:
     """Fills a store with the records that `history` keeps.
 
-    `release` is called after each slice to release the memory that it mapped.
+    The index entries wait in `key_file`, an empty temporary file.
     """
 
     cdef Store store
     cdef HistoryFilter history
     cdef KeyWriter writer
     cdef KeyTable keys  # index entries that are not in the store yet
-    cdef bint flushed  # an earlier KeyTable has been written to the store
     cdef BucketWalk walk
     cdef StampBucket stamps
     cdef uint64_t stamped  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
-    cdef object release
     cdef uint64_t revision  # the newest revision read
     cdef uint64_t upto
 
-    def __cinit__(self, Store store not None, release, HistoryFilter history not None):
+    def __cinit__(self, Store store not None, key_file, HistoryFilter history not None):
         self.history = history
         self.store = store
-        self.release = release
         writer_init(&self.writer, &store.ops)
-        self.keys = KeyTable()
+        self.keys = KeyTable(key_file, sizeof(IndexEntry))
 
     def __dealloc__(self):
         writer_free(&self.writer)
@@ -260,7 +189,7 @@ cdef class Importer:
         """Imports the file, and then the `changes`. Returns (the newest revision, the state hash).
 
         Records after revision `upto` are skipped, unless it is 0. Blocking, mostly without the GIL.
-        Errors: CorruptionError, DiskError.
+        Errors: CorruptionError, DiskError, OSError.
         """
         self.upto = upto or UINT64_MAX
         self.stamps = StampBucket(file)
@@ -268,7 +197,7 @@ cdef class Importer:
         self.add_bucket(file.walk(b"key"), Importer.add_record)
         self.changes = ChangeWalk(changes)
         self.add_bucket(None, Importer.add_record)
-        self.flush_keys()
+        self.write_index()
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
@@ -317,9 +246,6 @@ cdef class Importer:
                 with nogil:
                     more = self.add_slice(add)
                 txn.commit()
-            if self.keys.used >= TABLE_BYTES:
-                self.flush_keys()
-            self.release()
 
     cdef bint next_entry(self, kv_slice *key, kv_slice *value) except -1 nogil:
         if self.walk is None:
@@ -330,47 +256,51 @@ cdef class Importer:
         """Imports the entries of one transaction. Returns False at the end of the bucket."""
         cdef size_t spent = 0
         cdef kv_slice key, value
-        while spent < SLICE_BYTES and self.keys.used < TABLE_BYTES:
+        while spent < SLICE_BYTES:
             if not self.next_entry(&key, &value):
                 return False
             self.raise_if_failed(add(self, key, value))
             spent += key.n + value.n
         return True
 
-    cdef flush_keys(self):
-        """Writes the collected index entries and starts a new table."""
-        cdef size_t first
-        cdef size_t count = self.keys.sort()
-        cdef KeyRow *row
-        for first in range(0, count, WRITE_ROWS):
+    cdef write_index(self):
+        cdef bint more = True
+        with nogil:
+            self.keys.sort()
+        while more:
             with self.begin() as txn:
-                for row in self.keys.slots[first:min(first + WRITE_ROWS, count)]:
-                    self.raise_if_failed(
-                        index_write(self.writer.ops, self.writer.txn, key_of(row), &row.entry)
-                    )
+                with nogil:
+                    more = self.write_index_slice()
                 txn.commit()
-        self.keys = KeyTable()
-        self.flushed = True
 
-    cdef int replace_entry(self, kv_slice key, IndexEntry *new, IndexEntry *old) noexcept nogil:
+    cdef bint write_index_slice(self) except -1 nogil:
+        """Writes the index entries of one transaction. Returns False after the last one."""
+        cdef size_t spent = 0
+        cdef kv_slice key
+        cdef IndexEntry entry
+        while spent < SLICE_BYTES:
+            if not self.keys.next(&key, &entry):
+                return False
+            self.raise_if_failed(index_write(self.writer.ops, self.writer.txn, key, &entry))
+            spent += key.n + sizeof(IndexEntry)
+        return True
+
+    cdef int replace_entry(self, kv_slice key, IndexEntry *new, IndexEntry *old) except -2 nogil:
         """Makes *new the key's index entry, and stores the previous entry in *old."""
-        cdef size_t used = self.keys.used
-        cdef KeyRow *row = NULL
+        cdef IndexEntry *waiting = NULL
         cdef int rc
-        memset(old, 0, sizeof(IndexEntry))
-        if key.n <= SHORT_KEY_MAX:  # long keys bypass the table: they are found by their records
-            row = self.keys.row(key)
-            if row == NULL:
-                return REC_NOMEM
-            old[0] = row.entry
-        if row == NULL or (self.flushed and self.keys.used != used):  # not seen in this table
+        if key.n <= SHORT_KEY_MAX:
+            waiting = <IndexEntry *>self.keys.value_to_change(key)
+            old[0] = waiting[0]
+        else:  # long keys bypass the table: they are found by their records
+            memset(old, 0, sizeof(IndexEntry))
             rc = index_get(self.writer.ops, self.writer.txn, key, old)
             if rc != REC_OK and rc != REC_NONE:
                 return rc
         new.depth = (old.depth + 1) % HIST_STRIDE
-        if row == NULL:
+        if waiting == NULL:
             return index_write(self.writer.ops, self.writer.txn, key, new)
-        row.entry = new[0]
+        waiting[0] = new[0]
         return REC_OK
 
     cdef int add_stamp(self, uint64_t main, kv_slice kv) except -2 nogil:
@@ -441,7 +371,7 @@ cdef class Importer:
             new.size_code = size_code(kv.value.n)
         return self.add_stamp(main, value) or self.store_version(&kv, &new)
 
-    cdef int store_version(self, const KeyValue *kv, IndexEntry *new) noexcept nogil:
+    cdef int store_version(self, const KeyValue *kv, IndexEntry *new) except -2 nogil:
         """Writes a record, and updates the index, the history, the lease's keys and the hash."""
         cdef KeyWriter *writer = &self.writer
         cdef IndexEntry old

@@ -1,32 +1,37 @@
 """Computes the hash, revision and key count that `etcdutl snapshot status` reports.
 
 Callers: etcd_snapshot/database_file, backup/. The hash is a CRC-32C over each bucket's name,
-followed by its keys and values. All live keys are held in memory.
+followed by its keys and values. The keys are sorted in a temporary file, to count them.
 """
 
 from libc.stdint cimport uint32_t
 
 from kvnode._core.bytes.buf cimport kv_load_be64, kv_slice
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
-from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
+from kvnode._core.etcd_files.key_sorter cimport KeySorter
 
 from kvnode.base.errors import CorruptionError
 
 kv_crc_init()
 
 
-def summarize(BoltReader file not None):
-    """Returns (hash, revision, number of keys). Errors: CorruptionError."""
+def summarize(BoltReader file not None, key_file):
+    """Returns (hash, revision, number of keys). `key_file` is an empty temporary file.
+
+    Errors: CorruptionError, OSError.
+    """
     cdef uint32_t crc = 0
     cdef unsigned long long revision = 0
     cdef kv_slice key, value
     cdef KeyValue kv
     cdef BucketWalk walk
     cdef bytes name
-    live = set()
+    cdef bint is_live
+    cdef unsigned long long live_count = 0
+    cdef KeySorter keys = KeySorter(key_file, sizeof(is_live))
     for name in file.buckets:
         crc = kv_crc32c(crc, <const unsigned char *>name, len(name))
         walk = file.walk(name)
@@ -36,11 +41,12 @@ def summarize(BoltReader file not None):
                 if key.n < ETCD_REVISION_BYTES or decode_kv(value.p, value.n, &kv) != 0:
                     raise CorruptionError("the database has a malformed record", file.path)
                 revision = kv_load_be64(key.p)
-                if key.n == ETCD_REVISION_BYTES:
-                    live.add(bytes_of(kv.key))
-                else:
-                    live.discard(bytes_of(kv.key))
-    return crc, revision, len(live)
+                is_live = key.n == ETCD_REVISION_BYTES
+                keys.add(kv.key, &is_live)
+    keys.sort()
+    while keys.next(&key, &is_live):
+        live_count += is_live
+    return crc, revision, live_count
 
 
 def newest_revision(BoltReader file not None):
