@@ -51,6 +51,11 @@ def map_bytes(quota_bytes: int) -> int:
     return min(max(MAP_BYTES_MIN, MAP_QUOTA_FACTOR * quota_bytes), MAP_BYTES_MAX)
 
 
+def _fixed_map_bytes(folder: Path, quota_bytes: int) -> int:
+    """Like `map_bytes`, for a map that can't grow later. It covers all that the disk holds."""
+    return max(map_bytes(quota_bytes), min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
+
+
 def fitting_map_bytes(data: Path, growth: int) -> int:
     """Returns the size of a map for a database's file, and for as much of `growth` as fits.
 
@@ -85,9 +90,8 @@ def open_lmdb(
         on_error.callback(use.close)
         flushed = layout.require_flushed(folder)
         _check_length(folder / DATA, flushed)
-        growth = map_bytes(quota_bytes)
-        if readonly:  # LMDB can't remap while an export reads, so ask for all that the disk holds
-            growth = max(growth, min(shutil.disk_usage(folder).total, MAP_BYTES_MAX))
+        # LMDB can't remap while an export reads.
+        growth = _fixed_map_bytes(folder, quota_bytes) if readonly else map_bytes(quota_bytes)
         size = fitting_map_bytes(folder / DATA, growth)
         store = LockedDatabase(folder, size, readonly, create=False, via=via)
         store.hold(use)
@@ -147,7 +151,8 @@ def create_generation(
     """Creates a database, lets `fill` write to it, and seals it. Durability: on return."""
     folder = folder_of(root, generation)
     folder.mkdir(mode=0o700)
-    with closing(LmdbStore(folder, address_space.free_bytes(map_bytes(quota_bytes)))) as store:
+    size = _fixed_map_bytes(folder, quota_bytes) if fill else map_bytes(quota_bytes)
+    with closing(LmdbStore(folder, address_space.free_bytes(size))) as store:
         if fill is not None:
             fill(store)
         seal(store, folder)

@@ -167,6 +167,17 @@ def test_a_damaged_snapshot_is_refused_and_leaves_nothing(tmp_path: Path) -> Non
     assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
 
 
+def test_a_restore_may_exceed_the_map_of_the_default_quota(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.storage.store.map_bytes", lambda quota_bytes: 1 << 20)
+    (tmp_path / "s.db").write_bytes(with_checksum(database(keys=15_000)))
+    data_dir, identity = new_identity({"name": "n", "data_dir": str(tmp_path / "data")})
+    with closing(EtcdDatabaseFile(tmp_path / "s.db")) as source:
+        restore(source, data_dir, identity, 0)
+    assert next(tmp_path.rglob("data.mdb")).stat().st_size > 1 << 20
+
+
 def test_a_malformed_alarm_is_reported_as_corruption(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 1 << 28)
     data = build({b"alarm": [(b"\x08", b"")], b"key": [], b"meta": sorted(META.items())})
