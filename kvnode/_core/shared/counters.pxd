@@ -31,6 +31,7 @@ cpdef enum:
     SHORTAGE = 185  # from the applier, for the database's disk
     LOG_SHORTAGE = 186  # from consensus, for the log's disk
     QUORUM_SHORTAGE = 187  # from consensus: the voters that have space are no quorum
+    HASHING = 192  # + gateway number: lowest revision that its hash needs, 0 = none
 
 cdef enum:
     SLOTS = 256

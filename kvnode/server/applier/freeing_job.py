@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from kvnode._core.shared.counters import READING, SharedCounters
+from kvnode._core.shared.counters import HASHING, READING, SharedCounters
 from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
@@ -39,23 +39,29 @@ class LongReadTracker:
     """Returns how much of the quota is left."""
     revision: int = 0  # the lowest one at the last poll, or 0 without a read
     until: float = 0.0  # when freeing stops waiting for that read
-    room_bytes_min: int = 0
+    room_bytes_min: float = 0
 
     def poll(self) -> int | None:
         """Samples the reads. Returns the lowest revision that freeing must keep for them, if any.
 
         A read is ignored after READING_SECONDS_MAX, or once writes have taken half of the room that
         the quota had left. It then fails as compacted, so that writes don't fail with NOSPACE.
+        A hash has no time limit. It waits for no client, and would only start again.
         """
-        revisions = map(self.counters.get, range(READING, READING + self.gateway_count))
-        lowest = min(filter(None, revisions), default=0)
+        hashing = self._lowest_in(HASHING)
+        lowest = min(filter(None, (self._lowest_in(READING), hashing)), default=0)
         if lowest != self.revision:
             self.revision = lowest
             self.until = self.loop.now + READING_SECONDS_MAX
             self.room_bytes_min = self.room_bytes() // 2
         elif lowest and self.room_bytes() < self.room_bytes_min:
-            self.until = -math.inf
-        return lowest if lowest and self.loop.now <= self.until else None
+            self.room_bytes_min = math.inf  # the room that freeing now makes must not stop it
+            return None
+        return (lowest if self.loop.now <= self.until else hashing) or None
+
+    def _lowest_in(self, first_slot: int) -> int:
+        revisions = map(self.counters.get, range(first_slot, first_slot + self.gateway_count))
+        return min(filter(None, revisions), default=0)
 
 
 @dataclass(eq=False, repr=False)

@@ -1,7 +1,7 @@
 """Computes Hash and HashKV, one slice per turn. Caller: server/gateway/member.
 
-Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash as
-it does for a long read. If freeing overtakes a hash anyway, the hash restarts.
+Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash,
+unless the quota runs short. If freeing overtakes a hash, the hash restarts.
 
 Any number may wait, because each is charged to its connection, and leaves with it.
 """
@@ -14,6 +14,7 @@ from typing import NamedTuple
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
+from kvnode._core.shared.counters import HASHING
 from kvnode.api.node import Caller, HashDone, HashOfKeys
 from kvnode.base.codes import Code
 from kvnode.base.system.clock import monotonic_us
@@ -39,7 +40,10 @@ class HashQueue:
         self.job: HistoryHash | None = None
         """The computation for the first request. It reads through `reader`."""
         self.reader: RangeReader | None = None
-        view.add_long_reader(lambda: self.job.lowest if self.job else 0)
+        self._publish_revision()  # an earlier gateway may have died during a hash
+
+    def _publish_revision(self) -> None:
+        self.view.counters.set(HASHING + self.view.number, self.job.lowest if self.job else 0)
 
     def add(self, revision: int, whole: bool, caller: Caller, done: HashDone) -> None:
         """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
@@ -51,13 +55,14 @@ class HashQueue:
     def _cancel(self, caller: Caller) -> None:
         if caller is next(iter(self.queue), None):
             self.job = self.reader = None
-            self.view.publish_reading()
+            self._publish_revision()
         self.queue.pop(caller, None)
         self.wants_turn = bool(self.queue)
 
     def refuse_all(self, code: Code) -> None:
         """Fail all requests, including the one in progress."""
         self.job = self.reader = None
+        self._publish_revision()
         queue, self.queue = self.queue, OrderedDict()
         self.wants_turn = False
         for request in queue.values():
@@ -83,8 +88,7 @@ class HashQueue:
                 self.wants_turn = bool(self.queue)
                 revisions = job.revision, job.compact_revision, job.current_revision
                 done(job.code, HashOfKeys(job.crc, *revisions) if job.code == Code.OK else None)
-        if first_slice or self.job is None:
-            self.view.publish_reading()
+        self._publish_revision()
         if self.queue:
             self.turns.soon()
 

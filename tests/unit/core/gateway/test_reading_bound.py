@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from kvnode._core.shared.counters import READING
+from kvnode._core.shared.counters import HASHING, READING
 from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.freeing_job import LongReadTracker
 
@@ -30,6 +30,16 @@ def test_read_that_blocks_freeing_too_long_is_ignored() -> None:
     assert reads.poll() is None
     readings[1] = 60
     assert reads.poll() == 60, "a new read must restart the timeout"
+
+
+def test_only_the_quota_ends_the_wait_for_a_hash() -> None:
+    room = [1000]
+    reads = long_reads({0: 40, HASHING - READING + 2: 50}, lambda: room[0])
+    assert reads.poll() == 40
+    reads.loop.now += 1000 * READING_SECONDS_MAX
+    assert reads.poll() == 50
+    room[0] = 499
+    assert reads.poll() is None
 
 
 def test_read_is_ignored_before_it_lets_writes_exceed_the_quota() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.shared.counters import HASHING
 from kvnode._core.state.machine import Machine
 from kvnode.api.routes import NativeReply
 from kvnode.base.codes import Code
@@ -21,17 +22,21 @@ def test_hashes_wait_and_leave_with_their_callers() -> None:
     run(machine, PutBatch(tuple(Put(b"%d" % n, bytes(500)) for n in range(5000))))
     reader = RangeReader(store)
     reader.refresh()
-    hashes, done = HashQueue(Mock(snapshot=lambda: reader), Mock()), Mock()
+    view = Mock(snapshot=lambda: reader, number=3)
+    hashes, done = HashQueue(view, Mock()), Mock()
+    view.counters.set.assert_called_with(HASHING + 3, 0)
     callers = [NativeReply(Mock(), 0, Mock(), b"") for _ in range(102)]
     for caller in callers:
         hashes.add(0 if caller is callers[0] else 2, False, caller, done)
     hashes.turn()
     assert hashes.job is not None
+    view.counters.set.assert_called_with(HASHING + 3, 1)
     callers[50].on_disconnected()
     callers[0].on_disconnected()
     while hashes.wants_turn:
         hashes.check()
         hashes.turn()
     reader.close()
+    view.counters.set.assert_called_with(HASHING + 3, 0)
     results = [call.args for call in done.call_args_list]
     assert [(code, result.revision) for code, result in results] == [(Code.OK, 2)] * 100
