@@ -27,10 +27,10 @@ from kvnode.backup.restore.lineages import list_periods
 from kvnode.backup.restore.periods import Period, time_text
 from kvnode.backup.restore.restore_point import RestorePoint, choose
 from kvnode.base.errors import DiskError
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import from_ms, just_before, to_ms
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, Header, KeyValue, RangeResult
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
 
 _NO_END = b"\0"

@@ -13,7 +13,7 @@ from kvnode.cli.output.stdio import report
 if TYPE_CHECKING:
     from kvnode.backup.files.archive import Archive
     from kvnode.backup.pipeline_source import ArchiveSource
-    from kvnode.pipeline.progress import Progress
+    from kvnode.base.progress import Progress
 
 
 def _not_empty(text: str) -> str:

@@ -12,13 +12,13 @@ from typing import BinaryIO, Literal
 from kvnode import pipeline
 from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.base.limits import CONSOLE_PAGE_ENTRIES
+from kvnode.base.progress import Progress
 from kvnode.base.text.key_names import Key, name_of
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.readable_keys import KeySpan
 from kvnode.console.access import Json, ReadAccess, maybe_unchanged
 from kvnode.console.keys import describe_stamp
-from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.reports.disk_usage import Size
 
 _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}

@@ -14,11 +14,11 @@ from dataclasses import dataclass
 from itertools import chain, groupby
 
 from kvnode.base.limits import PIPELINE_GUARD_BYTES, PIPELINE_REQUESTS_MAX
+from kvnode.base.progress import Progress
 from kvnode.client.messages import RangeGuard, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.keys import Exclusions, printable
-from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.source.collector import Record
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader, StoreReader

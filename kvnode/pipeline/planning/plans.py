@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 from kvnode.base.errors import RequestError, reason_of
 from kvnode.base.limits import PAGE_KEYS_MAX, REQUEST_BYTES_DEFAULT
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder, prefix_range
@@ -39,7 +40,6 @@ from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_size
 from kvnode.pipeline.private_file import private_file
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import stored_collision_warnings

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from kvnode.base.errors import CompactedError
+from kvnode.base.progress import Progress
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, KeyValue
@@ -23,7 +24,6 @@ from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineErro
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards
 from kvnode.pipeline.planning.conflicts import Conflicts
-from kvnode.pipeline.progress import Progress
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
 from kvnode.pipeline.source.collector import Collector, Record, SourceContents
 from kvnode.pipeline.spool import Spool

@@ -32,6 +32,7 @@ from kvnode.base.errors import (
     UncertainError,
     reason_of,
 )
+from kvnode.base.progress import Progress
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
@@ -40,7 +41,6 @@ from kvnode.pipeline.errors import ConflictError, PipelineError
 from kvnode.pipeline.keys import Exclusions, common_folder
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
-from kvnode.pipeline.progress import Progress
 
 _NOT_WRITTEN = 0  # in the place of a revision
 _RESENDS_MAX = 4

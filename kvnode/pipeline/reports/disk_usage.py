@@ -23,11 +23,11 @@ import msgspec
 
 from kvnode.base.errors import CompactedError
 from kvnode.base.limits import PIPELINE_RUN_BYTES
+from kvnode.base.progress import Progress, no_progress
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import PipelineError
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.store_reader import StoreReader
 

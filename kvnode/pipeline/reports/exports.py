@@ -17,6 +17,7 @@ from typing import BinaryIO
 
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
@@ -28,7 +29,6 @@ from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.formats.jsonl import encode_line
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.private_file import private_file
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, Record
 from kvnode.pipeline.source.file_search import is_bookkeeping

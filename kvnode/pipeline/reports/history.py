@@ -10,6 +10,7 @@ from itertools import groupby
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, key_range
@@ -18,7 +19,6 @@ from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, cha
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.kinds import Store, read_store

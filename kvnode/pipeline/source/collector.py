@@ -16,10 +16,10 @@ from pathlib import Path
 import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
+from kvnode.base.progress import Progress, no_progress
 from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 
 _RECORD_OVERHEAD_BYTES = 170  # of a record's Python objects

@@ -9,12 +9,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
 from kvnode.pipeline.errors import check_switches
 from kvnode.pipeline.keys import Exclusions
-from kvnode.pipeline.progress import Progress, no_progress
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
