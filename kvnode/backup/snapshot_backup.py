@@ -21,6 +21,7 @@ from kvnode.backup.timeline_choice import choose_lineage
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.files.folders import scratch
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import receive
@@ -42,13 +43,13 @@ def scratch_for(archive: Archive) -> BinaryIO:
     return scratch("" if archive.keys.encrypts else archive.storage.place)
 
 
-def take(client: Client, archive: Archive) -> Backup:
+def take(client: Client, archive: Archive, progress: Progress = no_progress) -> Backup:
     """Stores a verified backup. Errors: those of `download` and of the archive."""
     archive.refuse_plain_text()
     identity = client.store_identity()
     store = store_id_of(identity)
     with scratch_for(archive) as file:
-        backup = download(client, file, count_keys=True)
+        backup = download(client, file, count_keys=True, progress=progress)
         fingerprint = identify(client, backup, store, identity.revision).for_names_in(archive)
         tie = Tie(backup.name, backup.revision, fingerprint)
         lineage, tail = _find_lineage(client, archive, store)
@@ -58,7 +59,7 @@ def take(client: Client, archive: Archive) -> Backup:
             lineage, _ = _find_lineage(client, archive, store)
         write_record(archive.storage, Origin(lineage, backup.name, store))
         write_record(archive.storage, tie)
-        return archive.add(file, backup)
+        return archive.add(file, backup, progress)
 
 
 def _find_lineage(client: Client, archive: Archive, store: str) -> tuple[str, ChangeFile | None]:
@@ -87,7 +88,9 @@ def identify(client: Client, backup: Backup, store: str, revision: int) -> Finge
     return found.get(backup.revision, Fingerprints())
 
 
-def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
+def download(
+    client: Client, file: BinaryIO, count_keys: bool, progress: Progress = no_progress
+) -> Backup:
     """Writes a snapshot into a scratch file, rewinds the file, and returns the manifest.
 
     count_keys: counting sorts the keys, which takes about 50 MB and holds the GIL.
@@ -96,9 +99,10 @@ def download(client: Client, file: BinaryIO, count_keys: bool) -> Backup:
     taken = int(time.time())
     # A partitioned member may be stale, so get the current revision with a linearizable read.
     now = client.range(NO_KEY).header
-    receive(client.snapshot(), file)
+    receive(client.snapshot(), file, progress)
     with closing(source_of(file)) as source:
         if count_keys:
+            source.file.report_to(progress)
             summary = source.summary()
             keys, newest = int(summary["totalKey"]), int(summary["revision"])
         else:

@@ -17,6 +17,7 @@ from kvnode._core.etcd_files.summary import summarize
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import MIB
+from kvnode.base.progress import Progress, no_progress
 from kvnode.etcd_snapshot.meta_bucket import read_meta
 
 _DIGEST_BYTES = 32
@@ -52,16 +53,17 @@ class EtcdDatabaseFile:
         """Returns the SHA-256 that the file ends with, unverified. It is empty if there is none."""
         return os.pread(self._fd, _DIGEST_BYTES, self.bytes)
 
-    def digest(self) -> bytes:
+    def digest(self, progress: Progress = no_progress) -> bytes:
         """Computes the SHA-256 of the database. Blocking, without the GIL."""
         digest = hashlib.sha256()
         at = 0
         while chunk := os.pread(self._fd, min(MIB, self.bytes - at), at):
             digest.update(chunk)
             at += len(chunk)
+            progress("verifying", at, self.bytes)
         return digest.digest()
 
-    def check(self) -> None:
+    def check(self, progress: Progress = no_progress) -> None:
         """Verifies the file's checksum. Blocking, without the GIL. Errors: CorruptionError."""
         if not self.has_checksum:
             raise CorruptionError(
@@ -70,7 +72,7 @@ class EtcdDatabaseFile:
                 str(self.path),
                 self.bytes,
             )
-        if self.digest() != self.checksum():
+        if self.digest(progress) != self.checksum():
             raise CorruptionError(
                 "the snapshot is damaged: it does not match its checksum; use another snapshot",
                 str(self.path),

@@ -19,10 +19,12 @@ cdef class BoltReader:
     cdef readonly uint64_t page_bytes
     cdef readonly uint64_t pages
     cdef readonly dict buckets  # name -> bucket header, in order
+    cdef readonly object progress
 
 
 cdef class BucketWalk:
     cdef BoltReader file
+    cdef str stage  # under which its progress is reported, or None
     cdef uint64_t pages_read  # bounds the walk through a damaged file
     cdef uint64_t page_number  # the page read last, for error messages
     cdef int depth
@@ -31,6 +33,7 @@ cdef class BucketWalk:
     cdef uint32_t flags  # of the current entry
 
     cdef int raise_damaged(self) except -1 with gil
+    cdef int report_progress(self) except -1 with gil
     cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil
     cdef int open_page(self, uint64_t number) except -1 nogil
     cdef int open_inline(self, bytes page) except -1

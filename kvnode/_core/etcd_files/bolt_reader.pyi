@@ -2,13 +2,17 @@ from collections.abc import Iterator
 from os import PathLike
 from typing import Final
 
+from kvnode.base.progress import Progress
+
 class BoltReader:
     path: Final[str]
     page_bytes: Final[int]
     pages: Final[int]
     buckets: Final[dict[bytes, bytes]]
+    progress: Final[Progress]
     def __init__(self, fd: int, length: int, path: str | PathLike[str] = "") -> None: ...
-    def walk(self, name: bytes) -> BucketWalk: ...
+    def report_to(self, progress: Progress) -> None: ...
+    def walk(self, name: bytes, stage: str | None = None) -> BucketWalk: ...
     def entries(self, name: bytes) -> dict[bytes, bytes]: ...
 
 class BucketWalk:

@@ -42,6 +42,10 @@ from kvnode._core.etcd_files.bolt_format cimport (
 )
 
 from kvnode.base.errors import CorruptionError
+from kvnode.base.progress import no_progress
+
+cdef enum:
+    REPORT_PAGES = 1024
 
 
 cdef tuple read_meta(int fd, path):
@@ -71,6 +75,7 @@ cdef class BoltReader:
     def __init__(self, int fd, unsigned long long length, path=""):
         self.path = os.fspath(path)
         self.fd = fd
+        self.progress = no_progress
         self.page_bytes, self.pages, root = read_meta(fd, self.path)
         if self.pages > length // self.page_bytes:
             raise CorruptionError(
@@ -87,9 +92,17 @@ cdef class BoltReader:
                 raise CorruptionError("the database has an entry outside any bucket", self.path)
             self.buckets[name] = value
 
-    def walk(self, bytes name not None):
-        """Iterates over a bucket's (key, value, flags) in order. A missing bucket is empty."""
+    def report_to(self, progress):
+        """Sets the function that learns how many of the file's bytes a stage has read."""
+        self.progress = progress
+
+    def walk(self, bytes name not None, str stage=None):
+        """Iterates over a bucket's (key, value, flags) in order. A missing bucket is empty.
+
+        With a `stage`, the walk reports its progress.
+        """
         cdef BucketWalk walk = BucketWalk(self)
+        walk.stage = stage
         cdef bytes header = self.buckets.get(name)
         if header and kv_load_u64(header):
             walk.open_page(kv_load_u64(header))
@@ -122,6 +135,10 @@ cdef class BucketWalk:
             self.page_number * self.file.page_bytes,
         )
 
+    cdef int report_progress(self) except -1 with gil:
+        size = self.file.page_bytes
+        self.file.progress(self.stage, self.pages_read * size, self.file.pages * size)
+
     cdef int read_pages(self, kv_buf *buf, uint64_t first, uint64_t count) except -1 nogil:
         """Fills `buf` until it holds `count` pages, starting at page `first`."""
         cdef size_t size = count * self.file.page_bytes
@@ -153,6 +170,8 @@ cdef class BucketWalk:
         if page.number != number or count > pages - number or self.pages_read > pages:
             self.raise_damaged()
         self.read_pages(&step.page, number, count)
+        if self.stage is not None and self.pages_read % REPORT_PAGES < count:
+            self.report_progress()
         self.enter(step)
 
     cdef int open_inline(self, bytes page) except -1:

@@ -63,7 +63,7 @@ cdef class HistoryFilter:
 
     def scan_file(self, BoltReader file not None, int64_t first, int64_t last):
         """Scans the revisions `first` to `last` of a database. Errors: CorruptionError."""
-        cdef BucketWalk walk = file.walk(b"key")
+        cdef BucketWalk walk = file.walk(b"key", "scanning")
         cdef kv_slice name, value
         cdef KeyValue kv
         cdef int64_t revision

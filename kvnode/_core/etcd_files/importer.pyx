@@ -194,9 +194,10 @@ cdef class Importer:
         self.upto = upto or UINT64_MAX
         self.stamps = StampBucket(file)
         self.add_bucket(file.walk(b"lease"), Importer.add_lease)
-        self.add_bucket(file.walk(b"key"), Importer.add_record)
+        self.add_bucket(file.walk(b"key", "restoring"), Importer.add_record)
         self.changes = ChangeWalk(changes)
         self.add_bucket(None, Importer.add_record)
+        file.progress("indexing", 0, None)
         self.write_index()
         with self.begin() as txn:
             if not self.add_missing_leases():

@@ -34,7 +34,7 @@ def summarize(BoltReader file not None, key_file):
     cdef KeySorter keys = KeySorter(key_file, sizeof(is_live))
     for name in file.buckets:
         crc = kv_crc32c(crc, <const unsigned char *>name, len(name))
-        walk = file.walk(name)
+        walk = file.walk(name, "counting" if name == b"key" else None)
         while walk.next(&key, &value):
             crc = kv_crc32c(kv_crc32c(crc, key.p, key.n), value.p, value.n)
             if name == b"key":

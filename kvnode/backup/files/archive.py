@@ -38,6 +38,7 @@ from kvnode.backup.files.records import remove_records
 from kvnode.backup.files.storage import Storage
 from kvnode.base.errors import CallerError, CorruptionError, require_format
 from kvnode.base.limits import MIB
+from kvnode.base.progress import Progress, no_progress
 
 FORMAT = 2
 PART_BYTES = 8 * MIB
@@ -194,22 +195,24 @@ class Archive:
                 "--encrypt-to, or use another --archive"
             )
 
-    def add(self, file: BinaryIO, manifest: Backup) -> Backup:
+    def add(self, file: BinaryIO, manifest: Backup, progress: Progress = no_progress) -> Backup:
         """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
         number = max((backup.number for backup in self.backups()), default=0) + 1
         name = manifest.name or new_backup_name(manifest.taken)
         try:
-            parts = self._add_parts(file, name)
+            parts = self._add_parts(file, name, manifest.bytes, progress)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):  # The changes need that space.
                 self._remove_parts(name)
             raise
         backup = replace(manifest, name=name, parts=parts, number=number)
-        self.verify(backup)
+        self.verify(backup, progress)
         self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
         return backup
 
-    def _add_parts(self, file: BinaryIO, name: str) -> tuple[str, ...]:
+    def _add_parts(
+        self, file: BinaryIO, name: str, size: int, progress: Progress
+    ) -> tuple[str, ...]:
         known = {
             part: folder
             for folder in self._unfinished()
@@ -223,6 +226,7 @@ class Archive:
             except (KeyError, FileNotFoundError):
                 self.storage.write(f"{name}/{part}", stored)
             parts.append(part)
+            progress("storing", file.tell(), size)
         return tuple(parts)
 
     def read(self, backup: Backup) -> Iterator[bytes]:
@@ -233,7 +237,7 @@ class Archive:
                 data = self.files.read(path, PART_BYTES)
             yield data
 
-    def verify(self, backup: Backup) -> bool:
+    def verify(self, backup: Backup, progress: Progress = no_progress) -> bool:
         """Reads and checks a whole backup. Errors: CorruptionError, NoKeyError for a wrong key.
 
         Returns False if it could check only the checksums, because there is no private key.
@@ -242,9 +246,14 @@ class Archive:
             raise CorruptionError("the manifest is invalid; remove it", backup.manifest_path)
         readable = self.keys.decrypts or not backup.encrypted
         if readable:
-            complete = sum(map(len, self.read(backup))) == backup.bytes
+            size = 0
+            for data in self.read(backup):
+                size += len(data)
+                progress("verifying", size, backup.bytes)
+            complete = size == backup.bytes
         else:
-            for part in backup.parts:
+            for number, part in enumerate(backup.parts):
+                progress("verifying", number * PART_BYTES, backup.bytes)
                 path = f"{backup.name}/{part}"
                 with _must_exist(path):
                     check_sum(path, self.storage.read(path))

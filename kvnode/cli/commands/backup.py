@@ -40,7 +40,7 @@ from kvnode.cli.global_flags import (
     endpoints,
     warn_if_unavailable,
 )
-from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, wants_bar
+from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, progress_bar, wants_bar
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.units import duration
 
@@ -98,6 +98,7 @@ def _address(text: str) -> tuple[str, int]:
         parse=_address,
     ),
     ENCRYPT_TO,
+    *PROGRESS_FLAGS,
 )
 def take(args: Args) -> None:
     """Takes a compressed backup, and verifies it by reading it back.
@@ -201,7 +202,8 @@ def _take(args: Args, archive: Archive) -> None:
 
     started = time.monotonic()
     with connect(args, timeout=_CALL_SECONDS) as client:
-        backup = snapshot_backup.take(client, archive)
+        with progress_bar(args) as progress:
+            backup = snapshot_backup.take(client, archive, progress)
         took = duration(round(time.monotonic() - started, 1))
         _log(
             f"backup {backup.name} is verified: revision {backup.revision}, "
@@ -337,6 +339,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
         metavar="URLS",
         repeats=True,
     ),
+    *PROGRESS_FLAGS,
 )
 def verify(args: Args) -> int:
     """Reads and checks the named backups, timelines and lineages, or all.
@@ -377,7 +380,7 @@ def verify(args: Args) -> int:
     if args.against:  # first, because the cluster will compact the archive's last revision
         _compare_with_cluster(args, lineages, names[0] if names else "")
     _warn_of_doubt(args, lineages)
-    passed = [_check(one.name, partial(archive.verify, one)) for one in backups]
+    passed = [_check(one.name, partial(_verify_backup, args, archive, one)) for one in backups]
     passed += map(_check_timeline, timelines)
     return 0 if all(passed) else EXIT_ERROR
 
@@ -391,6 +394,11 @@ def _compare_with_cluster(args: Args, lineages: Lineages, name: str) -> None:
         f"{result.lineage}: revision {result.revision} is restored, and its {result.keys} "
         f"keys equal the cluster's, which is now at revision {result.cluster_revision}"
     )
+
+
+def _verify_backup(args: Args, archive: Archive, backup: Backup) -> bool:
+    with progress_bar(args) as progress:
+        return archive.verify(backup, progress)
 
 
 def _check_timeline(timeline: Timeline) -> bool:
@@ -488,7 +496,6 @@ def _restore_point(args: Args, lineages: Lineages, point: RestorePoint) -> None:
         for one in point.changes():
             bar.progress("replaying", one.last - start, point.revision - start)
             yield one
-        bar.progress("restoring", 0, None)
 
     try:
         done = restore_member(
@@ -496,6 +503,7 @@ def _restore_point(args: Args, lineages: Lineages, point: RestorePoint) -> None:
             f"revision {point.revision}",
             partial(point.download, lineages.archive, progress=bar.progress),
             point.revision,
+            bar.progress,
             changes=changes(),
         )
     finally:

@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.errors import ConfigError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
+from kvnode.base.progress import Progress
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, UsageFault, hint_for
 from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
 from kvnode.cli.global_flags import client_command, connect, endpoints, output
 from kvnode.cli.output import formats
+from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, progress_bar
 from kvnode.cli.output.stdio import write_line
 from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import human_bytes
@@ -62,7 +64,9 @@ def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
 
 
 @client_command(
-    "FILE", Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR")
+    "FILE",
+    Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR"),
+    *PROGRESS_FLAGS,
 )
 def save(args: Args) -> None:
     """Copies all data of a member into one file, in etcd's format.
@@ -83,7 +87,8 @@ def save(args: Args) -> None:
     if args.data_dir:
         from kvnode.server.offline.snapshot import save_stopped
 
-        revision = save_stopped(args.data_dir, Path(path))
+        with progress_bar(args) as progress:
+            revision = save_stopped(args.data_dir, Path(path), progress)
         write_line(f"Snapshot saved at {path}\nRevision {revision}")
         return
     urls = endpoints(args)
@@ -94,8 +99,8 @@ def save(args: Args) -> None:
             "choose one with --endpoints",
         )
     try:
-        with connect(args) as client:
-            version = snapshot_download.save(client.snapshot(), Path(path))
+        with connect(args) as client, progress_bar(args) as progress:
+            version = snapshot_download.save(client.snapshot(), Path(path), progress)
     except KvnodeError as error:
         raise Fault(str(error), EXIT_INTERRUPTED, hint_for(error)) from None
     write_line(f"Snapshot saved at {path}")
@@ -103,7 +108,7 @@ def save(args: Args) -> None:
         write_line(f"Server version {version}")
 
 
-@client_command("FILE")
+@client_command("FILE", *PROGRESS_FLAGS)
 def status(args: Args) -> None:
     """Checks a snapshot and shows its hash, revision, key count, size and version.
 
@@ -114,9 +119,10 @@ def status(args: Args) -> None:
 
     (path,) = positional(args, 1, "snapshot status requires exactly one argument")
     out = output(args, unsupported=["protobuf"])
-    with closing(EtcdDatabaseFile(path)) as source:
+    with closing(EtcdDatabaseFile(path)) as source, progress_bar(args) as progress:
+        source.file.report_to(progress)
         if source.has_checksum:
-            source.check()
+            source.check(progress)
         summary = source.summary()
     digest, revision, keys, size, version = summary.values()
     if out.name == "json":
@@ -134,6 +140,7 @@ def status(args: Args) -> None:
     when("at", "Restore the state at this revision  [the newest]"),
     switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
     switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", default=None),
+    *PROGRESS_FLAGS,
 )
 def restore(args: Args) -> None:
     """Creates a member's data directory from a snapshot.
@@ -161,11 +168,16 @@ def restore(args: Args) -> None:
             EXIT_ARGS,
             "--bump-revision 0 leaves the revisions as they are",
         )
-    write_line(
-        restore_member(
-            args, path, lambda _: EtcdDatabaseFile(path), args.at, check=not args.skip_hash_check
+    with progress_bar(args) as progress:
+        done = restore_member(
+            args,
+            path,
+            lambda _: EtcdDatabaseFile(path),
+            args.at,
+            progress,
+            check=not args.skip_hash_check,
         )
-    )
+    write_line(done)
 
 
 def restore_member(
@@ -173,6 +185,7 @@ def restore_member(
     what: str,
     fetch: Callable[[str], EtcdDatabaseFile],
     revision: int,
+    progress: Progress,
     check: bool = True,
     changes: Iterable[ArchivedEvents] = (),
 ) -> str:
@@ -184,6 +197,7 @@ def restore_member(
 
     data_dir, identity = identity_from(args)
     with closing(fetch(data_dir)) as source:
+        source.file.report_to(progress)
         identity = restore(
             source,
             data_dir,

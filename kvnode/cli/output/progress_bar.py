@@ -1,18 +1,22 @@
-"""The progress bar of the commands that take long. Callers: cli/pipeline/, cli/commands/backup."""
+"""The progress bar of the commands that take long."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
+from kvnode.base.progress import Progress
 from kvnode.cli.flags import Args, refuse_both, switch
 
 PROGRESS_FLAGS = (
     switch("progress", "Show a progress bar  [on a terminal]", default=None),
     switch("no-progress", "Do not show a progress bar"),
 )
-_UNITS = {"downloading": "bytes", "replaying": "revisions", "restoring": ""}
-"""What the stages in an archive count. All other stages count keys."""
+_BYTE_STAGES = "downloading", "saving", "counting", "storing", "verifying", "scanning", "restoring"
+_UNITS = dict.fromkeys(_BYTE_STAGES, "bytes") | {"replaying": "revisions", "indexing": ""}
+"""What the stages of a snapshot or an archive count. All other stages count keys."""
 
 
 def wants_bar(args: Args) -> bool:
@@ -34,14 +38,14 @@ class ProgressBar:
         if not self._with_bar:
             return
         from rich.console import Console
-        from rich.progress import Progress
+        from rich.progress import Progress as Bar
 
         if self._bar is None or self._bar.tasks[0].description != stage:
             self.remove_bar()
             unit = _UNITS.get(stage, "keys")
             count = "{task.completed:,} " + unit if unit else ""
-            self._bar = Progress(
-                *Progress.get_default_columns(),
+            self._bar = Bar(
+                *Bar.get_default_columns(),
                 count,
                 transient=True,
                 console=Console(stderr=True, force_terminal=True),
@@ -56,3 +60,13 @@ class ProgressBar:
         if self._bar is not None:
             self._bar.stop()
             self._bar = None
+
+
+@contextmanager
+def progress_bar(args: Args) -> Iterator[Progress]:
+    """Shows the block's progress as PROGRESS_FLAGS ask. Errors: Fault."""
+    bar = ProgressBar(wants_bar(args))
+    try:
+        yield bar.progress
+    finally:
+        bar.remove_bar()

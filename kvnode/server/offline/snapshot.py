@@ -20,6 +20,7 @@ from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
 from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.limits import MIB
+from kvnode.base.progress import Progress, no_progress
 from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
 from kvnode.base.versions import require_readable
@@ -37,7 +38,7 @@ from kvnode.storage.store import open_database
 TABLE_BYTES = 8192 * MIB  # of address space; only the changes after the last flush take memory
 
 
-def save_stopped(data_dir: str, path: Path) -> int:
+def save_stopped(data_dir: str, path: Path, progress: Progress = no_progress) -> int:
     """Writes the snapshot to `path`, and returns its revision.
 
     Blocking. Durability: on return. Errors: CallerError, DiskError, OSError; these leave no file.
@@ -50,11 +51,13 @@ def save_stopped(data_dir: str, path: Path) -> int:
             revision = apply_log(store, wal).revision
             with store.begin_read() as txn, atomic_file(path, shared=True) as file:
                 exporter = Exporter(txn, small_buckets(txn, ()))
-                exporter.plan()
+                progress("saving", 0, None)
+                size = exporter.plan()
                 digest = hashlib.sha256()
                 while pages := exporter.read(MIB):
                     digest.update(pages)
                     file.write(pages)
+                    progress("saving", file.tell(), size)
                 file.write(digest.digest())
     return revision
 

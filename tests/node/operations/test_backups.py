@@ -93,6 +93,27 @@ def test_documented_backup_commands_work(
     assert ": damaged: " in capfd.readouterr().err
 
 
+@pytest.mark.slow(seconds=10)
+def test_each_stage_shows_its_progress(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    def stages(*words: str) -> str:
+        assert run([*words, "--progress"]) == 0
+        text = re.sub(r"\x1b\[.*?[a-zA-Z]", " ", capfd.readouterr().err)
+        return " ".join(dict.fromkeys(re.findall(r"[a-z]+ing\b", text)))
+
+    file, place = str(tmp_path / "backup.db"), f"--archive={tmp_path}/backups"
+    with Node(tmp_path / "data") as node, Client(node.endpoint, 60) as client:
+        for number in range(5):
+            client.put(f"key-{number}", bytes(1_000_000))
+        endpoint = f"--endpoints=http://{node.address}"
+        assert stages("snapshot", "save", file, endpoint) == "downloading"
+        assert stages("backup", place, endpoint) == "downloading counting storing verifying"
+    assert stages("backup", "verify", place) == "verifying"
+    assert stages("snapshot", "save", file, f"--data-dir={node.data_dir}") == "saving"
+    assert stages("snapshot", "status", file) == "verifying counting"
+    restored = f"--data-dir={tmp_path}/restored"
+    assert stages("snapshot", "restore", file, restored) == "scanning restoring indexing"
+
+
 def test_a_second_restore_does_not_reuse_revisions(
     cluster: Node, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

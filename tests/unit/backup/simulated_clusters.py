@@ -149,7 +149,7 @@ class Connection:
                 response = rpc_pb2.WatchResponse(events=events)
                 yield WatchResult.decode(response.SerializeToString()).events
 
-    def download(self, file: BinaryIO, count_keys: bool) -> Backup:
+    def download(self, file: BinaryIO, **_: object) -> Backup:
         cluster = self.cluster
         file.write(cluster.state)
         file.seek(0)

@@ -23,7 +23,7 @@ from kvnode.server.offline.restore import new_data_dir
 
 def snapshot(data: bytes) -> Iterator[SimpleNamespace]:
     for blob in data * 512, hashlib.sha256(data * 512).digest():
-        yield SimpleNamespace(blob=blob, version="")
+        yield SimpleNamespace(blob=blob, version="", remaining_bytes=0)
 
 
 def export(path: Path) -> None:
