@@ -176,7 +176,7 @@ def read_context(name: str) -> dict[str, str]:
     return {key: value for key, _, value in (line.partition("=") for line in text.splitlines())}
 
 
-def command_timeout(args: Args, default: float) -> float:
+def command_timeout(args: Args, default: T) -> float | T:
     """Returns --command-timeout in seconds, by etcdctl's rules. Errors: Fault."""
     text = setting(args, "command_timeout")
     try:

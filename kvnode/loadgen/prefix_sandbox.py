@@ -49,7 +49,6 @@ PUT_FRAME_BYTES = 32
 DELETE_KEYS_MAX = 10_000
 """A larger delete would hold up the store's other clients."""
 ATTEMPTS = 3
-COMPACT_SECONDS = 300.0
 READ_BYTES_MAX = 2 * MIB
 OWNER_SECONDS = 60
 RENEWALS_CHECKED = 20
@@ -346,10 +345,7 @@ class PrefixSandbox:
     def free_history(self) -> None:
         """Compacts the store, if that is allowed."""
         if self._compact:
-            compact = self._client.compact
-            _retry_request(
-                partial(compact, self.revision(), physical=True, timeout=COMPACT_SECONDS)
-            )
+            _retry_request(partial(self._client.compact, self.revision(), physical=True))
 
 
 def _retry_request(request: Callable[[], object]) -> None:

@@ -246,7 +246,7 @@ async def _clean_up(args: Args, client: AsyncClient) -> None:
         revision = deleted.revision
         if args.auto_compact:
             write_line(f"Compacting with revision {revision}")
-            await client.compact(revision, physical=True, timeout=_CLEANUP_SECONDS)
+            await client.compact(revision, physical=True)
             write_line(f"Compacted with revision {revision}")
     except KvnodeError as error:
         write_line(f"FAIL: Cleanup failed during key deletion: ERROR({error})")
@@ -256,7 +256,7 @@ async def _clean_up(args: Args, client: AsyncClient) -> None:
     for url in endpoints(args):
         write_line(f'Defragmenting "{url}"')
         async with connect_with(AsyncClient, args, url) as other:
-            await other.defragment(timeout=_CLEANUP_SECONDS)
+            await other.defragment()
         write_line(f'Defragmented "{url}"')
 
 

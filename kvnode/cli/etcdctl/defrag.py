@@ -9,11 +9,9 @@ from kvnode.base.text.sizes import format_size
 from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ERROR, hint_for
 from kvnode.cli.flags import Args, Flag
-from kvnode.cli.global_flags import client_command, connect, output
+from kvnode.cli.global_flags import client_command, command_timeout, connect, output
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.units import duration
-
-_DEFRAG_SECONDS = 600.0
 
 
 @client_command(
@@ -38,8 +36,8 @@ def defrag(args: Args) -> int:
     for endpoint in all_endpoints(args):
         started = time.monotonic()
         try:
-            with connect(args, endpoint, _DEFRAG_SECONDS) as client:
-                client.defragment()
+            with connect(args, endpoint) as client:
+                client.defragment(timeout=command_timeout(args, None))
         except KvnodeError as error:
             failed = True
             took = duration(time.monotonic() - started)

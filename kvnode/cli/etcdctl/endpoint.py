@@ -13,7 +13,14 @@ from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_time, from_ms
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
-from kvnode.cli.global_flags import client_command, connect, endpoints, login, output
+from kvnode.cli.global_flags import (
+    client_command,
+    command_timeout,
+    connect,
+    endpoints,
+    login,
+    output,
+)
 from kvnode.cli.output import formats
 from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import report, write_line
@@ -203,8 +210,13 @@ def hashkv(args: Args) -> None:
     # Compare the members; at the same revision, their hashes must be equal
     kvnode endpoint hashkv --cluster -w table
     """
+    timeout = command_timeout(args, None)
     error = _show_each(
-        args, "hash", "HashKV", lambda client: client.hash_kv(args.rev), _HASH_COLUMNS
+        args,
+        "hash",
+        "HashKV",
+        lambda client: client.hash_kv(args.rev, timeout=timeout),
+        _HASH_COLUMNS,
     )
     if error:
         raise Fault(error)

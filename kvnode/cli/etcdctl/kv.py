@@ -14,14 +14,18 @@ from typing import Any
 from kvnode.cli import message_flag
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
-from kvnode.cli.global_flags import COMMAND_SECONDS, client_command, connect, output
+from kvnode.cli.global_flags import (
+    client_command,
+    command_timeout,
+    connect,
+    output,
+)
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.terminal_notes import note_if_folder, note_undo, warn_if_dropped
 from kvnode.client import messages
 from kvnode.client.client import Client
 from kvnode.client.results import RangeResult
 
-_PHYSICAL_SECONDS = 300.0
 _TOO_MANY = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set"
 _PUT_USAGE = "put command needs 1 argument and input from stdin or 2 arguments"
 _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", "keys_only"})
@@ -331,8 +335,8 @@ def compaction(args: Args) -> None:
     (text,) = positional(args, 1, "compaction command needs 1 argument", "kvnode compaction REV")
     revision = parse_int64(text, Fault(f'revision "{text}" is not a number'))
     output(args)
-    with connect(args, timeout=_PHYSICAL_SECONDS if args.physical else COMMAND_SECONDS) as client:
-        client.compact(revision, physical=args.physical)
+    with connect(args) as client:
+        client.compact(revision, physical=args.physical, timeout=command_timeout(args, None))
     write_line(f"compacted revision {revision}")
 
 

@@ -6,7 +6,7 @@ calls. If the call is refused or lost, `_on_failure` decides whether it is retri
 Invariants:
   1. A write is resent only if it was certainly not executed: its connection accepted no more calls,
      or it was refused before it was proposed (no leader, an expired token).
-  2. Wherever a call waits, its deadline ends the wait.
+  2. Wherever a call waits, its deadline ends the wait. A long call only has to be sent by then.
   3. Addresses are tried in turn. The pause doubles after each failed round, up to
      `BACKOFF.longest`. Nothing is tried while no call is waiting.
   4. A member that misses one renewal of a lease is left. A short lease can't wait for heartbeats.
@@ -107,7 +107,12 @@ class GrpcLink(Link):
     # --- calls and streams ------------------------------------------------------------------------
 
     async def call(
-        self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
+        self,
+        kind: Kind,
+        body: bytes,
+        timeout: float | None = None,
+        repeats: bool = False,
+        is_long: bool = False,
     ) -> bytes:
         path, is_read, wants_leader = _rpc(kind)
         may_resend = is_read or repeats
@@ -133,7 +138,7 @@ class GrpcLink(Link):
             response: asyncio.Future[tuple[int, bytes]] = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
             heard_at = channel.last_received
-            if deadline is not None:
+            if deadline is not None and not (is_long and loop.time() < deadline):
                 self._deadlines.add(deadline, response)
             try:
                 status, payload = await response

@@ -166,12 +166,18 @@ class Link:
         raise NotImplementedError
 
     async def call(
-        self, kind: Kind, body: bytes, timeout: float | None = None, repeats: bool = False
+        self,
+        kind: Kind,
+        body: bytes,
+        timeout: float | None = None,
+        repeats: bool = False,
+        is_long: bool = False,
     ) -> bytes:
         """Sends a request and returns the encoded response.
 
         timeout: in seconds, including retries.
         repeats: executing the request twice is harmless, so it is resent if it gets lost.
+        is_long: `timeout` does not end an attempt while its member answers heartbeats.
 
         Errors: RequestError if the node refused it. UncertainError if a write may have been
         executed. AppliedError if it was, but its response is lost. UnavailableError if no response

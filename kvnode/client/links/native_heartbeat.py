@@ -48,7 +48,10 @@ class Heartbeat:
 
         silence_limit: the number of heartbeats to wait if no request may be resent.
         """
-        oldest = next((one for one in self._requests.sent.values() if one.repeats), None)
+        sent = self._requests.sent.values()
+        oldest = next(
+            (request for request in sent if request.repeats and not request.is_long), None
+        )
         self._oldest = oldest
         if oldest is not None:
             silence_limit = SILENT_HEARTBEATS * oldest.patience

@@ -94,12 +94,17 @@ class NativeLink(Link):
         return self._addresses.endpoint.url if self._state.phase is Phase.READY else ""
 
     async def call(
-        self, kind: int, body: bytes, timeout: float | None = None, repeats: bool = False
+        self,
+        kind: int,
+        body: bytes,
+        timeout: float | None = None,
+        repeats: bool = False,
+        is_long: bool = False,
     ) -> bytes:
         self.check_open()
         deadline = NEVER if timeout is None else self.loop.time() + timeout
         future: asyncio.Future[bytes] = asyncio.Future(loop=self.loop)
-        request = NativeRequest(kind, body, future, deadline, repeats or kind in READS)
+        request = NativeRequest(kind, body, future, deadline, repeats or kind in READS, is_long)
         self._requests.add(request)
         if len(self._requests.queue) == BURST_REQUESTS:
             self._work()

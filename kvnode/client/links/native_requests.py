@@ -42,6 +42,9 @@ MESSAGE_BYTES = 256 << 10
 """The target size of a message: large enough to amortize its cost, small enough to pipeline."""
 
 
+LONG_REQUEST_SECONDS = 1.0
+"""The deadline of a long request moves on in such steps, while a member has the request."""
+
 NativeResponse = tuple[int, int, int, bytes]
 """The id, the code, the state bits and the body."""
 
@@ -57,6 +60,7 @@ class NativeRequest:
         "future",
         "id",
         "in_doubt",
+        "is_long",
         "kind",
         "patience",
         "pongs",
@@ -65,7 +69,13 @@ class NativeRequest:
     )
 
     def __init__(
-        self, kind: int, body: bytes, future: Future[bytes], deadline: float, repeats: bool
+        self,
+        kind: int,
+        body: bytes,
+        future: Future[bytes],
+        deadline: float,
+        repeats: bool,
+        is_long: bool = False,
     ) -> None:
         self.kind = kind
         self.body = body
@@ -79,6 +89,7 @@ class NativeRequest:
         self.pongs = 0  # PINGs that were sent after this attempt, but answered before it
         self.patience = 1  # a factor for its time limits, doubled whenever it misses one
         self.repeats = repeats  # it is safe to resend after an unanswered attempt
+        self.is_long = is_long  # its member may take any time, so its response is never late
 
 
 class OpenRequests:
@@ -265,6 +276,9 @@ class OpenRequests:
     def advance_deadlines(self, now: float) -> list[NativeRequest]:
         """Moves `next_deadline` beyond `now`. Returns the requests that have timed out."""
         requests = self.all()
+        for request in self.sent.values():
+            if request.is_long and request.deadline <= now:
+                request.deadline = now + LONG_REQUEST_SECONDS
         later = (request.deadline for request in requests if request.deadline > now)
         self.next_deadline = min(later, default=NEVER)
         return [request for request in requests if request.deadline <= now]

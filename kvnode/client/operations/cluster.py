@@ -96,20 +96,27 @@ class ClusterOperations(RequestSender):
         return StatusResult.decode(await self._call(Kind.STATUS, body, timeout))
 
     async def defragment(self, *, timeout: float | None = None) -> DefragmentResult:
-        """Returns the unused space in the member's storage to the file system."""
-        return DefragmentResult.decode(await self._call(Kind.DEFRAG, b"", timeout))
+        """Returns the unused space in the member's storage to the file system.
+
+        timeout: how many seconds it may take. None waits for as long as the member is alive.
+        """
+        return DefragmentResult.decode(await self._long_call(Kind.DEFRAG, b"", timeout))
 
     async def hash(self, *, timeout: float | None = None) -> HashResult:
-        """Hashes the member's whole storage. To compare etcd with kvnode, use `hash_kv`."""
-        return HashResult.decode(await self._call(Kind.HASH, b"", timeout))
+        """Hashes the member's whole storage. To compare etcd with kvnode, use `hash_kv`.
+
+        timeout: how many seconds it may take. None waits for as long as the member is alive.
+        """
+        return HashResult.decode(await self._long_call(Kind.HASH, b"", timeout))
 
     async def hash_kv(self, revision: When = 0, *, timeout: float | None = None) -> HashKVResult:
         """Hashes the member's history.
 
         revision: the last revision or time to include. 0 includes all.
+        timeout: how many seconds it may take. None waits for as long as the member is alive.
         """
         body = protos.HashKVRequest.encode(revision=await self._last_revision(revision, timeout))
-        return HashKVResult.decode(await self._call(Kind.HASH_KV, body, timeout))
+        return HashKVResult.decode(await self._long_call(Kind.HASH_KV, body, timeout))
 
     async def snapshot(self) -> AsyncIterator[SnapshotPart]:
         """Streams a snapshot of the member's whole storage.

@@ -223,12 +223,13 @@ class KeyOperations(RequestSender):
         """Discards old history.
 
         revision: the oldest revision or time that stays readable.
-        physical: True waits until the space is free.
+        physical: True waits until the space is free. The client's timeout does not end that wait.
         """
         body = protos.CompactionRequest.encode(
             revision=await self._last_revision(revision, timeout), physical=physical
         )
-        return CompactResult.decode(await self._call(Kind.COMPACT, body, timeout))
+        call = self._long_call if physical else self._call
+        return CompactResult.decode(await call(Kind.COMPACT, body, timeout))
 
     async def put_batch(
         self,

@@ -26,6 +26,12 @@ class RequestSender:
     ) -> Coroutine[Any, Any, bytes]:
         return self._link.call(kind, body, self._timeout if timeout is None else timeout, repeats)
 
+    async def _long_call(self, kind: Kind, body: bytes, timeout: float | None) -> bytes:
+        """For work that grows with the store. The client's timeout limits only its start."""
+        if timeout is not None:
+            return await self._link.call(kind, body, timeout)
+        return await self._link.call(kind, body, self._timeout, is_long=True)
+
     async def _last_revision(self, when: When, timeout: float | None) -> int:
         return await last_revision(self._link, when, self._timeout if timeout is None else timeout)
 
