@@ -36,6 +36,7 @@ backup:
   claim: ""               # an existing PersistentVolumeClaim to mount at /backups
   schedule: "17 2 * * *"
   keepLast: 30            # a number of backups
+  deadlineSeconds: 7200   # a backup that takes longer is ended; allow 2 minutes for each GB
   follow: false           # true: the archiver stores every change, and replaces `schedule` and `keepLast`
   keep: 30d               # how far back the archive goes
   encryptTo: []           # public keys of age, such as age1...

@@ -13,7 +13,7 @@ spec:
     spec:
       backoffLimit: 3
       # A job that never ends would block all later ones.
-      activeDeadlineSeconds: 7200
+      activeDeadlineSeconds: {{ int (.deadlineSeconds | default 7200) }}
       template:
         metadata:
           labels:
