@@ -18,6 +18,7 @@
 # make bench-costs   searches for requests that hold up a node or fill its memory: ARGS=--help
 # make bench-crowd   runs the habits of large, honest installations on kvnode and etcd: ARGS=--help
 # make bench-network runs kvnode and etcd in zones, regions and network faults, as root: ARGS=--help
+# make bench-stores  works on large stores on an imitated cloud disk, as root: ARGS=--help
 # make bench-cleaning checks for 12 minutes that background work keeps up with writes
 # make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
 # make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
@@ -28,7 +29,7 @@
 # make docs-serve    serves that site on http://127.0.0.1:8000, and rebuilds it after each edit
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -98,6 +99,9 @@ bench-crowd: setup
 
 bench-network: setup
 	@$(PY) -m bench.network $(ARGS)
+
+bench-stores: setup
+	@$(PY) -m bench.large_stores $(ARGS)
 
 bench-cleaning: setup
 	@$(PY) -m bench.features.cleaning $(ARGS)

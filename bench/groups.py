@@ -105,9 +105,6 @@ LARGE = {
         "Configuration pipelines", [pipelines.import_rows, pipelines.puts_beside_publication]
     ),
 }
-BY_NAME = {
-    "beyond_memory": Group("One member with more data than memory", [storage.beyond_memory]),
-}
 AT_A_DISTANCE = {
     name: Group(
         f"Three {name}: a round trip of {distance.round_trip_ms} ms, "
@@ -117,7 +114,7 @@ AT_A_DISTANCE = {
     for name, distance in DISTANCES.items()
 }
 """These need root, and belong to `make bench-network`."""
-PUBLISHED = USUAL | AT_A_DISTANCE | LARGE | BY_NAME
+PUBLISHED = USUAL | AT_A_DISTANCE | LARGE
 BUILDS = {
     "builds": Group(
         "Two builds", [partial(requests.ends_of_curves, members=count) for count in (1, 3)]
@@ -143,4 +140,4 @@ FOR_DEVELOPERS = {
     "watch_events": Group("One member: watches that get every put", [watches.events]),
     "console": Group("The console", [console.rows]),
 }
-GROUPS = USUAL | LARGE | BY_NAME | BUILDS | FOR_DEVELOPERS
+GROUPS = USUAL | LARGE | BUILDS | FOR_DEVELOPERS

@@ -18,6 +18,7 @@ from bench.crowd.figures import TITLES as CROWD_TITLES
 from bench.groups import PUBLISHED
 from bench.harness.chart import chart
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
+from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
 
 PANELS = {
@@ -35,7 +36,8 @@ QUIET_PUT = "quiet", "Put: p50"
 README_ROWS = {QUIET_PUT, *FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
 README_PYTHON = "Debian's Python"
 """The container image has this build."""
-TITLES = {name: group.title for name, group in PUBLISHED.items()} | CROWD_TITLES | FAULT_TITLES
+TITLES = {name: group.title for name, group in PUBLISHED.items()}
+TITLES |= STORE_TITLES | CROWD_TITLES | FAULT_TITLES
 
 
 def tables(rows: list[Row]) -> str:

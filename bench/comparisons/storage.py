@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import Iterator
-from statistics import mean
 from typing import NamedTuple
 
 from bench.harness.rows import Options, Row
@@ -101,19 +100,6 @@ def puts_beside_defragmentation(options: Options) -> Iterator[Row]:
             return side.run_beside(client.defragment, workload, timeout=START_SECONDS)
 
     yield latency_row("Puts at 500/s beside a defragmentation", pair.measure_both(measure))
-
-
-def beyond_memory(options: Options) -> Iterator[Row]:
-    """Loads 30 GB at full size. It takes about twice as much disk."""
-    options = options.scaled(3)
-    what = f"{options.keys:,} values of 10 KB"
-    with running(options, "kvnode") as side:
-        ((loaded,),) = Pair(options, [side], 10_000).loads
-        rates = [point.rate * 100 for point in loaded.measurement.series]
-        tenth = len(rates) // 10 + 1
-        yield Row(f"Load of {what}, first tenth of the time", "keys/s", [], [mean(rates[:tenth])])
-        yield Row(f"Load of {what}, last tenth of the time", "keys/s", [], [mean(rates[-tenth:])])
-        yield Row("Restart after kill -9", "s", [], [_restart_seconds(side)], higher=False)
 
 
 def restart(options: Options) -> Iterator[Row]:

@@ -20,6 +20,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 | KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
+| KVNODE_TEST_SCRUB_PHASE=NAME | the scrubber runs only this method of its StoreChecker |
 | KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's slices |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/files/live_database) |
 | KVNODE_TEST_START_SPEED=N | a start is checked, reported and given up N times sooner |
@@ -31,7 +32,7 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from kvnode.cli.main import main
 from tests.support import compiled
@@ -174,6 +175,17 @@ def read_index(_: str) -> None:
     linearizable_reads.SOLE = 0  # type: ignore[attr-defined]
 
 
+def scrub_phase(name: str) -> None:
+    from kvnode.storage import scrub
+
+    keep = scrub._slices
+
+    def slices(store: Any, check: Any, *rest: Any) -> Any:
+        return keep(store, check, *rest) if getattr(check, "func", check).__name__ == name else ()
+
+    scrub._slices = slices  # type: ignore[assignment]
+
+
 def scrub_slice_bytes(text: str) -> None:
     from kvnode.storage import scrub
 
@@ -221,6 +233,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         map_bytes_max,
         no_window,
         read_index,
+        scrub_phase,
         scrub_slice_bytes,
         share_tables,
         busy_file,
