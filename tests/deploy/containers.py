@@ -108,14 +108,14 @@ def build(file: str | Path, tag: str, base: str) -> None:
     )
 
 
-def bare_system() -> Path:
+def bare_system(suite: str = SUITE) -> Path:
     """Returns the cached root folder of a minimal Debian. Don't change its files."""
-    cached = CACHE / SUITE
+    cached = CACHE / suite
     if not cached.exists():
         debootstrap = program("debootstrap")
         with tempfile.TemporaryDirectory(dir=CACHE) as folder:
             root = Path(folder, "root")
-            run(debootstrap, "--variant=minbase", SUITE, root, seconds=BUILD_SECONDS_MAX)
+            run(debootstrap, "--variant=minbase", suite, root, seconds=BUILD_SECONDS_MAX)
             shutil.rmtree(root / "var/cache/apt")
             run("cp", "--parents", "-rt", root, "/etc/hosts", *filter(os.path.exists, HOST_FILES))
             root.rename(cached)

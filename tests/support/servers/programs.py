@@ -45,10 +45,14 @@ DEBIAN = {
     "debootstrap": "debootstrap",
     "ip": "iproute2",
     "iptables": "iptables",
+    "mkfs.ext4": "e2fsprogs",
     "netavark": "netavark",
     "podman": "podman",
     "ptp": "containernetworking-plugins",
+    "qemu-system-x86_64": "qemu-system-x86",
+    "rsync": "rsync",
     "runc": "runc",
+    "ssh": "openssh-client",
 }
 """These Debian packages are installed on the system, which needs root."""
 
