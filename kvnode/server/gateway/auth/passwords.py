@@ -18,6 +18,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import hmac
 import os
 import secrets
 import time
@@ -25,7 +26,6 @@ from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from hashlib import blake2s
 
 from kvnode._core.shared import metrics
 from kvnode.base.system.priority import lower_thread_priority
@@ -51,8 +51,8 @@ class Proofs:
         """The proofs by the digest of their stored hash, the least recently used first."""
 
     def _digests_of(self, attempt: LoginAttempt) -> tuple[bytes, bytes]:
-        stored = blake2s(attempt.stored or b"", key=self.key).digest()
-        return stored, blake2s(stored + attempt.password, key=self.key).digest()
+        stored = hmac.digest(self.key, attempt.stored or b"", "sha256")
+        return stored, hmac.digest(self.key, stored + attempt.password, "sha256")
 
     def has(self, attempt: LoginAttempt) -> bool:
         stored, proof = self._digests_of(attempt)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import runpy
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -126,3 +128,13 @@ def test_new_passwords_wait_and_let_logins_pass(loop: Loop) -> None:
         cancel()
     loop.run_all()
     assert len(hashes) == 2
+
+
+def test_proofs_work_without_blake2(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python refuses it in FIPS mode."""
+    monkeypatch.delattr(hashlib, "blake2b")
+    monkeypatch.delattr(hashlib, "blake2s")
+    proofs = runpy.run_path(passwords.__file__)["Proofs"]()
+    right, wrong = (LoginAttempt(None, "al", word, STORED, print) for word in (b"right", b"wrong"))
+    proofs.add(right)
+    assert proofs.has(right) and not proofs.has(wrong)
