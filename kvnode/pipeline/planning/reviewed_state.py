@@ -10,9 +10,9 @@ before the review must be exactly as the review saw it. If one differs, this is 
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from hashlib import blake2b
 from itertools import islice
 from typing import TypeVar
 
@@ -21,7 +21,7 @@ import msgspec
 from kvnode.base.limits import PAGE_KEYS_MAX
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, StoreIdentity
-from kvnode.pipeline.errors import ConflictError
+from kvnode.pipeline.errors import ConflictError, PipelineError
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison
 from kvnode.pipeline.planning.conflicts import Conflicts
@@ -152,7 +152,17 @@ def _last_write(stored: KeyValue | None) -> _LastWrite:
 
 
 def _state(value: bytes | None, lease: int) -> bytes:
-    return _ABSENT if value is None else blake2b(b"%d %b" % (lease, value), digest_size=16).digest()
+    """Saved plans contain this hash, so it can't change. Errors: PipelineError."""
+    if value is None:
+        return _ABSENT
+    content = b"%d %b" % (lease, value)
+    try:
+        return hashlib.blake2b(content, digest_size=16, usedforsecurity=False).digest()
+    except (AttributeError, TypeError, ValueError) as error:  # absent, of a fixed size, or refused
+        raise PipelineError(
+            "checking a plan needs the hash BLAKE2, which this Python refuses, as in FIPS mode; "
+            "use kvnode's release archive, or another machine"
+        ) from error
 
 
 def _join(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import json
 import os
 import random
@@ -13,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from markdown_it import MarkdownIt
@@ -55,6 +57,38 @@ def test_a_plan_is_published_once_whatever_the_files_say(store: StoreUnderTest) 
     printed = store.refused("import --plan plan")
     assert f"the key /p/same: changed at revision {store.revision}" in printed
     assert ("by 127.0.0.1" in printed) != store.is_etcd
+
+
+@on_one_store
+def test_plans_work_where_blake2_is_refused_only_for_security(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    blake2b, allowed = hashlib.blake2b, []
+
+    def restricted(content: bytes, digest_size: int, usedforsecurity: bool = True) -> Any:
+        if usedforsecurity:
+            raise ValueError("blake2 is not available in FIPS mode")
+        allowed.append(content)
+        return blake2b(content, digest_size=digest_size)
+
+    save(store)
+    monkeypatch.setattr(hashlib, "blake2b", restricted)
+    store.run("import --plan plan")
+    assert allowed and store.contents() == PUBLISHED
+
+
+@on_one_store
+@pytest.mark.parametrize("refusal", [AttributeError, TypeError, ValueError])
+def test_only_plans_need_blake2(
+    store: StoreUnderTest, refusal: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    save(store)
+    monkeypatch.setattr(hashlib, "blake2b", Mock(side_effect=refusal))
+    assert "FIPS" in store.refused(f"{SAVE}-2", 2)
+    assert not os.path.exists("plan-2")
+    assert "FIPS" in store.refused("import --plan plan")
+    store.run("import a.env --prefix /p/ --prune")
+    assert store.contents() == PUBLISHED
 
 
 @pytest.mark.parametrize(
