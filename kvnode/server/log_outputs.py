@@ -18,13 +18,21 @@ import json
 import logging
 import os
 import sys
+import syslog
 import time
 from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
+from typing import TextIO
 
 from kvnode.config.node_config import Config, LogRotation
 
 DAY_SECONDS = 86400
+JOURNAL_PRIORITIES = {
+    logging.DEBUG: syslog.LOG_DEBUG,
+    logging.WARNING: syslog.LOG_WARNING,
+    logging.ERROR: syslog.LOG_ERR,
+    logging.CRITICAL: syslog.LOG_CRIT,
+}
 
 logging.addLevelName(logging.CRITICAL, "FATAL")  # as etcd's log calls it
 
@@ -63,6 +71,14 @@ class LogFile(WatchedFileHandler):
             fcntl.lockf(fd, fcntl.LOCK_UN)
 
 
+class JournalStream(logging.StreamHandler[TextIO]):
+    """Starts each line with its priority, such as <4>. systemd's journal takes that off again."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        prefix = f"<{JOURNAL_PRIORITIES.get(record.levelno, syslog.LOG_INFO)}>"
+        return prefix + super().format(record).replace("\n", f"\n{prefix}")
+
+
 class JsonFormatter(logging.Formatter):
     """Formats a record as a line of JSON with etcd's keys: level, ts, caller, msg, then the fields.
     It adds no spaces, because scripts search the log for texts such as "level":"fatal"."""
@@ -97,15 +113,24 @@ class TextFormatter(logging.Formatter):
         return f"{line}\n{record.stacktrace}" if hasattr(record, "stacktrace") else line
 
 
+def _stream_handler(stream: TextIO) -> logging.Handler:
+    # A process also inherits the variable if its output was redirected.
+    with contextlib.suppress(OSError):
+        status = os.fstat(stream.fileno())
+        if os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}":
+            return JournalStream(stream)
+    return logging.StreamHandler(stream)
+
+
 def log_handler(output: str, rotation: LogRotation | None = None) -> logging.Handler:
     """Returns the handler for one of --log-outputs. Errors: OSError if a file can't be opened.
 
     Under systemd, standard error goes to the journal.
     """
     if output == "stdout":
-        return logging.StreamHandler(sys.stdout)
+        return _stream_handler(sys.stdout)
     if output in ("default", "stderr", "systemd/journal"):
-        return logging.StreamHandler(sys.stderr)
+        return _stream_handler(sys.stderr)
     return LogFile(output, rotation)
 
 

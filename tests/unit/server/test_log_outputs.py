@@ -43,6 +43,19 @@ def test_streams(output: str, stream: str) -> None:
     assert handler.stream is getattr(sys, stream)
 
 
+def test_only_the_journal_gets_priorities(
+    root: logging.Logger, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    journal = os.fstat(sys.stderr.fileno())
+    monkeypatch.setenv("JOURNAL_STREAM", f"{journal.st_dev}:{journal.st_ino}")
+    set_up_log(Config(log_outputs=("stdout", "stderr"), log_format="console", log_level="debug"))
+    for log in (root.debug, root.info, root.warning, root.error):
+        log("one line")
+    root.critical("two\nlines")
+    plain, prefixed = (text.splitlines() for text in capfd.readouterr())
+    assert prefixed == [f"<{level}>{line}" for level, line in zip("764322", plain, strict=True)]
+
+
 def test_files_are_appended_to(tmp_path: Path, root: logging.Logger) -> None:
     one, other = tmp_path / "one.log", tmp_path / "other.log"
     one.write_text("kept\n")
