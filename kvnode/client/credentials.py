@@ -94,12 +94,16 @@ class Credentials(NamedTuple):
         """Creates the TLS context for https://, which offers `protocol`. Errors: CallerError."""
         import ssl
 
+        from kvnode.base.connections.system_cas import add_system_cas
+
         if self.key and not self.cert:
             raise CallerError(
                 f"the client key {self.key} needs its certificate: pass that as cert (--cert)"
             )
         with _loading("the CA certificates", self.cacert):
             context = ssl.create_default_context(cafile=self.cacert or None)
+        if not self.cacert:
+            add_system_cas(context)
         if self.cert:
             with _loading("the client certificate and its key", self.cert, self.key):
                 context.load_cert_chain(self.cert, self.key or None)

@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import Any, NoReturn
 
 from kvnode.base.connections.certificate_errors import NOT_PEM
+from kvnode.base.connections.system_cas import add_system_cas
 
 CIPHERS = "@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!aDSS:!SHA1:!AESCCM"
 """The default suites of TLS 1.2. They are Python's, which a distribution may have changed. Level 2
@@ -92,6 +93,7 @@ def require_certificate(context: ssl.SSLContext, path: str) -> None:
         context.load_verify_locations(path)
     else:
         context.set_default_verify_paths()
+        add_system_cas(context)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # intermediate CAs are trusted too
     context.verify_mode = ssl.CERT_REQUIRED
 
