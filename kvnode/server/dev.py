@@ -32,7 +32,7 @@ from typing import NamedTuple
 from kvnode.base.connections.ports import CLIENT_PORT, PEER_PORT, ZMQ_PORT
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError, require_format
 from kvnode.base.files.folders import names_in
-from kvnode.base.system.utf8_mode import use_utf8
+from kvnode.base.system.utf8_mode import PYTHON, use_utf8
 from kvnode.server.bootstrap.data_directory import lock, refuse_etcd_dir
 from kvnode.server.bootstrap.identity import replace_json
 from kvnode.server.supervisor.banner import command
@@ -246,7 +246,7 @@ class MemberProcess(asyncio.SubprocessProtocol):
         # A separate process group keeps Ctrl-C from reaching the member directly.
         self.process, _ = await asyncio.get_running_loop().subprocess_exec(
             lambda: self,
-            sys.executable,
+            *PYTHON,
             "-m",
             "kvnode.server.dev",
             str(os.getpid()),
