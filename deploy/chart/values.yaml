@@ -25,6 +25,9 @@ tls:
 # A Secret with the keys secret-key and allowed-keys opens the native protocol on port 2382.
 nativeSecret: ""
 
+# true: only members can reach the peer port, if your cluster's network plugin enforces policies.
+networkPolicy: false
+
 # More flags of `kvnode serve`.
 flags:
   # The oldest history is discarded above this size. "0" leaves compaction to the clients.

@@ -28,6 +28,7 @@ EVERYTHING = {
     "storage": {"size": "20Gi", "className": "fast"},
     "tls": {"serverSecret": "server", "clientSecret": "client", "peerSecret": "peer"},
     "nativeSecret": "native",
+    "networkPolicy": True,
     "flags": {
         "quota-backend-bytes": 4 << 30,
         "auto-compaction-retention": "1GiB",
@@ -101,6 +102,31 @@ def namespace(server: ApiServer, tmp_path: Path) -> Namespace:
 def test_lint() -> None:
     run(program("helm"), "lint", "--strict", CHART)
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == __version__
+
+
+def test_the_network_policy_closes_only_the_peer_port() -> None:
+    """Evaluates the rules. No network plugin enforces them here."""
+    assert not of_kind(render({}), "NetworkPolicy")
+    objects = render(EVERYTHING)
+    [policy] = (found["spec"] for found in of_kind(objects, "NetworkPolicy"))
+    *others, member = pods_of(objects)
+    others += pods_of(render(VALUES["maintenance"]))[:-1] + pods_of(render({}, release="other"))
+
+    def selects(peer: Any, pod: Any) -> bool:
+        return peer["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+
+    def closed_ports(source: Any) -> set[int]:
+        closed = set(range(1, 65536))
+        for rule in policy["ingress"]:
+            if "from" not in rule or any(selects(peer, source) for peer in rule["from"]):
+                for span in rule["ports"]:
+                    closed -= set(range(span["port"], span.get("endPort", span["port"]) + 1))
+        return closed
+
+    assert policy["policyTypes"] == ["Ingress"]
+    assert selects(policy, member) and not closed_ports(member)
+    for pod in others:
+        assert not selects(policy, pod) and closed_ports(pod) == {2380}
 
 
 @pytest.mark.parametrize(
