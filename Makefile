@@ -25,11 +25,12 @@
 # make leaks         repeats each event of the soak 3,000 times, and compares the memory: ARGS=--help
 # make coverage      runs the tests, and lists the lines of Python that no process executed
 # make wheel         builds a source package and a wheel in dist/
+# make release       builds the archive for servers, with its own Python, in dist/; needs micromamba
 # make docs          builds the documentation as a site with search, in build/site
 # make docs-serve    serves that site on http://127.0.0.1:8000, and rebuilds it after each edit
 # make lint          checks style, types and imports
 # make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel data-rewrite clean
+.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel release data-rewrite clean
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -137,6 +138,10 @@ wheel: setup
 	  && PATH="$(abspath $(VENV))/bin:$$PATH" auditwheel repair \
 	    --plat manylinux_2_24_$$(uname -m) -w $(DIST) "$$plain"/*.whl \
 	  && mv "$$plain"/*.tar.gz $(DIST)
+
+release:
+	@sh tools/setup.sh release
+	@$(PY) -m tools.release $(DIST)
 
 docs:
 	@sh tools/setup.sh docs

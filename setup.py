@@ -5,6 +5,7 @@ KVNODE_CLIENT_ONLY=1       builds only what clients need, as on every system but
 KVNODE_TEST_EXT=0          leaves tests/ext out of an editable or in-place build
 KVNODE_SANITIZE=1          AddressSanitizer and UndefinedBehaviorSanitizer
 KVNODE_SANITIZE=thread     ThreadSanitizer
+KVNODE_EXT_CACHE=FOLDER    keeps the compiled extensions there, apart from those of other builds
 CFLAGS=-O0                 overrides the flags below, for C and C++
 
 All kinds of builds share build/cython and build/extensions, and compile only the extensions whose
@@ -38,6 +39,7 @@ SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KV
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
+CACHE = os.environ.get("KVNODE_EXT_CACHE", "build/extensions")
 ONLY_METADATA = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
 FORCE = "--force" in sys.argv or "-f" in sys.argv
 JOBS = runpy.run_path("tools/build_jobs.py")["job_count"]()
@@ -164,13 +166,13 @@ for extension in extensions + typed_extensions:
 
 
 class BuildExtensions(build_ext):
-    """Compiles into build/extensions, shows the progress, and copies the results to their place.
+    """Compiles into CACHE, shows the progress, and copies the results to their place.
 
     By itself, setuptools compiles each editable installation from scratch in a temporary folder.
     """
 
     def build_extensions(self) -> None:
-        destination, self.build_lib = self.build_lib, "build/extensions"
+        destination, self.build_lib = self.build_lib, CACHE
         built = {one.name: self.get_ext_fullpath(one.name) for one in self.extensions}
         self.outdated = {name for name, path in built.items() if not os.path.exists(path)}
         self.numbers = itertools.count(1)
@@ -195,7 +197,7 @@ class BuildExtensions(build_ext):
 def remove_outdated(extension: Extension) -> bool:
     """Removes what was built from other inputs. Returns whether the extension must be built."""
     stem = extension.name.replace(".", "/")
-    binary = Path("build/extensions", stem + BINARY_SUFFIX)
+    binary = Path(CACHE, stem + BINARY_SUFFIX)
     symbol = symbols[extension.name]
     if build_inputs.has_symbol(binary, symbol) and not FORCE:
         return False

@@ -1,9 +1,10 @@
 #!/bin/sh
 # Installs kvnode into .venv as an editable package, and the packages that uv.lock pins.
 #
-#     tools/setup.sh dev    everything, for `make setup`
-#     tools/setup.sh run    without the test tools and test extensions, for `make run`
-#     tools/setup.sh docs   only the packages that build the site, for `make docs`
+#     tools/setup.sh dev       everything, for `make setup`
+#     tools/setup.sh run       without the test tools and test extensions, for `make run`
+#     tools/setup.sh docs      only the packages that build the site, for `make docs`
+#     tools/setup.sh release   only the compiler and the tools for `make release`
 #
 # On Debian and Ubuntu it also installs a missing compiler or library. A stamp in .venv records the
 # checksum of each step's inputs, so that a run with nothing to do does not even start Python.
@@ -12,10 +13,11 @@ cd "$(dirname "$0")/.."
 
 level=${1:-dev}
 case $level in
-  dev) includes="docs run dev" selection="--all-extras --group dev" test_extensions=1 ;;
+  dev) includes="docs release run dev" selection="--all-extras --group dev" test_extensions=1 ;;
   run) includes=run selection="--all-extras --group build" test_extensions=0 ;;
   docs) includes=docs selection="--only-group docs" ;;
-  *) echo "usage: tools/setup.sh dev|run|docs" >&2; exit 2 ;;
+  release) includes=release selection="--only-group wheel" ;;
+  *) echo "usage: tools/setup.sh dev|run|docs|release" >&2; exit 2 ;;
 esac
 
 say() { printf 'kvnode setup: %s\n' "$*" >&2; }
@@ -120,7 +122,6 @@ if [ "$level" = docs ]; then
   set_done docs "$packages"
   exit 0
 fi
-rm -f .venv/setup-stamp
 
 # Collect all that is missing and not on PyPI, so that one command can install it.
 missing=
@@ -143,6 +144,13 @@ echo '#include <lmdb.h>' | cc -E - >/dev/null 2>&1 || missing="$missing liblmdb-
 echo '#include <nghttp2/nghttp2.h>' | cc -E - >/dev/null 2>&1 || missing="$missing libnghttp2-dev"
 # shellcheck disable=SC2086
 [ -z "$missing" ] || { need $missing; check_python_version; }
+
+# A release compiles for a Python of its own, so it needs no build in place.
+if [ "$level" = release ]; then
+  is_done packages "$packages" || install_packages
+  exit 0
+fi
+rm -f .venv/setup-stamp
 
 if ! is_done packages "$packages"; then
   rm -f .venv/packages-stamp

@@ -1,0 +1,1 @@
+"""Builds the release archive: kvnode, the locked packages, and a Python of its own."""
