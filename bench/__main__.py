@@ -67,7 +67,7 @@ def main() -> None:
     parser.add_argument(
         "--against",
         metavar="COMMIT|FOLDER",
-        help="the baseline is this build of kvnode, instead of etcd",
+        help="the baseline is this build or unpacked archive of kvnode, instead of etcd",
     )
     args = parser.parse_intermixed_args()
     if unknown := set(args.groups) - set(GROUPS):

@@ -15,9 +15,10 @@ from kvnode.loadgen.results import describe_machine
 
 def describe_run(other: Path | None = None, own: Path | None = None) -> str:
     """Returns one line. `other` is the baseline's checkout, and `own` one that replaces this."""
-    builds = _describe_build(own or ROOT, own / other_build.PYTHON if own else Path(sys.executable))
+    python = other_build.python_of(own) if own else Path(sys.executable)
+    builds = _describe_build(own or ROOT, python)
     if other:
-        builds += f" against {_describe_build(other, other / other_build.PYTHON)}"
+        builds += f" against {_describe_build(other, other_build.python_of(other))}"
     return f"{time.strftime('%Y-%m-%d')}, commit {builds}, {describe_machine()}"
 
 

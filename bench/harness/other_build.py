@@ -13,13 +13,23 @@ from tests.support.servers.node import CLI, Node
 PYTHON = ".venv/bin/python"
 
 
+def is_archive(folder: Path) -> bool:
+    return (folder / "bin/kvnode").exists()
+
+
+def python_of(folder: Path) -> Path:
+    return folder / ("bin/python3" if is_archive(folder) else PYTHON)
+
+
 def checkout(source: str) -> Path:
-    """Returns the built folder of `source`, which is a checkout's path or a commit of this one.
+    """Returns the built folder of `source`: a checkout, an unpacked release archive or a commit.
 
     A commit is built once, below build/bench, with this Python and its own packages.
     Errors: CalledProcessError.
     """
     folder = Path(source).resolve()
+    if is_archive(folder):
+        return folder
     if not (folder / "tools/setup.sh").exists():
         commit = _git(ROOT, "rev-parse", "--short=8", "--verify", f"{source}^{{commit}}")
         folder = ROOT / "build" / "bench" / commit
@@ -33,6 +43,8 @@ def checkout(source: str) -> Path:
 
 def describe(folder: Path) -> str:
     """Names the commit of a checkout, and says if its files were changed."""
+    if is_archive(folder):
+        return f"the archive {folder.name}"
     try:
         return _git(folder, "describe", "--always", "--dirty")
     except (FileNotFoundError, subprocess.CalledProcessError):  # no Git, or no checkout
@@ -43,7 +55,7 @@ def switch_to(folder: Path, node: Node) -> None:
     """Makes a node run the code in `folder`, and never that in the current directory."""
     # The tests' own launcher may have another path in that version.
     start = node.argv.index(CLI[0])
-    node.argv[start : start + len(CLI)] = [str(folder / PYTHON), "-m", "kvnode"]
+    node.argv[start : start + len(CLI)] = [str(python_of(folder)), "-m", "kvnode"]
     node.env |= {"PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
 
 
