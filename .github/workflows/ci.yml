@@ -1,6 +1,5 @@
 # Runs these for every change: .ci/run, `make test` on arm64, the sanitizers, and the tests of the
-# bindings and of the client on a Mac. Builds wheels for main, for tags and on request, and keeps
-# them as artifacts of the run. The settings of cibuildwheel are in pyproject.toml.
+# bindings and of the client on a Mac.
 name: CI
 
 on:
@@ -88,22 +87,3 @@ jobs:
           curl --fail --retry 30 --retry-delay 1 --retry-all-errors http://127.0.0.1:2379/readyz
           cp "$GITHUB_WORKSPACE/tests/integration/client/installed_client.py" .
           pytest installed_client.py --kvnode-url http://127.0.0.1:2379
-
-  wheels:
-    if: github.event_name != 'pull_request'
-    runs-on: ${{ matrix.machine }}
-    timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        machine: [ubuntu-24.04, ubuntu-24.04-arm]
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: pipx run 'cibuildwheel==4.*' --output-dir dist
-      - uses: actions/upload-artifact@v4
-        with:
-          name: wheels-${{ runner.arch }}
-          path: dist/*.whl
-          if-no-files-found: error

@@ -12,6 +12,16 @@ permissions:
   contents: read
 
 jobs:
+  # It fails if a package in uv.lock has a known vulnerability. SECURITY.md says what it can't see.
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: pipx run uv audit --locked
+
   shard:
     runs-on: ubuntu-24.04
     timeout-minutes: 330
@@ -36,7 +46,7 @@ jobs:
 
   deploy:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with:
