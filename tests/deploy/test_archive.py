@@ -21,7 +21,7 @@ from tests.deploy.release import release_archive, unpack
 from tests.support.paths import DATA, ROOT
 from tests.support.servers.authority import Authority
 from tests.support.servers.programs import program
-from tools.release import components
+from tools.release import components, runtime
 
 pytestmark = [
     pytest.mark.deploy,
@@ -149,6 +149,8 @@ def test_the_components_are_the_locked_ones_and_have_licences(folder: Path) -> N
     from_pypi = {package["purl"] for package in listed if "pkg:pypi" in package.get("purl", "")}
     assert len(from_pypi) == len([*folder.rglob("*.dist-info")]) - 1
     assert from_pypi <= {"pkg:pypi/{name}@{version}".format_map(package) for package in locked}
+    from_conda = {package["name"] for package in listed if "pkg:conda" in package.get("purl", "")}
+    assert from_conda == set(runtime.PACKAGES)
     parts = [part for package in listed for part in (package, *package["components"])]
     with_version = {part["name"] for part in parts if "version" in part}
     assert with_version > {"python", "openssl", "libzmq", "liblmdb0", "libnghttp2-14", "preact"}

@@ -11,6 +11,7 @@ import platform
 import subprocess
 import tempfile
 from pathlib import Path
+from typing import Any
 
 PYTHON_VERSION = "3.11"
 STANDARD_LIBRARY = f"lib/python{PYTHON_VERSION}"
@@ -25,7 +26,25 @@ PACKAGES = (
     "bzip2", "libexpat", "libffi", "liblzma", "libsqlite", "libuuid", "libzlib",
     "openssl", "python",
 )  # fmt: skip
-CREATE = ("micromamba", "create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge")
+
+
+def _create(*arguments: str | Path) -> bytes:
+    """Returns the output of `micromamba create`. Errors: CalledProcessError."""
+    settings = {
+        "MAMBARC": str(Path(__file__).with_name("micromamba.yaml")),
+        "CONDA_OVERRIDE_GLIBC": f"2.{GLIBC_MINOR}",
+    }
+    words = "micromamba", "create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge"
+    return subprocess.check_output([*words, *arguments], env=os.environ | settings)
+
+
+def _resolve(machine: str, *arguments: str) -> list[dict[str, Any]]:
+    """Returns micromamba's choice for each of PACKAGES."""
+    with tempfile.TemporaryDirectory() as folder:
+        flags = "--dry-run", "--json", f"--prefix={folder}/new", f"--platform={PLATFORMS[machine]}"
+        plan = json.loads(_create(*flags, *arguments))
+    chosen = {package["name"]: package for package in plan["actions"]["LINK"]}
+    return [chosen[name] for name in PACKAGES]
 
 
 def lock_file(machine: str) -> Path:
@@ -35,24 +54,19 @@ def lock_file(machine: str) -> Path:
 def install(folder: Path, built_in_prefix: Path) -> None:
     """Creates `folder`. Its libraries look for their settings below `built_in_prefix`."""
     pins = lock_file(platform.machine()).read_text().split()
-    places = "--prefix", folder, "--relocate-prefix", built_in_prefix
-    subprocess.run([*CREATE, "--no-deps", "--always-copy", *places, *pins], check=True)
+    # Given names instead of URLs, micromamba would add the newest pip, even with --no-deps.
+    packages = _resolve(platform.machine(), "--no-deps", *pins)
+    urls = ("{url}#{sha256}".format_map(package) for package in packages)
+    with tempfile.NamedTemporaryFile("w") as explicit:
+        print("@EXPLICIT", *urls, sep="\n", file=explicit, flush=True)
+        places = "--prefix", folder, "--relocate-prefix", built_in_prefix
+        _create("--always-copy", *places, "--file", explicit.name)
 
 
 def update_lock(machine: str) -> None:
-    variables = {"CONDA_OVERRIDE_GLIBC": f"2.{GLIBC_MINOR}"}
-    with tempfile.TemporaryDirectory() as folder:
-        # Some builds of SQLite need ICU, which is larger than Python. This pin rules them out.
-        settings = Path(folder, "settings.yaml")
-        settings.write_text("pinned_packages: [icu<1]")
-        flags = "--dry-run", "--json", f"--prefix={folder}/new", f"--platform={PLATFORMS[machine]}"
-        plan = subprocess.check_output(
-            [*CREATE, f"--rc-file={settings}", *flags, f"python={PYTHON_VERSION}"],
-            env=os.environ | variables,
-        )
-    chosen = {package["name"]: package for package in json.loads(plan)["actions"]["LINK"]}
+    packages = _resolve(machine, f"python={PYTHON_VERSION}")
     line = "{name}={version}={build}[sha256={sha256}]\n"
-    lock_file(machine).write_text("".join(line.format_map(chosen[name]) for name in PACKAGES))
+    lock_file(machine).write_text("".join(map(line.format_map, packages)))
 
 
 if __name__ == "__main__":
