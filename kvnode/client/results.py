@@ -198,7 +198,7 @@ class StoreIdentity(Result):
 
     `cluster_id` comes from flags, so several stores can have it. `store_id` is random, and new
     after each restore or recovery. It is 0 on etcd and in format 2. With `from_upgrade`, the store
-    got it at an upgrade, and had been serving under its cluster ID alone.
+    got it at an upgrade or a live move, and had been serving under its cluster ID alone.
     `now_ms` is Unix time by the member's clock just before the read, or 0 on etcd.
     """
 

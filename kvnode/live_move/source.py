@@ -1,4 +1,4 @@
-"""Checks that an etcd and a snapshot can be followed, and imports that. Caller: live_move/migrator.
+"""Checks that an etcd and a snapshot can be followed, and imports the snapshot.
 
 Invariant: the file `setup` is written last, so an interrupted import begins again.
 """
@@ -43,11 +43,20 @@ def checked_status(client: Client, cluster: int) -> StatusResult:
     return status
 
 
+def commit_no_op(client: Client) -> None:
+    """Adds an entry without an effect to etcd's log: a request to list the alarms.
+
+    On return, that member has applied all earlier entries. Its log also shows their commit, which
+    etcd writes only together with a later entry. Errors: the client's.
+    """
+    client.alarms()
+
+
 def live_members(client: Client) -> list[Member]:
     """Asks etcd, because a snapshot of etcd 3.5 may list wrong members (etcd_files/membership)."""
     return [
-        Member(one.id, one.name, tuple(one.peer_urls), tuple(one.client_urls), one.is_learner)
-        for one in client.member_list().members
+        Member(row.id, row.name, tuple(row.peer_urls), tuple(row.client_urls), row.is_learner)
+        for row in client.member_list().members
     ]
 
 
@@ -71,13 +80,14 @@ def import_snapshot(
 def _setup(snapshot: EtcdDatabaseFile, source_wal: Path, client: Client) -> Setup:
     meta = read_meta(snapshot.file)
     cluster, member = read_owner(source_wal)
-    client.alarms()  # Afterwards, this etcd has all that any snapshot of its cluster has.
+    # The snapshot may come from a member that is ahead of this one, and must not look foreign.
+    commit_no_op(client)
     status = checked_status(client, cluster)
     table = MemberTable.of(live_members(client))
     stored = read_members(snapshot.file)
     if member not in table.members or len(table.members) > MEMBERS_MAX:
         raise CallerError(f"this etcd must be one of at most {MEMBERS_MAX} members of its cluster")
-    if any(one.learner or not one.name for one in table.members.values()):
+    if any(row.learner or not row.name for row in table.members.values()):
         raise CallerError("all members must have started and vote: promote or remove the others")
     if table.members.keys() - stored.members.keys() or not 0 < meta.index <= status.raft_index:
         raise CallerError(f"{snapshot.path} is not from this cluster: save a new snapshot")
@@ -88,6 +98,7 @@ def _setup(snapshot: EtcdDatabaseFile, source_wal: Path, client: Client) -> Setu
                 "etcd takes writes"
             )
     snapshot.check()
-    members = table._replace(removed=frozenset(stored.removed - table.members.keys())).encode()
+    removed = frozenset(stored.removed - table.members.keys())
+    members = table._replace(removed=removed, continues_etcd=True).encode()
     origin = short_hash(cluster, snapshot.checksum().hex(), members.hex())
     return Setup(str(source_wal.absolute()), cluster, member, members.hex(), meta.index, origin)

@@ -9,7 +9,8 @@ supervisor start without the protobuf library:
     3  the format in force (base/versions); absent until a new cluster has chosen it
     4  only in requests and changes: the author (base/connections/authors); absent for a node
     5  the store ID, from format 3 on
-    6  true if that ID was made at an upgrade
+    6  true if that ID was made at an upgrade or a live move. Without field 5, a moved store still
+       waits for it
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.
@@ -68,7 +69,7 @@ class StoreID(NamedTuple):
     """Tells a store from all others, also from those with the same cluster ID."""
 
     number: int  # random, and never 0
-    from_upgrade: bool = False  # the store had been serving without an ID
+    from_upgrade: bool = False  # the store had served without an ID: in format 2, or as etcd
 
 
 class DecodedMembers(NamedTuple):
@@ -78,6 +79,7 @@ class DecodedMembers(NamedTuple):
     removed: frozenset[int]
     format: int  # 0 if the field is absent
     store_id: StoreID | None
+    continues_etcd: bool
 
 
 def encode_members(
@@ -86,10 +88,11 @@ def encode_members(
     format: int = 0,
     author: bytes = b"",
     store_id: StoreID | None = None,
+    continues_etcd: bool = False,
 ) -> bytes:
     """Encodes a member table."""
     rows = [_encode_member(member) for member in sorted(members)]
-    number, from_upgrade = store_id or (0, False)
+    number, from_upgrade = store_id or (0, continues_etcd)
     return _TABLE.encode(
         members=rows,
         removed=sorted(removed),
@@ -104,11 +107,13 @@ def decode_table(data: bytes) -> DecodedMembers:
     """Decodes a member table. Errors: DecodeError."""
     fields = _TABLE.read(decode_fields(data))
     number = fields.integer("store_id")
+    from_upgrade = bool(fields.integer("from_upgrade"))
     return DecodedMembers(
         members=[_decode_member(row) for row in fields.strings("members")],
         removed=frozenset(fields.integers("removed")),
         format=fields.integer("format"),
-        store_id=StoreID(number, bool(fields.integer("from_upgrade"))) if number else None,
+        store_id=StoreID(number, from_upgrade) if number else None,
+        continues_etcd=from_upgrade and not number,
     )
 
 

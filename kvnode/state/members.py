@@ -30,6 +30,9 @@ class MemberTable(NamedTuple):
     removed: frozenset[int] = frozenset()
     format: int = 0
     store_id: StoreID | None = None
+    continues_etcd: bool = False
+    """Set from a live move until the store has its ID, so that backups keep their lineage. Only a
+    live move proves that etcd has ended here. Any other import may be a copy beside it."""
 
     @classmethod
     def of(cls, members: Iterable[Member]) -> MemberTable:
@@ -41,7 +44,10 @@ class MemberTable(NamedTuple):
         """Inverse of `encode`; raises DecodeError only."""
         table = decode_table(data)
         return cls.of(table.members)._replace(
-            removed=table.removed, format=table.format, store_id=table.store_id
+            removed=table.removed,
+            format=table.format,
+            store_id=table.store_id,
+            continues_etcd=table.continues_etcd,
         )
 
     @property
@@ -58,12 +64,17 @@ class MemberTable(NamedTuple):
         """Returns the ID that the next change must bring, if any. That change names `format`."""
         if self.store_id is not None or max(self.format, format) < FORMAT_STORE_ID:
             return None
-        return StoreID(random.getrandbits(64) or 1, from_upgrade=not self.awaits_store_id)
+        has_served = self.continues_etcd or not self.awaits_store_id
+        return StoreID(random.getrandbits(64) or 1, from_upgrade=has_served)
 
     def encode(self) -> bytes:
         """Returns the table in its stored form."""
         return encode_members(
-            self.members.values(), self.removed, self.format, store_id=self.store_id
+            self.members.values(),
+            self.removed,
+            self.format,
+            store_id=self.store_id,
+            continues_etcd=self.continues_etcd,
         )
 
     def apply(self, change: ConfigurationChange) -> MemberTable:
@@ -98,6 +109,7 @@ class MemberTable(NamedTuple):
             frozenset(removed),
             max(self.format, context.format),
             store_id,
+            continues_etcd=self.continues_etcd and not store_id and not change.replace,
         )
 
     def holder_of(self, peer_urls: Iterable[str], excluded: int = 0) -> Member | None:

@@ -91,7 +91,7 @@ class Lineage:
         )
 
     def has_id_of(self, identity: StoreIdentity) -> bool:
-        """An upgrade gives a lineage its store ID. From then on, the cluster ID does not count."""
+        """An upgrade or a live move brings a store ID. From then on, only that ID counts."""
         first = store_of(self.name)
         if upgraded := {one.store for one in self.origins} - {first}:
             return store_id_of(identity) in upgraded

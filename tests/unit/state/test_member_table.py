@@ -53,6 +53,16 @@ def test_a_store_id_lasts_from_format_3_until_a_recovery(format: int) -> None:
     assert second.number != first.store_id.number and not second.from_upgrade
 
 
+@pytest.mark.parametrize("is_recovered", [False, True])
+def test_only_the_first_id_of_a_moved_store_continues_etcd(is_recovered: bool) -> None:
+    table = MemberTable.decode(MemberTable.of([A, B])._replace(continues_etcd=True).encode())
+    if is_recovered:
+        table = table.apply(change((ChangeType.ADD_VOTER, 1), replace=True))
+    table = after_proposal(table, 3, random.Random(1))
+    assert table.store_id.from_upgrade != is_recovered
+    assert not table.continues_etcd and MemberTable.decode(table.encode()) == table
+
+
 def test_format_2_has_no_store_id() -> None:
     rng = random.Random(1)
     assert MemberTable.of([A, B]).awaits_store_id
