@@ -37,6 +37,7 @@ from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.fence import is_fence
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST
@@ -46,7 +47,7 @@ from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
-from kvnode.state.quota import ALARM, decode_alarms
+from kvnode.state.quota import ALARM, ALARM_CORRUPT, decode_alarms
 
 # Values in TREE_META.
 _APPLIED = struct.Struct("<QQ")  # index, term
@@ -191,13 +192,15 @@ def fill_store(
     bump: int = 0,
     upto: int = 0,
     changes: Iterable[ArchivedEvents] = (),
+    *,
+    drops_fences: bool = False,
 ) -> None:
     """Imports a file's state into an empty store, except for the cluster id and the members.
 
     A nonzero `bump` raises the revision by that much and compacts up to it, so the history is not
     even written. A nonzero `upto` rolls the keys back to that revision. Leases, users and alarms
     are never rolled back.
-    `changes` continue the file's revisions.
+    `changes` continue the file's revisions. `drops_fences` leaves out the alarms of `read_fences`.
     Blocking. Errors: CorruptionError, DiskError, CallerError, OSError.
     """
     meta = read_meta(file)
@@ -226,6 +229,7 @@ def fill_store(
     compacted = revision if bump else meta.compacted
     index = max(meta.index, 1)
     term = max(meta.term, 1)
+    alarms = sorted(_read_alarms(file) - (read_fences(file) if drops_fences else set()))
     with WriteTxn(store) as txn:
         epoch = _fill_users(txn, file)
         txn.put(TREE_META, b"applied", _APPLIED.pack(index, term))
@@ -238,7 +242,8 @@ def fill_store(
         if compacted:
             is_freed = meta.compaction_done and not bump
             txn.put(TREE_META, b"compact", _compaction(compacted, is_freed))
-        txn.put(TREE_META, b"alarms", _alarms(file))
+        rows = (ALARM.pack(member, kind, 0) for kind, member in alarms)
+        txn.put(TREE_META, b"alarms", b"".join(rows))
         txn.commit()
 
 
@@ -248,13 +253,19 @@ def _compaction(revision: int, is_freed: bool) -> bytes:
     return _COMPACTION.pack(revision, *progress)
 
 
-def _alarms(file: BoltReader) -> bytes:
+def _read_alarms(file: BoltReader) -> set[tuple[int, int]]:
+    """Returns the kind and the member ID of each alarm."""
     try:
         found = [rpcpb.AlarmMember.FromString(key) for key in file.entries(b"alarm")]
     except DecodeError:
         raise CorruptionError("an alarm record is malformed", file.path) from None
-    rows = sorted({(row.alarm, row.memberID) for row in found})
-    return b"".join(ALARM.pack(member, alarm, 0) for alarm, member in rows)
+    return {(row.alarm, row.memberID) for row in found}
+
+
+def read_fences(file: BoltReader) -> set[tuple[int, int]]:
+    """Returns the (kind, member ID) of each alarm that a move raised. Errors: CorruptionError."""
+    alarms = _read_alarms(file)
+    return {(kind, member) for kind, member in alarms if kind == ALARM_CORRUPT and is_fence(member)}
 
 
 def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: bytes) -> None:

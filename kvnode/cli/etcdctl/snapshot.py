@@ -20,7 +20,7 @@ from kvnode.cli.flags import Args, Flag, command, number, positional, switch, wh
 from kvnode.cli.global_flags import client_command, connect, endpoints, output
 from kvnode.cli.output import formats
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, progress_bar
-from kvnode.cli.output.stdio import write_line
+from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import human_bytes
 
@@ -193,6 +193,7 @@ def restore_member(
 
     `fetch(data directory)` opens the snapshot `what`. See also server/offline/restore.
     """
+    from kvnode.etcd_files.buckets import read_fences
     from kvnode.server.offline.restore import restore
 
     data_dir, identity = identity_from(args)
@@ -208,6 +209,11 @@ def restore_member(
             wal_dir=args.wal_dir,
             changes=changes,
         )
+        if read_fences(source.file):
+            report(
+                "Warning: the snapshot was taken under the fence of a move. That fence is dropped, "
+                "so the restored store takes writes"
+            )
     return announce_member(args, f"Restored {what}", data_dir, identity)
 
 

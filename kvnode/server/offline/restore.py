@@ -34,7 +34,7 @@ from kvnode.base.files.safe_paths import locate, work_folder
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
 from kvnode.config.loader import load_config
-from kvnode.etcd_files.buckets import fill_store
+from kvnode.etcd_files.buckets import fill_store, read_fences
 from kvnode.etcd_files.data_directory import EtcdMember
 from kvnode.etcd_files.replay import replay
 from kvnode.etcd_files.wal import EtcdEntry
@@ -227,6 +227,9 @@ def restore(
 ) -> Identity:
     """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
+    It drops the fence of a move. That fence kept two stores from taking writes at one moment, but
+    an archive restores from the same snapshot for a day after the fence was lifted.
+
     bump: raises the revision by this much and compacts up to it; 0 does neither.
     upto: the revision to restore; 0 is the newest.
     changes: the revisions after the snapshot, up to `upto`.
@@ -236,13 +239,15 @@ def restore(
     meta = read_meta(source.file)
     content = source.checksum() if check else source.digest()
     identity = _starting_with(identity, content.hex(), bump, upto)
+    if read_fences(source.file):  # Release 0.2 keeps them, so its members have another state.
+        identity = _starting_with(identity, "without fences")
     table = founders_of(identity)
     with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:
         checked = background.submit(source.check) if check else None
 
         def fill(store: LmdbStore) -> None:
             try:
-                fill_store(store, source.file, bump, upto, changes)
+                fill_store(store, source.file, bump, upto, changes, drops_fences=True)
             finally:
                 if checked is not None:
                     checked.result()  # A checksum error is clearer than its consequences.
