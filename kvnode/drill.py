@@ -1,4 +1,4 @@
-"""Compares a restore from an archive with the cluster. Caller: cli/commands/backup.
+"""Compares a restore from an archive with the cluster: its keys, users and roles.
 
 Invariant: the comparison uses the importer of a real restore. It reads the cluster first, so a
 compaction during a long restore does not spoil it.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from itertools import chain, zip_longest
@@ -19,13 +19,14 @@ from typing import BinaryIO, NamedTuple
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.backup import capture
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import last_file
 from kvnode.backup.restore.lineages import Lineage, Lineages, store_id_of
-from kvnode.backup.restore.restore_point import choose, only_lineage
-from kvnode.backup.snapshot_backup import NO_KEY
+from kvnode.backup.restore.restore_point import RestorePoint, choose, only_lineage
+from kvnode.backup.snapshot_backup import NO_KEY, auth_epoch
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
 from kvnode.base.files.folders import scratch, temporary_folder
@@ -34,11 +35,14 @@ from kvnode.client.client import Client
 from kvnode.client.messages import range_request
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import KeyValue, RangeResult
-from kvnode.etcd_files.buckets import fill_store
+from kvnode.etcd_files.buckets import auth_buckets, fill_store
+from kvnode.proto import auth_pb2 as authpb
 from kvnode.storage.layout import FIRST_GENERATION
 from kvnode.storage.store import create_generation
 
 WAIT_SECONDS = capture.EMPTY_FILE_SECONDS + 20
+SNAPSHOT_WAIT_SECONDS = 600.0
+"""After a change of users, the archiver has this long to store a snapshot with that change."""
 _ALL = b"\0"
 _DIGEST_BYTES = 16
 
@@ -50,6 +54,8 @@ class DrillResult(NamedTuple):
     revision: int
     keys: int
     cluster_revision: int
+    why_not_users: str
+    """Why users and roles could not be compared, or ""."""
 
 
 def _wait_for_archiver(archive: Archive, client: Client, lineage: Lineage) -> None:
@@ -81,14 +87,22 @@ def _wait_for_archiver(archive: Archive, client: Client, lineage: Lineage) -> No
 
 
 def compare(lineages: Lineages, name: str, client: Client) -> DrillResult:
-    """Waits for the archiver, restores what `backup restore [name]` would, and compares every key.
+    """Waits for the archiver, restores what `backup restore [name]` would, and compares that.
 
     Errors: CorruptionError if they differ, NotArchivedError, those of the archive and the client.
     """
     archive = lineages.archive
     lineage = lineages.named(name) if name else only_lineage(lineages.stored)
     _wait_for_archiver(archive, client, lineage)
-    point = choose(archive, name)
+    users: set[str] | None = None
+    why_not_users = "they have changed since that snapshot, or during the check"
+    try:
+        point, users = _choose_with_users(archive, name, client)
+    except RequestError as error:
+        if error.code != Code.PERMISSION_DENIED:
+            raise
+        point = choose(archive, name)
+        why_not_users = "only root may read them"
     now = client.range(NO_KEY).header
     with (
         scratch() as live,
@@ -112,9 +126,55 @@ def compare(lineages: Lineages, name: str, client: Client) -> DrillResult:
                 source.check()
                 fill_store(store, source.file, REVISION_BUMP, point.revision, point.changes())
             _compare_keys(store, live, point.revision)
+            if users:
+                _compare_users(store, users)
 
         create_generation(Path(folder), FIRST_GENERATION, QUOTA_BYTES_DEFAULT, fill_and_compare)
-    return DrillResult(lineage.name, point.revision, keys, now.revision)
+    return DrillResult(
+        lineage.name, point.revision, keys, now.revision, "" if users else why_not_users
+    )
+
+
+def _choose_with_users(
+    archive: Archive, name: str, client: Client
+) -> tuple[RestorePoint, set[str] | None]:
+    """Returns what a restore would take, and the users that it must have, if those are known.
+
+    Only snapshots hold users, and a cluster can't show its past ones. So after a recent change,
+    this waits for the archiver's next snapshot. Errors: NotArchivedError if none comes.
+    """
+    first_epoch = auth_epoch(client)
+    deadline = time.monotonic() + SNAPSHOT_WAIT_SECONDS
+    point = choose(archive, name)
+    while point.snapshot.auth_epoch < first_epoch and point.snapshot.name != name:
+        if time.monotonic() > deadline:
+            raise NotArchivedError(
+                f"in {SNAPSHOT_WAIT_SECONDS:g} s, the archive got no snapshot with the cluster's "
+                "present users; check that the archiver runs"
+            )
+        time.sleep(5 * capture.TICK_SECONDS)  # each round lists the whole archive
+        point = choose(archive, name)
+    try:
+        users = set(users_of_cluster(client))
+    except RequestError as error:
+        if error.code not in (Code.USER_NOT_FOUND, Code.ROLE_NOT_FOUND):
+            raise
+        return point, None  # it was deleted just after it was listed
+    # An epoch never falls. So a snapshot with a higher one comes from a copy, and will differ.
+    has_changed_since = auth_epoch(client) > point.snapshot.auth_epoch
+    return point, None if has_changed_since else users
+
+
+def _compare_users(store: LmdbStore, live: set[str]) -> None:
+    with ReadTxn(store) as txn:
+        restored = set(users_of_store(txn))
+    for side, facts in (("archive", restored - live), ("cluster", live - restored)):
+        if facts:
+            raise CorruptionError(
+                f"the archive differs from the cluster: only the {side} has {max(facts)[:400]}. "
+                "Stop the archiver of any copy of this cluster. Then add a role and delete it, "
+                "so that the right archiver takes a new snapshot, and check again"
+            )
 
 
 def _compare_keys(store: LmdbStore, live: BinaryIO, revision: int) -> None:
@@ -152,3 +212,46 @@ def read_range(store: Store, start: bytes, end: bytes, limit: int) -> RangeResul
 
 def _all_keys(read: Callable[..., RangeResult]) -> Iterator[KeyValue]:
     return chain.from_iterable(Pager(read).pages(_ALL, _ALL))
+
+
+# --- users and roles, as sentences that can be compared and shown ---------------------------------
+
+
+def users_of_cluster(client: Client) -> Iterator[str]:
+    """Describes users and roles, without the passwords, which no API shows. Needs root."""
+    auth = client.auth_status()
+    yield _auth_fact(auth.enabled, auth.auth_revision)
+    for user in client.user_list().users:
+        yield _user_fact(user, client.user_get(user).roles)
+    for role in client.role_list().roles:
+        grants = client.role_get(role).permissions
+        yield _role_fact(role, [(grant.type, grant.key, grant.range_end) for grant in grants])
+
+
+def users_of_store(txn: ReadTxn) -> Iterator[str]:
+    """Like `users_of_cluster`, for a store that no node serves."""
+    buckets = auth_buckets(txn)
+    auth = {name: int.from_bytes(value, "big") for name, value in buckets[b"auth"].items()}
+    yield _auth_fact(bool(auth[b"authEnabled"]), auth[b"authRevision"])
+    for name, record in buckets[b"authUsers"].items():
+        yield _user_fact(name.decode(), authpb.User.FromString(record).roles)
+    for name, record in buckets[b"authRoles"].items():
+        grants = [
+            (authpb.Permission.Type.Name(grant.permType), grant.key, grant.range_end)
+            for grant in authpb.Role.FromString(record).keyPermission
+        ]
+        yield _role_fact(name.decode(), grants)
+
+
+def _auth_fact(enabled: bool, revision: int) -> str:
+    return f"authentication {'on' if enabled else 'off'} at auth revision {revision}"
+
+
+def _user_fact(name: str, roles: Iterable[str]) -> str:
+    return f"the user {name!r} with the roles {sorted(roles)}"
+
+
+def _role_fact(name: str, permissions: list[tuple[str, bytes, bytes]]) -> str:
+    if name == "root":  # etcd reports a permission for all keys, whatever is stored
+        return "the role 'root'"
+    return f"the role {name!r} with the permissions {sorted(set(permissions))}"

@@ -337,9 +337,7 @@ class Archiver:
         return await in_thread(partial(self._archive.has_parts, snapshot))
 
     async def _maybe_take_snapshot(self, client: Client) -> None:
-        status = await in_thread(client.auth_status)
-        # The lowest bit says whether authentication is on.
-        epoch = status.auth_revision << 1 | (1 if status.enabled else 0)
+        epoch = await in_thread(partial(snapshot_backup.auth_epoch, client))
         if self._snapshot and self._is_due(epoch):
             await self._find_snapshot()  # Another archiver may have taken it.
         if self._is_due(epoch):

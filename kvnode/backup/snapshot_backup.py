@@ -43,6 +43,15 @@ def scratch_for(archive: Archive) -> BinaryIO:
     return scratch("" if archive.keys.encrypts else archive.storage.place)
 
 
+def auth_epoch(client: Client) -> int:
+    """Returns a number that grows with each change of users or roles. Errors: the client's.
+
+    Turning authentication on does not raise the auth revision, so the lowest bit shows that.
+    """
+    status = client.auth_status()
+    return status.auth_revision << 1 | (1 if status.enabled else 0)
+
+
 def take(client: Client, archive: Archive, progress: Progress = no_progress) -> Backup:
     """Stores a verified backup. Errors: those of `download` and of the archive."""
     archive.refuse_plain_text()

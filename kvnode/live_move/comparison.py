@@ -1,4 +1,4 @@
-"""Compares the replica with the running etcd, on a thread. Caller: live_move/migrator.
+"""Compares the replica with the running etcd, on a thread.
 
 Invariants:
   1. Keys are compared at equal revisions, and hashes also at equal compactions.
@@ -9,7 +9,7 @@ Invariants:
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from itertools import zip_longest
 from queue import SimpleQueue
@@ -25,14 +25,12 @@ from kvnode.base.limits import MIB, MISSING_LEASE_SECONDS
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import RangeResult, StatusResult
-from kvnode.drill import read_range
-from kvnode.etcd_files.buckets import auth_buckets
+from kvnode.drill import read_range, users_of_cluster, users_of_store
 from kvnode.etcd_files.replay import check_names
 from kvnode.live_move.directory import Setup
 from kvnode.live_move.replica import Replica
-from kvnode.live_move.source import checked_status, live_members
+from kvnode.live_move.source import checked_status, commit_no_op, live_members
 from kvnode.net.members import Member
-from kvnode.proto import auth_pb2 as authpb
 
 HASHED_BYTES_MAX = 32 * MIB
 """etcd applies no write while it computes a hash. With 1.4 GB on a busy machine, that took over
@@ -113,7 +111,7 @@ class Comparer:
     def _catch_up(self) -> StatusResult:
         """Waits until the replica has all that etcd has now."""
         status = checked_status(self._client, self._setup.cluster)
-        self._client.alarms()  # etcd writes its commit index with this entry
+        commit_no_op(self._client)
         while True:
             with self._replica.locked():
                 if self._replica.machine.applied_index >= status.raft_index:
@@ -127,7 +125,7 @@ class Comparer:
             with self._replica.locked() as store, closing(RangeReader(store)) as reader:
                 reader.refresh()
                 own = HistoryHash(reader)
-            self._client.alarms()  # etcd may not have applied that revision yet
+            commit_no_op(self._client)  # etcd may not have applied that revision yet
             try:
                 theirs = self._client.hash_kv(own.revision, timeout=READ_SECONDS)
             except RequestError as error:
@@ -164,7 +162,7 @@ class Comparer:
                 continue
             for pair in zip_longest(own.kvs, theirs.kvs):
                 if pair[0] != pair[1]:
-                    key = min(one.key for one in pair if one is not None)
+                    key = min(kv.key for kv in pair if kv is not None)
                     return f"the key {key[:200]!r} differs at revision {own.revision}"
             if not own.more:
                 return ""
@@ -177,7 +175,11 @@ class Comparer:
     # --- leases, users and members
 
     def _fact_difference(self) -> str:
-        """These have no revisions. So a fact differs only if it does so in every round."""
+        """These have no revisions, so the two stores can't be read at the same moment.
+
+        For example, a lease that is granted between the two reads is only in the second. So a fact
+        counts as a difference only if it differs in every round.
+        """
         only_etcd, only_own = self._unshared_facts()
         for _ in range(ROUNDS - 1):
             if not only_etcd and not only_own:
@@ -202,30 +204,15 @@ class Comparer:
 
     def _etcd_facts(self) -> Iterator[Fact]:
         client = self._client
-        auth = client.auth_status()  # an entry, so etcd is now as far as the replica was
-        yield _auth_fact(auth.enabled, auth.auth_revision)
+        commit_no_op(client)  # so that etcd has applied as much as the replica
+        yield from users_of_cluster(client)
         yield from (lease.id for lease in client.leases(timeout=READ_SECONDS).leases)
         yield from map(_member_fact, live_members(client))
-        for user in client.user_list().users:
-            yield _user_fact(user, client.user_get(user).roles)
-        for role in client.role_list().roles:
-            granted = client.role_get(role).permissions
-            yield _role_fact(role, [(one.type, one.key, one.range_end) for one in granted])
 
 
 def _stored_facts(txn: ReadTxn) -> Iterator[Fact]:
     yield from (int.from_bytes(key, "big", signed=True) for key, _ in txn.items(TREE_LEASES))
-    buckets = auth_buckets(txn)
-    auth = {name: int.from_bytes(value, "big") for name, value in buckets[b"auth"].items()}
-    yield _auth_fact(bool(auth[b"authEnabled"]), auth[b"authRevision"])
-    for name, record in buckets[b"authUsers"].items():
-        yield _user_fact(name.decode(), authpb.User.FromString(record).roles)
-    for name, record in buckets[b"authRoles"].items():
-        granted = [
-            (authpb.Permission.Type.Name(one.permType), one.key, one.range_end)
-            for one in authpb.Role.FromString(record).keyPermission
-        ]
-        yield _role_fact(name.decode(), granted)
+    yield from users_of_store(txn)
 
 
 def _is_added_lease(txn: ReadTxn, fact: Fact) -> bool:
@@ -236,19 +223,5 @@ def _is_added_lease(txn: ReadTxn, fact: Fact) -> bool:
     return int.from_bytes(record[_LEASE_TTL], "little") == MISSING_LEASE_SECONDS
 
 
-def _auth_fact(enabled: bool, revision: int) -> str:
-    return f"authentication {'on' if enabled else 'off'} at auth revision {revision}"
-
-
 def _member_fact(member: Member) -> str:
     return f"the member {member.name!r} at {sorted(member.peer_urls)}"
-
-
-def _user_fact(name: str, roles: Iterable[str]) -> str:
-    return f"the user {name!r} with the roles {sorted(roles)}"
-
-
-def _role_fact(name: str, permissions: list[tuple[str, bytes, bytes]]) -> str:
-    if name == "root":  # etcd reports a permission for all keys, whatever is stored
-        return "the role 'root'"
-    return f"the role {name!r} with the permissions {sorted(set(permissions))}"

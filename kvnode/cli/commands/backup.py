@@ -334,7 +334,7 @@ def _period_rows(periods: list[Period]) -> Iterator[_Row]:
     IDENTITY,
     Flag(
         "against",
-        "Also restore the newest revision, and compare every key with this cluster",
+        "Also restore the newest revision, and compare keys and users with this cluster",
         default=None,
         metavar="URLS",
         repeats=True,
@@ -394,6 +394,8 @@ def _compare_with_cluster(args: Args, lineages: Lineages, name: str) -> None:
         f"{result.lineage}: revision {result.revision} is restored, and its {result.keys} "
         f"keys equal the cluster's, which is now at revision {result.cluster_revision}"
     )
+    if result.why_not_users:
+        report(f"Warning: users and roles were not compared, because {result.why_not_users}")
 
 
 def _verify_backup(args: Args, archive: Archive, backup: Backup) -> bool:
