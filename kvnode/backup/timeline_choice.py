@@ -58,6 +58,10 @@ def choose_lineage(
     ended: lineages that the cluster has contradicted.
     Errors: those of `compare` and of the storage.
     """
+    if identity.from_upgrade and not lineages.stored and not lineages.records.origins:
+        # Another archiver may have asked the cluster just before the upgrade, and be about to
+        # record the archive's first lineage. It knows only the cluster ID, so both use that name.
+        return lineages.new_name(f"{identity.cluster_id:x}")
     same_id = lineages.with_id_of(identity, own)
     across_gap = []
     for one in _possible(same_id, identity, ended):

@@ -526,6 +526,18 @@ def test_two_archivers_continue_an_archive_of_0_1_through_the_upgrade(
         assert list_timelines(world.storage) == ["0001-c"] and len(world.reader.backups()) == 1
 
 
+def test_two_writers_begin_an_archive_around_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
+    with closing(World(monkeypatch, "format 2")) as world:
+        world.back_up(world.first)
+        delayed = dict(world.storage.files)
+        world.storage.files.clear()
+        world.upgrade(world.first)
+        world.change(world.start(world.first))
+        world.time.run(10)
+        world.storage.files |= delayed
+        world.settle(world.first)
+
+
 def test_an_archiver_stops_although_its_last_write_is_contradicted(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
