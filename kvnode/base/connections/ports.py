@@ -45,6 +45,11 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
+    def tls_host(self) -> str:
+        """The name that a server's certificate must have."""
+        return "localhost" if self.is_unix else self.host
+
+    @property
     def is_loopback(self) -> bool:
         """Whether only this machine can reach it."""
         if self.is_unix or self.host == "localhost":

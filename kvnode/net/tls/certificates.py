@@ -267,7 +267,13 @@ class PeerCertificates(Certificates):
             self._trust(outgoing)
         super()._read()
         self.outgoing = outgoing
-        """The context for outgoing connections. The relay checks the host's name."""
+        """The context for outgoing connections. `check_server` checks the host's name."""
+
+    def check_server(self, handshake: TlsHandshake, host: str) -> None:
+        """Raises CertificateError unless a finished handshake has reached a member at `host`."""
+        self.check_allowed(handshake)
+        if not self.options.auto and not is_for(handshake.certificate or {}, host):
+            raise CertificateError(f"its certificate is not for {host}")
 
     def problems(self) -> Iterator[str]:
         """Yields the reasons why members with the same CAs would refuse this one."""
@@ -403,7 +409,7 @@ def self_signed(options: TlsOptions) -> None:
                 return
     os.makedirs(os.path.dirname(cert), mode=0o700, exist_ok=True)
     addresses = [parse_url(url, SCHEMES) for url in options.urls]
-    hosts = {"localhost" if address.is_unix else address.host for address in addresses}
+    hosts = {address.tls_host for address in addresses}
     secret = new_key()
     subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "kvnode")])
     years = datetime.timedelta(days=365 * options.validity_years)

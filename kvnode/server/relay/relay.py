@@ -272,14 +272,11 @@ class Relay:
 
     async def _connect(self, local: socket.socket, address: Address) -> None:
         """Relays between `local` and a member until one of them closes. Errors: OSError."""
-        host = "localhost" if address.is_unix else address.host
         with await self._open_socket(address) as sock:
-            handshake = TlsHandshake(self.certificates.outgoing, host)
+            handshake = TlsHandshake(self.certificates.outgoing, address.tls_host)
             await handshake.run(sock, self.threads)
             self.on_verified(handshake.path)
-            self.certificates.check_allowed(handshake)
-            if not self.options.auto and not is_for(handshake.certificate or {}, host):
-                raise CertificateError(f"its certificate is not for {host}")
+            self.certificates.check_server(handshake, address.tls_host)
             await pipe(local, sock, handshake, self.buffer)
 
     async def _open_socket(self, address: Address) -> socket.socket:
