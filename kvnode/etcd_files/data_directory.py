@@ -1,7 +1,5 @@
 """Reads the data directory of a stopped etcd member, without modifying it.
 
-Callers: server/offline/restore, cli/commands/migrate, live_move/migrator.
-
     member/snap/db                  the database
     member/snap/<index>.snap.db     a database received from the leader but not yet installed
     member/snap/*.snap              the members, in etcd 3.5 (etcd_files/membership)
@@ -19,7 +17,7 @@ import contextlib
 import fcntl
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import zip_longest
 from pathlib import Path
 
@@ -52,12 +50,19 @@ def is_running(snap: Path, wal: Path) -> bool:
 
     It releases the first for a moment in a defragmentation, and the second for a new segment.
     """
-    segments = sorted(wal.glob("*.wal"))
-    locks = [(fcntl.flock, snap / "db"), *((fcntl.lockf, path) for path in segments[-1:])]
+    return _is_locked(snap / "db", fcntl.flock) or is_log_locked(wal)
+
+
+def is_log_locked(wal: Path) -> bool:
+    """Returns whether an etcd has locked the newest segment of this log. Errors: OSError."""
+    newest = max(wal.glob("*.wal"), default=None)
+    return newest is not None and _is_locked(newest, fcntl.lockf)
+
+
+def _is_locked(path: Path, lock: Callable[[int, int], object]) -> bool:
     try:
-        for lock, path in locks:
-            with closing_fd(os.open(path, os.O_RDONLY | os.O_NONBLOCK)) as fd:
-                lock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        with closing_fd(os.open(path, os.O_RDONLY | os.O_NONBLOCK)) as fd:
+            lock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
     return False

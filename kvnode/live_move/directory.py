@@ -1,21 +1,27 @@
 """The files of a migrator, inside kvnode's future data directory.
 
-    .unfinished/replica/member   the member. A node refuses to start while it is here.
+    .unfinished/replica/member   the member. A node waits while it is here.
     member                       the same, after the switch
     move/setup                   written once, after the import
     move/record                  the migrator's stage
     move/progress                its figures and findings, written each second
     move/evidence                the stages of other members, which the operator has brought
     move/lock                    held by the migrator
+    move/node                    the folder of the waiting node, which locks it and has its socket
 
 The files in `move` are JSON objects with a version. They stay after the move, so that a migrator
-that starts again does nothing.
+that starts again does not import the snapshot again.
+
+The migrator usually runs as root, and the node as etcd's user. If that user owned the directory,
+it could redirect root's writes with a link. So it gets the directory only at the switch. Until
+then, it may read `setup` and `record`, which hold no values, and write to `move/node`.
 
 Invariant: a stage is durable before the migrator acts on it.
 """
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
 import os
@@ -29,9 +35,14 @@ from typing import Any, TypeVar
 from kvnode.base.errors import ArgumentError, CallerError, CorruptionError, require_format
 from kvnode.base.files.atomic_file import atomic_file, fsync_dir
 from kvnode.base.files.folders import names_in
-from kvnode.base.files.safe_paths import real_path
+from kvnode.base.files.safe_paths import closing_fd, open_file, real_path
 from kvnode.live_move.protocol import Stage, Standing
-from kvnode.server.bootstrap.data_directory import UNFINISHED
+from kvnode.server.bootstrap.data_directory import (
+    LOCK_PATIENCE_SECONDS,
+    UNFINISHED,
+    WAITING_FOLDER,
+    lock,
+)
 from kvnode.server.offline.stopped_member import give_file, give_folder
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
@@ -39,10 +50,11 @@ from kvnode.storage.disk.files import InUseError, lock_file
 
 VERSION = 1
 START_AGAIN = (
-    "To start again, stop all migrators, delete their --data-dir, and give all of them one new "
-    "snapshot"
+    "To start again, stop all migrators and waiting nodes, delete their --data-dir, and give all "
+    "migrators one new snapshot"
 )
-_LOCK_WAIT_SECONDS = 1.0  # `has_migrator` takes the lock for a moment
+_PASSABLE = 0o711  # others can reach a file in the folder, if the file's own mode allows it
+_READABLE = 0o644
 
 
 def short_hash(*parts: object) -> str:
@@ -66,6 +78,10 @@ class Setup:
     @cached_property
     def table(self) -> MemberTable:
         return MemberTable.decode(bytes.fromhex(self.members))
+
+    @property
+    def etcd_log(self) -> Path:
+        return Path(self.source_wal)
 
     @property
     def member_ids(self) -> frozenset[int]:
@@ -99,6 +115,9 @@ class Record:
     stage: str = Stage.FOLLOWING
     fence: int = 0
     why_refused: str = ""
+    """It stays if the member later switches after all, because a majority has."""
+    log_checksum: str = ""
+    """In the stage SWITCHED, what `move_log.log_checksum` gave for the stopped etcd."""
 
     def standing(self, setup: Setup) -> Standing:
         return Standing(setup.member, Stage(self.stage), self.fence)
@@ -140,7 +159,8 @@ class MoveDirectory:
         self.unfinished = self.path / UNFINISHED
         self.replica = NodeLayout(str(self.unfinished / "replica"))
         self.node = NodeLayout(str(self.path))
-        self._move = self.path / "move"
+        self.waiting = self.path / WAITING_FOLDER
+        self._move = self.waiting.parent
 
     def lock(self) -> FileIO:
         """Creates the directory if needed. Keeps other migrators out until the file is closed."""
@@ -151,28 +171,57 @@ class MoveDirectory:
         self._move.mkdir(0o700, exist_ok=True)
         if self._move.lstat().st_uid != os.geteuid():
             raise CallerError(f"{self._move} belongs to another user: run the migrator as that one")
+        fsync_dir(self._move)  # A killed migrator may have stored a stage, but not synced it.
         fsync_dir(self.path)
         fsync_dir(self.path.parent)
         try:
-            return lock_file(self._move / "lock", exclusive=True, wait_seconds=_LOCK_WAIT_SECONDS)
+            return lock_file(
+                self._move / "lock", exclusive=True, wait_seconds=LOCK_PATIENCE_SECONDS
+            )
         except InUseError:
             raise CallerError(f"another migrator is running on {self.path}") from None
+
+    def admit_node(self, owner: os.stat_result) -> None:
+        """Lets a node of `owner` wait here. Call it again after the import. Durable on return."""
+        self.waiting.mkdir(0o700, exist_ok=True)
+        give_file(owner, str(self.waiting))
+        way_to_log = self.unfinished, Path(self.replica.data), Path(self.replica.member)
+        for folder in filter(os.path.exists, (self.path, self._move, *way_to_log)):
+            with closing_fd(open_file(folder, os.O_DIRECTORY)) as fd:
+                os.fchmod(fd, _PASSABLE)
+                os.fsync(fd)
+        for file in filter(os.path.exists, map(self._path_of, (Setup, Record))):
+            with closing_fd(open_file(file, os.O_RDONLY)) as fd:
+                os.fchmod(fd, _READABLE)  # Release 0.2 kept them private.
+
+    def lock_waiting(self) -> int:
+        """Returns a descriptor of `waiting`. Until it is closed, `has_waiting_node` is true."""
+        if_busy = f"another node already waits on {self.path}: stop it first"
+        return lock(os.open(self.waiting, os.O_DIRECTORY), if_busy, LOCK_PATIENCE_SECONDS)
+
+    def has_waiting_node(self) -> bool:
+        return _is_locked(self.waiting)
 
     def has_migrator(self) -> bool:
         """Returns whether a migrator is running here."""
         return _is_locked(self._move / "lock")
 
     def has_node(self) -> bool:
-        """Returns whether a node is running here."""
+        """Returns whether a node has opened the member. A waiting node has not."""
         return _is_locked(Path(self.node.lock))
 
+    def _path_of(self, kind: type) -> Path:
+        return self._move / kind.__name__.lower()
+
     def maybe_read(self, kind: type[File]) -> File | None:
-        path = self._move / kind.__name__.lower()
+        path = self._path_of(kind)
         try:
             values: dict[str, Any] = json.loads(path.read_bytes())
             require_format(str(path), values.pop("version"), VERSION)
             if values.pop("checksum") != short_hash(json.dumps(values)):
                 raise ValueError("wrong checksum")
+            if values.get("stage") == "started":  # the last stage in release 0.2
+                values["stage"] = Stage.SWITCHED
             return kind(**values)
         except FileNotFoundError:
             return None
@@ -191,29 +240,40 @@ class MoveDirectory:
         """Durability: on return."""
         values = asdict(content)
         values |= {"checksum": short_hash(json.dumps(values)), "version": VERSION}
-        path = self._move / type(content).__name__.lower()
-        with atomic_file(path, shared=True, keep_access=True) as file:
+        path = self._path_of(type(content))
+        mode = _READABLE if isinstance(content, Setup | Record) else None
+        with atomic_file(path, shared=True, keep_access=True, mode=mode) as file:
             file.write(json.dumps(values).encode())
+
+    def is_released(self) -> bool:
+        """Returns whether `release_member` has taken its last step."""
+        return os.path.exists(self.node.member) and not os.path.exists(self.unfinished)
 
     def release_member(self, owner: os.stat_result) -> None:
         """Puts the member where a node of `owner` finds it. May be repeated. Durable on return."""
+        if self.is_released():
+            return
         if os.path.exists(self.replica.member):
             give_folder(owner, self.replica.wal)
             give_folder(owner, self.replica.member)
             os.rename(self.replica.member, self.node.member)
         if not os.path.exists(self.node.member):
             raise CallerError(f"{self.node.member} is missing")
-        for folder in (Path(self.replica.data), self.unfinished):
-            if folder.exists():
-                folder.rmdir()
+        if os.path.exists(self.replica.data):
+            os.rmdir(self.replica.data)
         give_file(owner, str(self.path))
+        self.path.chmod(0o700)
+        fsync_dir(self.path)
+        self.unfinished.rmdir()  # last, because the waiting node starts as soon as it sees this
         fsync_dir(self.path)
 
 
 def _is_locked(path: Path) -> bool:
     try:
-        if path.exists():
-            lock_file(path, exclusive=False).close()
-    except InUseError:
+        with closing_fd(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)) as fd:
+            fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except FileNotFoundError:
+        return False
+    except BlockingIOError:
         return True
     return False

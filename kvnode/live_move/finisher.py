@@ -1,9 +1,10 @@
-"""Finishes or aborts a move, from the machine of any member. Caller: cli/commands/migrate.
+"""Finishes or aborts a move, from the machine of any member.
 
 Invariants:
   1. It stores nothing. If it dies before the decision, the migrators abort.
   2. It raises a fence only after all migrators have answered through the same log, and proposes to
      go only for its own fence.
+  3. It reports success only on an answer of kvnode's quorum. etcd can't give that answer.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, KvnodeError, UncertainError, reason_of
 from kvnode.base.failpoint import hit
 from kvnode.base.fence import ATTEMPT_BITS, MANUAL_FENCE
+from kvnode.base.wire import protos
 from kvnode.client.client import Client
-from kvnode.client.results import AlarmResult
+from kvnode.client.results import AlarmResult, UpgradeStatusResult
 from kvnode.live_move.directory import START_AGAIN, MoveDirectory, Record, Setup
 from kvnode.live_move.messages import Answer, RollCall, encode_message
 from kvnode.live_move.move_log import DECISION_SECONDS, FENCED_POLL_SECONDS, Sender
 from kvnode.live_move.protocol import Abort, Attempt, Fence, Go, Lift, Phase, Stage, maybe_decision
-from kvnode.live_move.source import checked_status
+from kvnode.live_move.source import checked_status, commit_no_op
 from kvnode.live_move.status import open_log
 
 ANSWER_SECONDS = 2.0
@@ -30,6 +32,40 @@ ANSWER_SECONDS = 2.0
 SILENT_CALLS_MAX = 10
 CALL_PAUSE_SECONDS = 0.2
 OUTCOME_SECONDS = 2 * DECISION_SECONDS
+SERVE_SECONDS = 60.0
+"""How long kvnode may take to serve on all machines, after the decision."""
+
+
+class AlreadyDecidedError(CallerError):
+    """An earlier attempt has ended with the decision to go."""
+
+
+def wait_for_kvnode(directory: MoveDirectory, client: Client) -> str:
+    """Returns "" once kvnode serves with all members, or else why it does not.
+
+    Blocking: about SERVE_SECONDS at most. Errors: KvnodeError and OSError, only for the directory.
+    """
+    deadline = time.monotonic() + SERVE_SECONDS
+    while (why_not := _why_not_serving(directory, client)) and time.monotonic() < deadline:
+        time.sleep(CALL_PAUSE_SECONDS)
+    return why_not
+
+
+def _why_not_serving(directory: MoveDirectory, client: Client) -> str:
+    if not directory.is_released():
+        return directory.read(Record).why_refused or "this machine's migrator has not switched"
+    if not directory.has_node():
+        return "this machine's node has not started"
+    request = protos.UpgradeStatusRequest.encode(linearizable=True)
+    try:
+        status = UpgradeStatusResult.decode(client.call(Kind.UPGRADE_STATUS, request))
+    except KvnodeError as error:
+        return reason_of(error)
+    if status.header.cluster_id != directory.read(Setup).cluster:
+        return "--endpoints leads to another cluster"
+    # A member publishes its version through the log, so it has then reached the leader.
+    missing = ", ".join(sorted(member.name for member in status.members if not member.version))
+    return missing and f"it has a quorum, but has not started on {missing}"
 
 
 class Finisher:
@@ -53,9 +89,9 @@ class Finisher:
     def catch_up(self) -> int:
         """Reads all that etcd has committed, and returns the next index. It needs a quorum."""
         checked_status(self._client, self._setup.cluster)
-        self._client.alarms()
+        commit_no_op(self._client)
         index = self._client.status().raft_index
-        self._client.alarms()  # etcd writes its commit index with this entry
+        commit_no_op(self._client)
         for _ in self._turns(OUTCOME_SECONDS):
             if self._log.tail.index >= index:
                 return self._log.tail.index + 1
@@ -86,16 +122,16 @@ class Finisher:
 
     def _call_once(self, call: RollCall) -> dict[int, Answer]:
         self._client.call(Kind.ALARM, encode_message(call))
-        self._client.alarms()
+        commit_no_op(self._client)
         hit("called")
         answers = {}
         members = self._setup.member_ids
         for messages in self._turns(ANSWER_SECONDS):
             if self._log.attempt.phase is not Phase.OPEN:
                 raise CallerError(f"another attempt has fenced etcd: {self._see_status()}")
-            for one in messages:
-                if isinstance(one, Answer) and one.number == call.number and one.member in members:
-                    answers[one.member] = one
+            for answer in (message for message in messages if isinstance(message, Answer)):
+                if answer.number == call.number and answer.member in members:
+                    answers[answer.member] = answer
             if answers.keys() == members:
                 break
         return answers
@@ -107,7 +143,7 @@ class Finisher:
         hit("fencing")
         try:
             response = self._client.call(Kind.ALARM, encode_message(Fence(alarm)))
-            self._client.alarms()
+            commit_no_op(self._client)
         except KvnodeError as error:
             raise self._unknown(reason_of(error)) from None
         hit("fenced")
@@ -155,7 +191,7 @@ class Finisher:
             time.sleep(FENCED_POLL_SECONDS)
 
     def _too_late(self) -> CallerError:
-        return CallerError(f"the move is already decided: {self._see_status()}")
+        return AlreadyDecidedError(f"the move is already decided: {self._see_status()}")
 
     def _unknown(self, why: str) -> UncertainError:
         return UncertainError(f"the outcome is unknown ({why}): {self._see_status()}")

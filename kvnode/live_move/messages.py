@@ -56,6 +56,7 @@ class Answer:
     member: int
     origin: str
     has_compared: bool
+    """Whether its comparison and the checks of its waiting node have ended."""
     obstacle: str
     """Why it must not move, or ""."""
 
@@ -117,7 +118,7 @@ def _maybe_note(text: bytes) -> Note | None:
     with suppress(ValueError, TypeError, KeyError, RecursionError):
         version, name, values = json.loads(text)
         note: Note = _NOTES[name](**values)
-        has_types = all(type(values[one.name]).__name__ == one.type for one in fields(note))
+        has_types = all(type(values[field.name]).__name__ == field.type for field in fields(note))
         if version == VERSION and has_types:
             return note
     return None

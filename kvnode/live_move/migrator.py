@@ -1,21 +1,24 @@
 """The migrator: follows one etcd member, and takes the steps that live_move/protocol chooses.
 
-Caller: cli/commands/migrate.
-
 Invariants:
   1. The replica stays just before a fence until that attempt is aborted. Then it applies the fence
      and all after it, so it refuses the writes that etcd has refused.
   2. Once the snapshot is imported, no step waits for a response of etcd.
-  3. The command that stops etcd never runs beside a node, which it might stop too.
+  3. It votes only while a node waits. It releases the member to that node only after the stage
+     SWITCHED is durable.
+  4. The stop program never runs beside a node that serves. Under kubeadm, it removes a manifest
+     that kvnode's final pod uses too.
 """
 
 from __future__ import annotations
 
+import os
+import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
@@ -36,17 +39,26 @@ from kvnode.live_move.directory import (
     short_hash,
 )
 from kvnode.live_move.messages import Answer, RollCall, V2Write
-from kvnode.live_move.move_log import DECISION_SECONDS, FENCED_POLL_SECONDS, MoveLog, Sender
+from kvnode.live_move.move_log import (
+    DECISION_SECONDS,
+    FENCED_POLL_SECONDS,
+    MoveLog,
+    Sender,
+    late_obstacle,
+    log_checksum,
+)
+from kvnode.live_move.node_link import NodeQuestion, absent_node
 from kvnode.live_move.protocol import Abort, Informed, Lift, Phase, Stage, Step, Vote, next_step
 from kvnode.live_move.rehearsal import Rehearsal
 from kvnode.live_move.replica import Replica, require_room
 from kvnode.live_move.source import import_snapshot
-from kvnode.live_move.status import ANOTHER_DIRECTORY, late_obstacle
+from kvnode.live_move.status import ANOTHER_DIRECTORY
 
 POLL_SECONDS = 0.05
 INFORM_SECONDS = 1.0
 """How long etcd keeps running for a migrator that has not learned of the decision."""
 SLOW_STOP_SECONDS = 5.0
+_FIRST_LINE_BYTES = 256  # as much as Linux reads to find a script's interpreter
 
 Say = Callable[[str], None]
 
@@ -61,7 +73,6 @@ class Options:
     wal_dir: str
     snapshot: str
     stop_command: str
-    start_command: str
     quota_backend_bytes: int
     compare_every: float
 
@@ -72,33 +83,53 @@ class Options:
 
 
 def follow(options: Options, client: Client, say: Say) -> None:
-    """Runs a migrator until it has started kvnode. Errors: KvnodeError, OSError."""
+    """Runs a migrator until it has released the member. Errors: KvnodeError, OSError."""
     directory = MoveDirectory(options.data_dir)
-    record = directory.maybe_read(Record)
-    if not record or record.stage != Stage.STARTED:
+    record = directory.maybe_read(Record) or Record()
+    # In a later stage, the others may need this migrator to abort, so it has to start.
+    must_check = record.stage == Stage.FOLLOWING and options.stop_command
+    if must_check and (obstacle := _unusable_stop_program(options.stop_command)):
+        raise CallerError(obstacle)
+    if record.stage != Stage.SWITCHED or not directory.has_node():
         snap, wal = options.source_folders
+        owner = snap.stat()
         with directory.lock():
             if not directory.maybe_read(Setup):
+                directory.admit_node(owner)
                 say("Importing the snapshot")
                 import_snapshot(directory, options.snapshot, wal, client, options.wal_dir)
-            if directory.read(Record).stage in (Stage.SWITCHED, Stage.STARTED):
+            if directory.read(Record).stage == Stage.SWITCHED:
                 _check_again(options, directory, say)
             else:
+                directory.admit_node(owner)
                 with closing(Migrator(options, directory, client, say)) as migrator:
                     migrator.run()
-            _start_kvnode(directory, snap, options.start_command)
-    say(f"Started kvnode on {directory.path}. This machine has moved.")
+            directory.release_member(owner)
+            hit("released")
+    say(f"Switched: kvnode may serve from {directory.path}")
 
 
-def _run_command(command: str) -> int:
-    if not command:
-        raise CallerError("the move is decided: add --stop-command and --start-command")
-    return subprocess.run(command, shell=True, stdin=subprocess.DEVNULL).returncode
+def _unusable_stop_program(path: str) -> str:
+    """Returns why the program could not run, or "". Trying it would stop etcd."""
+    if not path:
+        return "the migrator has no --stop-command"
+    if not os.path.isfile(path) or not os.access(path, os.R_OK | os.X_OK):
+        return f"--stop-command {path!r} is not an executable file: give the path of a script"
+    with open(path, "rb") as file:
+        line = file.readline(_FIRST_LINE_BYTES).removesuffix(b"\n")
+    interpreter = line[2:].lstrip().partition(b" ")[0] if line.startswith(b"#!") else b""
+    if not line.startswith(b"\x7fELF") and not shutil.which(interpreter):
+        return f"--stop-command {path!r} must begin with a line such as #!/bin/sh"
+    return ""
 
 
 def _stop_etcd(options: Options, say: Say) -> None:
+    """Only etcd's file locks count, because a repeated `kill` fails although etcd has stopped."""
     hit("stopping")
-    status = _run_command(options.stop_command)
+    if obstacle := _unusable_stop_program(options.stop_command):
+        raise CallerError(f"the move is decided, but {obstacle}")
+    program = os.path.abspath(options.stop_command)
+    status = subprocess.run([program], stdin=subprocess.DEVNULL).returncode
     hit("stop-command")
     slow_at = time.monotonic() + SLOW_STOP_SECONDS
     while is_running(*options.source_folders):
@@ -122,19 +153,7 @@ def _check_again(options: Options, directory: MoveDirectory, say: Say) -> None:
         _stop_etcd(options, say)
         obstacle = late_obstacle(directory, is_stopped=True)
     if obstacle:
-        raise CallerError(f"kvnode is not started, because {obstacle}")
-
-
-def _start_kvnode(directory: MoveDirectory, snap: Path, command: str) -> None:
-    directory.release_member(owner=snap.stat())
-    hit("released")
-    if not directory.has_node() and (status := _run_command(command)):
-        raise CallerError(
-            f"--start-command failed with status {status}. The directory is complete: start "
-            "kvnode on it, or start the migrator again"
-        )
-    hit("start-command")
-    directory.write(replace(directory.read(Record), stage=Stage.STARTED))
+        raise CallerError(f"kvnode does not serve, because {obstacle}")
 
 
 class Migrator:
@@ -160,6 +179,7 @@ class Migrator:
         self._rehearsal = Rehearsal(directory, replica, options.quota_backend_bytes, say)
         self._comparer = Comparer(replica, setup, client, options.compare_every)
         self._sender = Sender(client)
+        self._node_question = NodeQuestion(directory)
         self._roll_call: RollCall | None = None
         self._stage_since = time.monotonic()
 
@@ -238,17 +258,18 @@ class Migrator:
             self._rehearsal.on_warning(warning)
 
     def _obstacle(self) -> str:
-        if not self._options.stop_command:
-            return "its migrator has no --stop-command and --start-command"
+        if obstacle := _unusable_stop_program(self._options.stop_command):
+            return obstacle
         if not is_running(self._snap, self._wal):
             return "its migrator does not see etcd's file locks, so it can't tell when etcd stops"
-        return self._rehearsal.obstacle()
+        return self._rehearsal.obstacle() or absent_node(self._directory)
 
     def _answer(self, call: RollCall) -> None:
         self._comparer.request(call.since)
         outcome = self._rehearsal.last_outcome
-        has_compared = outcome.since >= call.since
-        obstacle = self._obstacle()
+        node_obstacle = self._node_question.maybe_obstacle(call.since)
+        has_compared = outcome.since >= call.since and node_obstacle is not None
+        obstacle = self._obstacle() or node_obstacle or ""
         if has_compared:
             self._replica.flush()  # so that little is left to flush under the fence
             if outcome.error:
@@ -292,19 +313,19 @@ class Migrator:
                 self._check()
             case Step.JOIN:
                 _stop_etcd(self._options, self._say)
-                self._store(Stage.SWITCHED, self._record.why_refused)
+                self._store(Stage.SWITCHED, self._record.why_refused, log_checksum(self._setup))
             case Step.END if self._record.stage == Stage.REFUSED:
                 raise CallerError(
-                    f"kvnode is not started, because {self._record.why_refused}. To go on, see "
+                    f"kvnode does not serve, because {self._record.why_refused}. To go on, see "
                     f"`kvnode migrate --status --data-dir {self._directory.path}`"
                 )
-            case Step.END:
+            case Step.END if self._record.stage == Stage.FOLLOWING:
                 raise CallerError(ANOTHER_DIRECTORY)
 
-    def _store(self, stage: Stage, why_refused: str = "") -> None:
+    def _store(self, stage: Stage, why_refused: str = "", checksum: str = "") -> None:
         fence = self._log.attempt.fence if stage is Stage.READY else self._record.fence
         hit(f"before-{stage}")
-        self._record = Record(stage, fence, why_refused)
+        self._record = Record(stage, fence, why_refused, checksum)
         self._directory.write(self._record)
         self._stage_since = time.monotonic()
         hit(f"after-{stage}")
@@ -342,6 +363,7 @@ class Migrator:
             self._sender.send(Informed(self._record.fence, self._setup.member))
             return
         _stop_etcd(self._options, self._say)
+        checksum = log_checksum(self._setup)  # first, so that it covers no unread entry
         harm = self._log.read_harm(self._record.fence, is_stopped=True)
         if not is_running(self._snap, self._wal):  # or else the next turn stops it again
-            self._store(Stage.REFUSED if harm else Stage.SWITCHED, harm)
+            self._store(Stage.REFUSED if harm else Stage.SWITCHED, harm, checksum)

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator
-from pathlib import Path
 from queue import SimpleQueue
 from threading import Thread
 
+from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError, KvnodeError, reason_of
+from kvnode.base.limits import MIB
 from kvnode.client.client import Client
-from kvnode.etcd_files.wal import EtcdEntry
+from kvnode.etcd_files.wal import EtcdEntry, list_segments
 from kvnode.etcd_files.wal_tail import LogGapError, WalTail
-from kvnode.live_move.directory import Setup
+from kvnode.live_move.directory import MoveDirectory, Record, Setup
 from kvnode.live_move.messages import Note, encode_message, has_effect, maybe_message
-from kvnode.live_move.protocol import Attempt, Lift, Phase
+from kvnode.live_move.protocol import Attempt, Lift, Phase, Stage
 
 FENCED_POLL_SECONDS = 0.005
 DECISION_SECONDS = 10.0
@@ -35,7 +36,7 @@ class MoveLog:
     """
 
     def __init__(self, setup: Setup, after: int, fences: Collection[int] = ()) -> None:
-        self.tail = WalTail(Path(setup.source_wal), after)
+        self.tail = WalTail(setup.etcd_log, after)
         phase = Phase.ABORTED if fences else Phase.OPEN
         self.attempt = Attempt(setup.member_ids, phase, frozenset(fences), fence=after)
 
@@ -70,7 +71,47 @@ class MoveLog:
 
     def awaited_index(self) -> int:
         """Returns the last entry with an effect whose commit is still unknown, or 0."""
-        return next((one.position for one in reversed(self.tail.waiting) if has_effect(one)), 0)
+        newest_first = reversed(self.tail.waiting)
+        return next((entry.position for entry in newest_first if has_effect(entry)), 0)
+
+
+def log_checksum(setup: Setup) -> str:
+    """Returns a text that changes whenever etcd logs anything. Errors: CorruptionError, OSError.
+
+    A segment's size is fixed in advance, and a power cut can lose its time of change.
+    """
+    newest = list_segments(setup.etcd_log)[-1]
+    crc = 0
+    with newest.path.open("rb") as file:
+        while data := file.read(MIB):
+            crc = crc32c(data, crc)
+    return f"{newest.number}-{crc:08x}"
+
+
+def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
+    """Returns why a member that has accepted the go must not serve after all, or "".
+
+    For example, kvnode did not come up, so the operator started etcd again and lifted its fence.
+    kvnode's directory then lacks etcd's newest writes. Errors: KvnodeError, OSError.
+    """
+    record = directory.read(Record)
+    setup = directory.read(Setup)
+    if record.stage not in (Stage.GO, Stage.SWITCHED):
+        return ""
+    try:
+        if record.log_checksum == log_checksum(setup):
+            return ""  # Decoding a full segment would add seconds to the pause.
+        if record.why_refused:
+            # Its log had a harmful entry all along, which etcd may now have committed.
+            harm = "it has run again"
+        else:
+            harm = MoveLog(setup, record.fence - 1).read_harm(record.fence, is_stopped)
+    except (CorruptionError, OSError) as error:
+        harm = f"its log can't be read: {error}"
+    return harm and (
+        f"etcd may have newer data ({harm}). Stop all migrators, and see "
+        "docs/reference/live-move.md#if-etcd-comes-back"
+    )
 
 
 class Sender:
@@ -92,7 +133,9 @@ class Sender:
     def send(self, message: Lift | Note) -> None:
         """Sends a message, unless it has just been sent."""
         now = time.monotonic()
-        self._sent_at = {one: at for one, at in self._sent_at.items() if now < at + RESEND_SECONDS}
+        self._sent_at = {
+            sent: at for sent, at in self._sent_at.items() if now < at + RESEND_SECONDS
+        }
         if message not in self._sent_at:
             self._sent_at[message] = now
             self._put(encode_message(message))

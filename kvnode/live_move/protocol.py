@@ -2,7 +2,18 @@
 
 The programs put messages into etcd's log. `Attempt` is what its committed entries say, so all
 programs agree on it. `Standing` is what one migrator has stored. `next_step` combines the two.
-Callers: live_move/migrator, live_move/finisher, live_move/status.
+
+It is a two-phase commit. The *fence* is an alarm under which etcd refuses writes. For example:
+
+    index  entry                  phase   each migrator then
+    100    Fence                  FENCED  makes entries 1 to 99 durable, and stores READY
+    101    a put, which fails     FENCED
+    102-4  Vote(100), from each   FENCED
+    105    Go(100)                GO      stores GO, stops etcd, reads on, and stores SWITCHED
+    106    Abort(100), too late   GO
+
+An entry after the fence is *harmful* if it lifts the fence or gets past it, as a new user does.
+etcd may then have data that kvnode lacks.
 
 Invariants, which tests/unit/live_move/test_model.py checks in every order of events:
   1. An attempt ends in GO or in ABORTED, whichever the log has first. GO needs an equal vote of
@@ -169,8 +180,7 @@ class Stage(StrEnum):
     READY = auto()  # it may have voted, so it applies nothing until it knows of an abort
     GO = auto()
     REFUSED = auto()  # its own log does not allow a switch
-    SWITCHED = auto()  # kvnode may run
-    STARTED = auto()
+    SWITCHED = auto()  # the waiting node may serve
 
 
 @dataclass(frozen=True)
@@ -201,30 +211,30 @@ class Step(Enum):
     REFUSE = auto()  # store REFUSED, and leave etcd running
     CHECK = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
     JOIN = auto()  # stop etcd, then store SWITCHED
-    START = auto()  # start kvnode, then store STARTED
     END = auto()
 
 
 def _count(own: Standing, evidence: Collection[Standing], *stages: Stage) -> int:
     """Counts the members that are known to have reached one of these stages in `own`'s attempt."""
-    known = (own, *evidence)
-    return len({one.member for one in known if one.fence == own.fence and one.stage in stages})
+    known = [standing for standing in (own, *evidence) if standing.fence == own.fence]
+    return len({standing.member for standing in known if standing.stage in stages})
 
 
 def verdict(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -> Verdict:
     """Returns what one machine can tell. KVNODE holds unless half of the members refuse later."""
     if own.stage is Stage.FOLLOWING:
         return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
-    if 2 * _count(own, evidence, Stage.SWITCHED, Stage.STARTED) > len(attempt.members):
+    if 2 * _count(own, evidence, Stage.SWITCHED) > len(attempt.members):
         return Verdict.KVNODE
     is_aborted = attempt.has_aborted(own.fence) or any(
-        one.stage is Stage.FOLLOWING and one.fence >= own.fence for one in evidence
+        other.stage is Stage.FOLLOWING and other.fence >= own.fence for other in evidence
     )
+    # A member that has refused switches only after a majority. Without half, there is none.
     if is_aborted or 2 * _count(own, evidence, Stage.REFUSED) >= len(attempt.members):
         return Verdict.ETCD
     if own.stage is Stage.REFUSED or attempt.harm:
         return Verdict.UNDECIDED
-    if attempt.phase is Phase.GO or _count(own, evidence, Stage.GO, Stage.SWITCHED, Stage.STARTED):
+    if attempt.phase is Phase.GO or _count(own, evidence, Stage.GO, Stage.SWITCHED):
         return Verdict.KVNODE
     return Verdict.UNDECIDED
 
@@ -243,8 +253,6 @@ def next_step(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -
             return Step.CHECK if goes else Step.REFUSE
         case Stage.REFUSED if goes:
             return Step.JOIN
-        case Stage.SWITCHED:
-            return Step.START
     return Step.END
 
 

@@ -1,7 +1,5 @@
 """What following has shown: the lag, the comparisons, and the limits that the data would meet.
 
-Callers: live_move/migrator collects it, and cli/commands/migrate prints `report`.
-
 Invariant: a difference is stored, and forbids the move even if later writes hide it.
 """
 

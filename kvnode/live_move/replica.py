@@ -1,7 +1,7 @@
 """kvnode's copy of etcd's state: imports the snapshot, and applies entries as an applier does.
 
 etcd's log takes the place of the member's own. After a crash, it is applied again from the last
-flush. Callers: live_move/migrator, and the thread of live_move/comparison.
+flush.
 
 Invariants:
   1. The state depends only on the snapshot and the entries, and not on restarts or flushes.
@@ -143,7 +143,9 @@ class Replica:
 
     def tend(self) -> bool:
         """Frees some compacted records, and flushes if it is time. Returns whether work is left."""
-        return self._write(lambda one: not self._keeps_history and one.free_some(FREED_RECORDS))
+        return self._write(
+            lambda machine: not self._keeps_history and machine.free_some(FREED_RECORDS)
+        )
 
     def _write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
         flusher = self._database.flusher

@@ -1,7 +1,8 @@
 """Says from one machine's files which store has to serve, and what to do for that.
 
 It needs neither etcd nor a migrator.
-Callers: cli/commands/migrate, live_move/finisher, live_move/migrator.
+
+Invariant: it advises lifting the fence only if no kvnode can have had a quorum.
 """
 
 from __future__ import annotations
@@ -12,12 +13,15 @@ from dataclasses import replace
 from shlex import quote
 from typing import NamedTuple
 
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.etcd_files.wal_tail import LogGapError
 from kvnode.live_move.directory import START_AGAIN, Evidence, MoveDirectory, Progress, Record, Setup
-from kvnode.live_move.move_log import MoveLog
+from kvnode.live_move.move_log import MoveLog, late_obstacle
+from kvnode.live_move.node_link import ask_node
 from kvnode.live_move.protocol import Attempt, Phase, Stage, Verdict, verdict
 from kvnode.live_move.rehearsal import SAVE_SECONDS
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.log.recover import close_segments, scan_log
 
 ANOTHER_DIRECTORY = (
     "the cluster has moved with another directory for this member, so this one must not be used. "
@@ -41,21 +45,38 @@ def open_log(directory: MoveDirectory) -> MoveLog:
     return MoveLog(directory.read(Setup), progress.index, progress.fences)
 
 
-def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
-    """Returns why a member that has switched must not start kvnode after all, or "".
+def describe_node(directory: MoveDirectory) -> str:
+    """Says what this machine's kvnode does. Blocking: on its checks. Errors: as `read_status`."""
+    if directory.read(Record).stage == Stage.FOLLOWING:
+        if obstacle := ask_node(directory):
+            return f"This machine can't move yet, because {obstacle}."
+        return "The waiting node has passed its checks."
+    # The programs come before the log, which can't change once all of them have stopped.
+    programs = {
+        "A migrator runs.": directory.has_migrator(),
+        "A node waits.": directory.has_waiting_node(),
+        "A node runs.": directory.has_node(),
+    }
+    running = [text for text, is_running in programs.items() if is_running]
+    if _may_have_writes(directory):
+        return " ".join([*running, "kvnode may have taken writes, so don't lift etcd's fence."])
+    if running:
+        return " ".join([*running, "kvnode may begin to take writes at any moment."])
+    return "kvnode is stopped here, and has stored no write."
 
-    A reboot or the operator may have brought etcd back since. Errors: KvnodeError, OSError.
-    """
-    record = directory.read(Record)
-    has_followed_majority = bool(record.why_refused)
-    if record.stage != Stage.SWITCHED or has_followed_majority or directory.has_node():
-        return ""
-    if harm := open_log(directory).read_harm(record.fence, is_stopped):
-        return (
-            f"etcd has run again, and may have newer data ({harm}). Stop all migrators, and see "
-            "docs/reference/live-move.md#if-etcd-comes-back"
-        )
-    return ""
+
+def _may_have_writes(directory: MoveDirectory) -> bool:
+    """kvnode's log begins at the index of the fence, and stays empty until there is a leader."""
+    if not directory.is_released():
+        return not directory.unfinished.exists()  # Somebody has removed the member.
+    last_of_etcd = directory.read(Record).fence - 1
+    disk = RealDisk()
+    try:
+        scan = scan_log(disk, directory.node.wal, last_of_etcd)
+    except (DiskError, OSError):  # The node has discarded its first entries, or is writing.
+        return True
+    close_segments(disk, scan.segments)
+    return scan.table.last > last_of_etcd
 
 
 def add_evidence(directory: MoveDirectory, tokens: Sequence[str]) -> None:
@@ -74,7 +95,7 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     log_error = ""
     obstacle = ""
     try:
-        if directory.read(Record).stage in (Stage.SWITCHED, Stage.STARTED):
+        if directory.read(Record).stage == Stage.SWITCHED:
             obstacle = late_obstacle(directory)
         else:
             progress.lag_seconds += max(0, time.time() - progress.written_at - SAVE_SECONDS)
@@ -91,14 +112,29 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     found = verdict(own, attempt, evidence)
     running = directory.has_migrator()
     advice = _advice(found, record, attempt, quote(str(directory.path)))
-    if obstacle:
+    evidence_stage = own.stage
+    if obstacle and found is not Verdict.ETCD:
         found = Verdict.UNDECIDED
         advice = f"{obstacle}."
+        # SWITCHED would make others stop an etcd that serves, and REFUSED would tell them that
+        # kvnode has taken no write. This machine can promise neither.
+        evidence_stage = Stage.READY
+    elif found is Verdict.KVNODE and directory.is_released():
+        advice = _advice_after_release(directory)
     elif log_error and own.stage is Stage.FOLLOWING:
         advice = f"this member can't move: {log_error}. {START_AGAIN}."
-    elif not running and own.stage is not Stage.STARTED:
+    elif not running and not directory.is_released():
         advice += " The migrator is not running."
-    return MoveStatus(found, advice, own.stage, running, setup.encode_evidence(own), progress)
+    token = setup.encode_evidence(replace(own, stage=evidence_stage))
+    return MoveStatus(found, advice, own.stage, running, token, progress)
+
+
+def _advice_after_release(directory: MoveDirectory) -> str:
+    done = "has moved" if _may_have_writes(directory) else "has switched, but has not served yet"
+    return (
+        f"this machine {done}. If kvnode has no quorum, run this command on the others too. Only "
+        "they can tell whether their etcd has run again."
+    )
 
 
 def _advice(found: Verdict, record: Record, attempt: Attempt, path: str) -> str:
@@ -119,10 +155,6 @@ def _advice(found: Verdict, record: Record, attempt: Attempt, path: str) -> str:
             )
         case Verdict.KVNODE, Stage.FOLLOWING:
             return f"{ANOTHER_DIRECTORY}."
-        case Verdict.KVNODE, Stage.STARTED:
-            return (
-                "this machine has moved. If kvnode has no quorum, run this command on the others."
-            )
         case Verdict.KVNODE, _:
             return "the move is decided. The migrator completes it, even without etcd's quorum."
     if harm := record.why_refused or attempt.harm:

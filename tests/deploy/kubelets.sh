@@ -144,7 +144,7 @@ control_plane() {   # Without a comment, a document that starts with a brace is 
 # YAML, not JSON
 {apiVersion: kubeadm.k8s.io/v1beta4, kind: ClusterConfiguration, kubernetesVersion: $(version), imageRepository: $REGISTRY,
  controlPlaneEndpoint: "10.77.0.11:6443", dns: {imageTag: "1"}, etcd: {local: {imageRepository: $REGISTRY, imageTag: $ETCD_TAG}},
- controllerManager: {extraArgs: [{name: leader-elect, value: "false"}]}, scheduler: {extraArgs: [{name: leader-elect, value: "false"}]}}
+ controllerManager: {extraArgs: [{name: leader-elect, value: "false"}]}, scheduler: {extraArgs: [{name: leader-elect, value: "$ELECTS"}]}}
 ---
 # YAML, not JSON
 {apiVersion: kubelet.config.k8s.io/v1beta1, kind: KubeletConfiguration, cgroupDriver: cgroupfs, failCgroupV1: false, oomScoreAdj: 0,
@@ -178,8 +178,8 @@ addons() {   # Adds eight local volumes on each node, and waits for DNS.
 }
 
 up() {
-  IMAGE=$(realpath "$1") ETCD=${2:-} ETCD_TAG=3.7.0-kvnode
-  [ -z "$ETCD" ] || ETCD_TAG=3.7.0 PATCHES=
+  IMAGE=$(realpath "$1") ETCD=${2:-} ETCD_TAG=3.7.0-kvnode ELECTS=false
+  [ -z "$ETCD" ] || ETCD_TAG=3.7.0 PATCHES= ELECTS=true    # A move must not cost the scheduler its leadership.
   for step in machines control_plane workers addons; do $step; echo "$step: done after $SECONDS s"; done
 }
 

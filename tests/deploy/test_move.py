@@ -15,7 +15,7 @@ import pytest
 
 from tests.deploy import containers
 from tests.deploy.kubelets import kubelets, why_not
-from tests.support.moves.guide import MEMBERS, STAND_INS, THIS_KVNODE, Machine, Operator
+from tests.support.moves.guide import MEMBERS, SHELL, STAND_INS, THIS_KVNODE, Machine, Operator
 from tests.support.moves.installation import USER, Installation, start_etcd
 from tests.support.moves.witness import PATIENT, Witness
 from tests.support.paths import ROOT
@@ -30,24 +30,27 @@ pytestmark = [
 
 PKI = "/etc/kubernetes/pki/etcd"
 NODE = "10.77.0.11"
+CONTROL_PLANE_STARTS = "ls /var/log/pods/*/kube-{apiserver,scheduler}/*.log"
 
 
 def move_and_go_back(
     operator: Operator, new_witness: Callable[[], Witness], check_moved: Callable[[], None]
 ) -> None:
-    operator.rehearse()
     with new_witness() as witness:
         operator.finish()
         way_in = witness.report()
     print(f"the way in: {way_in}")
-    operator.clean_up()
+    with new_witness() as witness:
+        operator.clean_up()
+        cleaning = witness.report()
+    print(f"cleaning up: {cleaning}")
     check_moved()
     with new_witness() as witness:
         operator.restore_etcd()
         operator.lift_fence()
         way_back = witness.report()
     print(f"the way back: {way_back}")
-    assert way_in.faults == way_back.faults == {}
+    assert way_in.faults == cleaning.faults == way_back.faults == {}
 
 
 def test_debians_etcd_moves_under_systemd() -> None:
@@ -69,8 +72,14 @@ def test_debians_etcd_moves_under_systemd() -> None:
         own = site.own("n1") | {"/var/lib/etcd": "/var/lib/etcd/default"}
         machine = Machine(host.enter_machine(), own)
 
+        def reboot() -> None:
+            host.podman("restart", "--time=0", "machine")
+            machine.wait_for("systemctl start multi-user.target", "")
+
         def check_moved() -> None:
-            machine.run("systemctl restart etcd; etcdctl put after restart")
+            reboot()
+            machine.wait_for("etcdctl put after reboot", "OK")
+            assert machine.run("systemctl start etcd; ! systemctl is-active etcd") == "inactive\n"
             assert machine.run("find /var/lib/kvnode ! -user etcd") == ""
 
         flags = *site.client_flags, f"--user={USER}", PATIENT
@@ -78,9 +87,16 @@ def test_debians_etcd_moves_under_systemd() -> None:
             machine.run("rmdir /var/lib/kvnode")  # the image's
             start_etcd([machine])
             new_witness = partial(Witness, *flags, enter=host.enter)
-            move_and_go_back(Operator([machine]), new_witness, check_moved)
+            operator = Operator([machine])
+            operator.rehearse()
+            reboot()
+            operator.wait_for_nodes()
+            move_and_go_back(operator, new_witness, check_moved)
+            reboot()
+            machine.wait_for(SHELL + "kvnode endpoint status", " 3.5.")
         finally:
-            print(machine.run("journalctl -n 20 -u kvnode-migrator; journalctl -n 20 -u etcd"))
+            for unit in ("kvnode-migrator", "kvnode", "etcd"):
+                print(machine.run(f"journalctl -n 20 -u {unit}"))
 
 
 @pytest.mark.skipif(bool(why_not()), reason=why_not())
@@ -94,7 +110,6 @@ def test_kubeadms_etcd_moves_under_a_kubelet(tmp_path: Path) -> None:
             "/etc/etcd": PKI,
             "ETCDCTL_USER='root:PASSWORD'": "",
             "/path/to/kvnode": str(ROOT),
-            "crictl pull": "true",  # The node has the image, and there is no registry.
             "systemctl": f"{STAND_INS}/systemctl",  # for the migrator's unit
             "etcdutl": str(require("etcdutl")),
         }
@@ -110,7 +125,11 @@ def test_kubeadms_etcd_moves_under_a_kubelet(tmp_path: Path) -> None:
         def check_moved() -> None:
             machine.wait_for("kubectl -n kube-system get pod etcd-n1 -o yaml", "3.7.0-kvnode")
             machine.wait_for("kubectl create configmap moved", "created")
+            assert machine.run(CONTROL_PLANE_STARTS) == starts
 
         new_witness = partial(Witness, *flags, enter=machine.enter)
-        move_and_go_back(Operator([machine], "kubeadm"), new_witness, check_moved)
+        operator = Operator([machine], "kubeadm")
+        operator.rehearse()
+        starts = machine.run(CONTROL_PLANE_STARTS)
+        move_and_go_back(operator, new_witness, check_moved)
         machine.wait_for("kubectl delete configmap moved", "deleted")

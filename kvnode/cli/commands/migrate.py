@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 from contextlib import closing
 from dataclasses import asdict, fields
-from typing import NamedTuple
+from shlex import quote
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvnode.base import failpoint
+from kvnode.base.errors import KvnodeError
 from kvnode.base.fence import MANUAL_FENCE, is_fence
 from kvnode.cli.confirmation import YES, confirm
 from kvnode.cli.etcdctl.snapshot import (
@@ -16,11 +18,15 @@ from kvnode.cli.etcdctl.snapshot import (
     announce_member,
     identity_from,
 )
-from kvnode.cli.fault import EXIT_ARGS, Fault
+from kvnode.cli.fault import EXIT_ARGS, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args, CommandFunction, Flag, seconds, size, switch
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output import formats
 from kvnode.cli.output.stdio import write_line
+
+if TYPE_CHECKING:
+    from kvnode.client.client import Client
+    from kvnode.live_move.directory import MoveDirectory
 
 _FLAGS = (
     Flag(
@@ -40,12 +46,11 @@ _FLAGS = (
     FOUNDING_CONFIGMAP,
     switch("follow", "Keep --data-dir current beside a running etcd member, until the move"),
     Flag("snapshot", "Where --follow begins: the same file on all machines", metavar="FILE"),
-    Flag("stop-command", "Shell command that stops this etcd member for good", metavar="CMD"),
-    Flag("start-command", "Shell command that starts kvnode, and returns", metavar="CMD"),
+    Flag("stop-command", "Executable file that stops this etcd member for good", metavar="FILE"),
     seconds("compare-every", "How often --follow compares with etcd  [1h]", 3600.0),
     size("quota-backend-bytes", "The quota of kvnode  [etcd's; 2GiB for etcd 3.5]", 0, least=-1),
     switch("status", "Show the rehearsal's report, and which store has to serve"),
-    switch("finish", "Fence etcd, and let all migrators replace it with kvnode"),
+    switch("finish", "Fence etcd, replace it on all machines, and wait until kvnode serves"),
     Flag(
         "evidence",
         "With --finish: what --status prints on other machines, if this one can't decide",
@@ -73,7 +78,7 @@ def migrate(args: Args) -> None:
     # Follow a running member; do this on each machine
     kvnode migrate --follow --snapshot etcd.db \\
         --source-data-dir /var/lib/etcd --data-dir /var/lib/kvnode \\
-        --stop-command ./stop-etcd --start-command ./start-kvnode
+        --stop-command ./stop-etcd
 
     # Read the report, then move the whole cluster
     kvnode migrate --status --data-dir /var/lib/kvnode
@@ -83,7 +88,8 @@ def migrate(args: Args) -> None:
     their IDs. For a stopped cluster, run it once for each --name, with the same --source-data-dir.
     With --initial-cluster, its members form a new cluster instead.
 
-    A running cluster pauses its writes for a few seconds. See docs/guides/move-from-etcd.md.
+    A running cluster pauses its writes for a few seconds. Before --finish, start `kvnode serve` on
+    each migrator's --data-dir. It waits for the move. See docs/guides/move-from-etcd.md.
     """
     name = next((name for name in _MODES if name and getattr(args, name)), "")
     mode = _MODES[name]
@@ -133,10 +139,8 @@ def _convert(args: Args) -> None:
 def _follow(args: Args) -> None:
     from kvnode.live_move.migrator import Options, follow
 
-    if bool(args.stop_command) != bool(args.start_command):
-        raise Fault("give both --stop-command and --start-command, or neither", EXIT_ARGS)
     failpoint.arm("migrator")
-    options = Options(**{one.name: getattr(args, one.name) for one in fields(Options)})
+    options = Options(**{field.name: getattr(args, field.name) for field in fields(Options)})
     with connect(args) as client:
         follow(options, client, _say)
 
@@ -144,33 +148,70 @@ def _follow(args: Args) -> None:
 def _status(args: Args) -> None:
     from kvnode.live_move.directory import MoveDirectory
     from kvnode.live_move.rehearsal import report, warnings
-    from kvnode.live_move.status import read_status
+    from kvnode.live_move.status import describe_node, read_status
 
     out = output(args, unsupported=["protobuf", "fields", "table"])
-    status = read_status(MoveDirectory(args.data_dir))
+    directory = MoveDirectory(args.data_dir)
+    status = read_status(directory)
+    node = describe_node(directory)
     if out.name == "json":
         values = status._asdict() | asdict(status.progress)
         del values["progress"], values["fences"], values["limit_warnings"]
-        formats.print_json(values | {"warnings": warnings(status.progress)})
+        formats.print_json(values | {"node": node, "warnings": warnings(status.progress)})
     else:
-        lines = f"{status.verdict}: {status.advice}", *report(status.progress)
+        lines = f"{status.verdict}: {status.advice}", node, *report(status.progress)
         write_line("\n".join([*lines, f"Evidence: {status.evidence}"]))
 
 
 def _finish(args: Args) -> None:
-    from kvnode.live_move.directory import MoveDirectory, Progress
-    from kvnode.live_move.finisher import Finisher
-    from kvnode.live_move.protocol import Phase
-    from kvnode.live_move.rehearsal import report
+    from kvnode.live_move.directory import MoveDirectory
+    from kvnode.live_move.finisher import AlreadyDecidedError, wait_for_kvnode
     from kvnode.live_move.status import add_evidence
 
     directory = MoveDirectory(args.data_dir)
-    if args.evidence:
-        add_evidence(directory, args.evidence.split(","))
-        _status(args)
-        return
+    with connect(args) as client:
+        if args.evidence:
+            add_evidence(directory, args.evidence.split(","))
+            _require_go(directory)
+        else:
+            try:
+                _decide(args, directory, client)
+            except AlreadyDecidedError:
+                _require_go(directory)
+        _say("Go: waiting until kvnode serves on all machines")
+        try:
+            why_not = wait_for_kvnode(directory, client)
+        except (KvnodeError, OSError) as error:  # Status 1 would claim that etcd still serves.
+            why_not = str(error)
+    if why_not:
+        raise Fault(
+            f"the move is decided, but kvnode does not serve on all machines: {why_not}",
+            EXIT_UNKNOWN,
+            "don't lift etcd's fence, because kvnode may have taken writes. On each machine, run "
+            f"`kvnode migrate --status --data-dir {quote(args.data_dir)}`, and read the logs of "
+            "the migrator and the node. Remove the cause, restart both, and repeat this command. "
+            "See docs/guides/move-from-etcd.md#if-it-fails",
+        )
+    _say("Moved: kvnode serves on all machines")
+
+
+def _require_go(directory: MoveDirectory) -> None:
+    from kvnode.live_move.protocol import Verdict
+    from kvnode.live_move.status import read_status
+
+    status = read_status(directory)
+    if status.verdict is not Verdict.KVNODE:
+        raise Fault(f"{status.verdict}: {status.advice}", EXIT_UNKNOWN)
+
+
+def _decide(args: Args, directory: MoveDirectory, client: Client) -> None:
+    from kvnode.live_move.directory import Progress
+    from kvnode.live_move.finisher import Finisher
+    from kvnode.live_move.protocol import Phase
+    from kvnode.live_move.rehearsal import report
+
     failpoint.arm("finisher")
-    with connect(args) as client, closing(Finisher(directory, client)) as finisher:
+    with closing(Finisher(directory, client)) as finisher:
         since = finisher.catch_up()
         _say("Waiting until all migrators have caught up, and have compared with etcd")
         finisher.call_roll(since)
@@ -184,7 +225,6 @@ def _finish(args: Args) -> None:
         attempt = finisher.decide()
     if attempt.phase is not Phase.GO:
         raise Fault(f"the move was aborted: {attempt.why_aborted}", hint="etcd takes writes again")
-    _say("Go: the migrators now stop etcd and start kvnode. Check with `kvnode endpoint health`")
 
 
 def _abort(args: Args) -> None:
@@ -243,7 +283,6 @@ _MODES = {
             "wal_dir",
             "snapshot",
             "stop_command",
-            "start_command",
             "compare_every",
             "quota_backend_bytes",
         ),

@@ -64,8 +64,13 @@ def serve(args: Args) -> int:
     Without a config file, ETCD_* variables take its place.
     """
     loaded = _load(args.positional)
+    from kvnode.server.bootstrap.data_directory import WAITING_FOLDER
     from kvnode.server.supervisor.supervisor import run
 
+    if os.path.exists(os.path.join(loaded.config.data_dir, WAITING_FOLDER)):
+        from kvnode.live_move.waiting_node import wait_for_switch
+
+        return run(loaded.config, loaded.warnings, wait_for_switch)
     return int(run(loaded.config, loaded.warnings))
 
 

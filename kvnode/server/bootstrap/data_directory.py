@@ -21,6 +21,7 @@ import fcntl
 import logging
 import os
 import stat
+import time
 from collections.abc import Iterator
 from glob import glob
 from pathlib import Path
@@ -43,6 +44,12 @@ UNFINISHED = ".unfinished"
 
 ETCD_ORIGINAL = "etcd-original-"
 """With a number, the folder in which server/offline/auto_migration keeps etcd's files."""
+
+WAITING_FOLDER = "move/node"
+"""If a data directory has this folder, its node waits for a migrator (live_move/waiting_node)."""
+
+LOCK_PATIENCE_SECONDS = 0.5
+"""Whoever asks whether a node runs takes its lock for a moment. That must not fail a start."""
 
 ROOT_UID = 0
 _ETCD_SEGMENT = f"{'[0-9a-f]' * 16}-{'[0-9a-f]' * 16}.wal"
@@ -78,14 +85,17 @@ def refuse_etcd_dir(path: str, flag: str = "data-dir") -> None:
         )
 
 
-def lock(fd: int, if_busy: str) -> int:
-    """Locks `fd` and returns it. If it is already locked, closes it and raises ConfigError."""
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(fd)
-        raise ConfigError(if_busy) from None
-    return fd
+def lock(fd: int, if_busy: str, seconds: float = 0) -> int:
+    """Locks `fd` and returns it. If that takes over `seconds`, closes it and raises ConfigError."""
+    deadline = time.monotonic() + seconds
+    while True:
+        with contextlib.suppress(BlockingIOError):
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return fd
+        if time.monotonic() >= deadline:
+            os.close(fd)
+            raise ConfigError(if_busy)
+        time.sleep(0.01)
 
 
 def claim_folder(path: str, flag: str) -> None:
@@ -212,7 +222,7 @@ def open_data_dir(path: str) -> int:
 def _lock_as_node(fd: int, path: str) -> int:
     pid = os.pread(fd, 32, 0).decode(errors="replace").strip() or "unknown"
     if_busy = f"{path} is in use by another node (pid {pid}): stop it, or choose another --data-dir"
-    return lock(fd, if_busy)
+    return lock(fd, if_busy, LOCK_PATIENCE_SECONDS)
 
 
 @contextlib.contextmanager

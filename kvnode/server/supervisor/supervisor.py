@@ -37,11 +37,12 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from math import inf
+from types import ModuleType
 
 import setproctitle
 
@@ -131,6 +132,10 @@ def _open_identity(config: Config, layout: NodeLayout) -> Identity:
     return open_member(config, layout)
 
 
+def _load_role(role: str) -> ModuleType:
+    return import_module(f"kvnode.server.{role}.{role}")
+
+
 def _exit_fields(title: str, status: int) -> dict[str, object]:
     """Returns the log fields that say how a process has ended."""
     fields: dict[str, object] = {"process": title, "status": status}
@@ -218,7 +223,7 @@ class Supervisor:
             relay_fds=tuple(sock.fileno() for sock in self.listeners.of_relay),
             starts=self.identity.starts,
         )
-        main = import_module(f"kvnode.server.{child.role}.{child.role}").main
+        main = _load_role(child.role).main
         process = ForkedProcess(partial(main, context), partial(self._release, child.role, read_fd))
         os.close(write_fd)
         child.on_started(process, read_fd, self.poll)
@@ -525,10 +530,15 @@ def _set_own_title(config: Config) -> None:
         set_title(f"kvnode: supervisor [{config.name}] {data}")
 
 
-def run(config: Config, warnings: Sequence[str] = ()) -> int:
+def run(
+    config: Config,
+    warnings: Sequence[str] = (),
+    wait: Callable[[Config, ServiceManager], None] | None = None,
+) -> int:
     """Runs a node in the foreground; returns the exit status. Blocking: until it is stopped.
 
     warnings: messages from loading the configuration, which are logged.
+    wait: blocks until the node may open its data directory.
     """
     if not __debug__:
         print("kvnode: assertions protect your data: do not run python with -O", file=sys.stderr)
@@ -558,6 +568,10 @@ def run(config: Config, warnings: Sequence[str] = ()) -> int:
     waits_for_members = config.auto_join or bool(config.discovery_endpoints)
     try:
         check_libzmq()
+        if wait:
+            for role in (*STOP_DEADLINES, "relay"):
+                _load_role(role)  # now, so that a missing library shows before the wait
+            wait(config, manager)
         with monitor_own_start(manager, waits_for_members):
             node = Supervisor(config, manager, stacks)
     except RemovedError as error:  # Invariant 2 applies, as in `on_death`.

@@ -8,9 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.lineages import list_periods
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
-from tests.support.servers.moving_cluster import MovingCluster
+from tests.support.files.archives import Following, hurry, live, restored
+from tests.support.servers.moving_cluster import MovingCluster, die_at
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow(seconds=60)
@@ -40,27 +44,42 @@ def test_a_move_after_restarts_a_new_leader_and_a_compaction(tmp_path: Path) -> 
         assert cluster.kvnode.user_get("ann").roles == ["reader"]
         assert cluster.kvnode.status().raft_term > term
 
-        # After a reboot, the migrators do nothing, and the old etcd changes no key.
+        # An old etcd that comes back changes no key, and the migrators stop it again.
         for machine in cluster.machines:
             machine.node.kill()
             machine.node.fsck()
         cluster.start_etcd()
-        cluster.follow()
-        for machine in cluster.machines:
-            assert machine.migrator.wait_end() == 0
-            assert not machine.stop_file.exists()
         assert "already decided" in cluster.machines[0].run("--abort")[1]
         wait_until(etcd.alarms, retry_on=KvnodeError)
         with pytest.raises(RequestError) as refusal:
             etcd.delete("load/0")
         assert refusal.value.code == Code.CORRUPT
+        cluster.follow()
+        cluster.machines[0].node.wait_line("etcd runs again")
+        cluster.check_moved()
+
+
+def test_the_archive_goes_on_without_a_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    hurry(monkeypatch)
+    archive = Archive(Folder(str(tmp_path / "archive")))
+    with (
+        MovingCluster(tmp_path) as cluster,
+        Following(archive, cluster.machines[0].url) as archiver,
+    ):
+        archiver.wait(cluster.etcd)
+        cluster.follow()
+        cluster.finish()
+        cluster.check_moved()
+        archiver.wait(cluster.kvnode)
+        assert len(list_periods(archive)) == 1
+        assert restored(archive) == live(cluster.kvnode)
 
 
 def test_an_idle_etcd_reveals_its_last_commit(tmp_path: Path) -> None:
     with MovingCluster(tmp_path, 1) as cluster:
         (machine,) = cluster.machines
         cluster.stop_writer()
-        machine.migrator.die_at("migrator:imported", tmp_path)
+        die_at(machine.migrator, "migrator:imported", tmp_path)
         cluster.follow()
         cluster.follow()
         machine.migrator.wait_line("keys, leases and users are equal")

@@ -6,6 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.storage import Folder
+from kvnode.backup.restore.lineages import Lineages
 from tests.support.moves.guide import WAY_BACK
 from tests.support.moves.installation import RELEASES, USER, running_etcd
 from tests.support.moves.witness import PATIENT, Witness
@@ -50,7 +53,7 @@ def test_a_store_that_was_left_changes_no_key_when_it_comes_back(tmp_path: Path)
             operator.on_one(block)
             operator.machines[0].wait_for(f"! {WRITE} 2>&1", "corrupt cluster")
 
-        start_kvnode = "sh start-kvnode"
+        start_kvnode = "./stop-etcd; systemctl start kvnode"
         operator.rehearse()
         operator.finish()
         operator.clean_up()
@@ -60,6 +63,29 @@ def test_a_store_that_was_left_changes_no_key_when_it_comes_back(tmp_path: Path)
         operator.restore_etcd()
         operator.lift_fence()
         check_fenced_after(start_kvnode)
+
+
+def test_only_the_way_back_begins_a_lineage(tmp_path: Path) -> None:
+    with running_etcd(tmp_path, count=1) as (_, operator):
+        archive = Archive(Folder(operator.machines[0].adapt("/var/backups/kvnode")))
+
+        def back_up() -> list[str]:
+            operator.on_one("kvnode backup --archive /var/backups/kvnode")
+            return [lineage.name for lineage in Lineages(archive).left]
+
+        operator.rehearse()
+        operator.on_one("kvnode put key value")
+        [first] = back_up()
+        operator.finish()
+        operator.clean_up()
+        assert back_up() == [first]
+        operator.restore_etcd()
+        _, second = back_up()
+        operator.lift_fence()
+        operator.on_one(WAY_BACK["5. Tell the backups"][0].replace("NAME", first))
+        restore = "kvnode backup restore --archive /var/backups/kvnode --data-dir restored 2>&1"
+        assert "That fence is dropped" in operator.on_one(restore)
+        assert back_up() == [second]
 
 
 def test_the_operator_sees_why_a_migrator_has_failed(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.base.errors import KvnodeError
 from kvnode.cli.main import run
-from tests.support.servers.moving_cluster import MovingCluster
+from tests.support.servers.moving_cluster import MovingCluster, die_at
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow(seconds=40)
@@ -25,12 +25,13 @@ MIGRATOR_STEPS = (
     "before-switched",
     "after-switched",
     "released",
-    "start-command",
 )
 FINISHER_STEPS = ("called", "fencing", "fenced", "deciding", "decided")
 POINTS = [
     *(f"migrator:{step}" for step in MIGRATOR_STEPS),
     *(f"finisher:{step}" for step in FINISHER_STEPS),
+    "supervisor:checking",
+    "supervisor:released",
 ]
 
 
@@ -49,7 +50,7 @@ def recover(cluster: MovingCluster) -> None:
     if "kvnode" in verdicts(cluster):
         assert "etcd" not in verdicts(cluster)
         cluster.follow()
-        cluster.tend_until(lambda: any(one.node.running() for one in cluster.machines))
+        cluster.tend_until(lambda: any(machine.is_released() for machine in cluster.machines))
         if "undecided" in verdicts(cluster):
             cluster.share_evidence()
     else:
@@ -65,8 +66,10 @@ def test_a_kill(tmp_path: Path, point: str, extent: str) -> None:
     with MovingCluster(tmp_path) as cluster:
         first, *_, last = cluster.machines
         finisher = first.command("--finish", "--yes")
-        home, victim = (first, finisher) if "finisher" in point else (last, last.migrator)
-        victim.die_at(point, tmp_path)
+        victims = {"finisher": finisher, "migrator": last.migrator, "supervisor": last.node}
+        victim = victims[point.partition(":")[0]]
+        home = first if victim is finisher else last
+        die_at(victim, point, tmp_path)
         cluster.follow()
         finisher.begin()
         cluster.tend_until(lambda: not victim.running())
@@ -74,7 +77,7 @@ def test_a_kill(tmp_path: Path, point: str, extent: str) -> None:
         for machine in {"program": [], "machine": [home], "cluster": cluster.machines}[extent]:
             machine.crash()
         if extent != "cluster":
-            cluster.tend_until(lambda: not finisher.running())
+            cluster.tend_until(lambda: not finisher.running() or "Go:" in str(list(finisher.tail)))
         finisher.kill()
         if extent == "program" and "kvnode" not in verdicts(cluster):
             cluster.wait_for_writes()  # the others abort without the operator
@@ -83,7 +86,7 @@ def test_a_kill(tmp_path: Path, point: str, extent: str) -> None:
 
 def stop_at_fence(cluster: MovingCluster) -> None:
     finisher = cluster.machines[0].command("--finish", "--yes")
-    finisher.die_at("finisher:deciding", cluster.folder)
+    die_at(finisher, "finisher:deciding", cluster.folder)
     finisher.begin()
     assert finisher.wait_end() < 0
 
@@ -92,7 +95,7 @@ def stop_at_fence(cluster: MovingCluster) -> None:
 def test_refused_writes_stay_refused_after_a_kill_in_an_abort(tmp_path: Path, step: str) -> None:
     with MovingCluster(tmp_path, 1) as cluster:
         (machine,) = cluster.machines
-        machine.migrator.die_at(f"migrator:{step}", tmp_path)
+        die_at(machine.migrator, f"migrator:{step}", tmp_path)
         cluster.follow()
         stop_at_fence(cluster)
         wait_until(lambda: cluster.refused)
@@ -107,9 +110,8 @@ def test_etcd_stays_if_it_changed_after_the_go(tmp_path: Path, harm: str) -> Non
     with MovingCluster(tmp_path) as cluster:
         first, *others = cluster.machines
         cluster.follow()
-        cluster.finish()
-        wait_until(lambda: all(one.stop_file.exists() for one in cluster.machines))
-        wait_until(lambda: first.tend() or first.node.running())
+        cluster.decide()
+        wait_until(lambda: first.tend() or first.is_released())
         (fence,) = wait_until(lambda: cluster.etcd.alarms().alarms, retry_on=KvnodeError)
         if harm == "disarm":
             cluster.etcd.alarms("DEACTIVATE", "CORRUPT", fence.member_id)
@@ -117,10 +119,12 @@ def test_etcd_stays_if_it_changed_after_the_go(tmp_path: Path, harm: str) -> Non
         else:
             cluster.etcd.user_add("late", "secret")
         cluster.tend_until(lambda: not any(one.migrator.running() for one in others))
-        assert all("kvnode is not started" in one.migrator.outcome()[1] for one in others)
+        assert all("kvnode does not serve" in one.migrator.outcome()[1] for one in others)
         assert not first.node.ready_seconds
         cluster.share_evidence()
         assert verdicts(cluster) == {"etcd"}
+        status, output = first.run("--finish", "--evidence", others[0].status().evidence)
+        assert status == 7 and "etcd: the move has failed" in output
 
         first.node.kill()
         cluster.start_etcd()

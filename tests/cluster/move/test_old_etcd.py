@@ -15,7 +15,6 @@ from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.support.moves.installation import RELEASES
 from tests.support.servers.moving_cluster import MovingCluster
-from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow(seconds=30)
 
@@ -41,11 +40,10 @@ def test_a_write_that_passes_the_fence_is_not_lost(
     with MovingCluster(tmp_path, 1, OLDEST, *flags) as cluster:
         (machine,) = cluster.machines
         cluster.follow()
-        cluster.finish()
-        wait_until(machine.stop_file.exists)
+        cluster.decide()
         write(cluster)
         machine.tend()
-        assert "kvnode is not started" in machine.migrator.outcome()[1]
+        assert "kvnode does not serve" in machine.migrator.outcome()[1]
         assert machine.status().verdict == "etcd"
 
 

@@ -17,6 +17,8 @@ from tests.support.waiting import wait_until
 WAY_IN = shell_blocks((ROOT / "docs/guides/move-from-etcd.md").read_text(), depth=3)
 WAY_BACK = shell_blocks((ROOT / "docs/guides/go-back-to-etcd.md").read_text(), depth=3)
 SETTINGS, SHELL = WAY_IN["1. Prepare"]
+[STATUS] = WAY_IN["5. Rehearse"]
+[FINISH] = WAY_IN["6. Finish"]
 MEMBERS = "n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380"
 FOLDER = "/var/lib/kvnode-move"
 THIS_KVNODE = {"/opt/kvnode/bin": str(Path(sys.executable).parent)}
@@ -53,11 +55,15 @@ class Machine:
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def wait_for(self, block: str, text: str) -> None:
-        """Repeats a block until it succeeds and prints `text`."""
-        wait_until(
-            lambda: text in self.run(block), block, SECONDS_MAX, pause=1, retry_on=AssertionError
-        )
+    def wait_for(self, block: str, text: str) -> str:
+        """Repeats a block until it succeeds and prints `text`. Returns that output."""
+
+        def outputs() -> list[str]:  # A list is true even if the output is empty.
+            output = self.run(block)
+            assert text in output, output
+            return [output]
+
+        return wait_until(outputs, block, SECONDS_MAX, pause=1, retry_on=AssertionError)[0]
 
 
 class Operator:
@@ -66,6 +72,7 @@ class Operator:
     def __init__(self, machines: Sequence[Machine], manager: str = "systemd") -> None:
         self.machines = machines
         self._section = f"With {manager}"
+        self._has_bridge = manager == "kubeadm"
 
     def on_one(self, block: str) -> str:
         return self.machines[0].run(SHELL + block)
@@ -93,7 +100,7 @@ class Operator:
         wait_until(have_said, f"all migrators say {text!r}", SECONDS_MAX, pause=0.5)
 
     def rehearse(self) -> None:
-        """Takes steps 1 to 4. Returns when each migrator has compared its data with etcd's."""
+        """Takes steps 1 to 5. Returns when each migrator has compared its data with etcd's."""
         for machine in self.machines:
             machine.run(SETTINGS)
         self.on_each("".join(WAY_IN[self._section]))
@@ -102,17 +109,23 @@ class Operator:
         self._copy("etcd.db")
         self.on_each(start)
         self._wait_until_migrators_say("Compared at")
-        for report in self.on_each(*WAY_IN["4. Rehearse"]):
+        self.on_each(*WAY_IN["Start the bridge" if self._has_bridge else "Start the unit"])
+        self.wait_for_nodes()
+
+    def wait_for_nodes(self) -> None:
+        for machine in self.machines:
+            report = machine.wait_for(SHELL + STATUS, "has passed its checks")
             assert "were equal" in report, report
 
     def finish(self) -> None:
-        """Returns when each migrator has started kvnode, which may not serve yet."""
-        assert "Go" in self.on_one(WAY_IN["5. Finish"][0])
-        self._wait_until_migrators_say("This machine has moved")
+        """Returns when kvnode serves."""
+        assert "Moved" in self.on_one(FINISH)
 
     def clean_up(self) -> None:
-        self.machines[0].wait_for(SHELL + WAY_IN["5. Finish"][1], "")
-        self.on_each(*WAY_IN["6. Clean up"])
+        if self._has_bridge:
+            for machine in self.machines:
+                machine.run(SHELL + WAY_IN["Replace the bridge"][0])
+        self.on_each(*WAY_IN["7. Clean up"])
 
     # --- the way back
 

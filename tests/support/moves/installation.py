@@ -43,7 +43,7 @@ class Installation:
         self.endpoints = ",".join(self.urls.values())
         self._peer_urls = {name: f"https://127.0.0.1:{free_ports(1)[0]}" for name in self.names}
         self._members = ",".join(f"{name}={url}" for name, url in self._peer_urls.items())
-        authority = Authority(folder)
+        self.authority = authority = Authority(folder)
         self._member, app = authority.member(), authority.issue("app")
         self.credentials = Credentials(authority.root.cert, app.cert, app.key)
         self.client_flags = [
@@ -132,6 +132,6 @@ def running_etcd(
             print(machine.run("tail -n 25 /run/*.log | cut -c-300"))
         raise
     finally:
-        for unit in ("kvnode-migrator", "etcd"):
+        for unit in ("kvnode-migrator", "kvnode", "etcd"):
             for machine in machines:
                 machine.run(f"systemctl kill --signal=KILL {unit}; systemctl stop {unit}")

@@ -1,6 +1,6 @@
 """A real etcd cluster with a migrator beside each member, and a writer that notes its outcomes.
 
-The operator's commands only create files. `tend` plays the service manager, and acts on them.
+The stop command only creates a file. `tend` plays the service manager, and acts on it.
 """
 
 from __future__ import annotations
@@ -16,12 +16,17 @@ from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.client.client import Client
 from kvnode.client.reads import snapshot_download
 from kvnode.live_move.directory import MoveDirectory
-from kvnode.live_move.status import MoveStatus, read_status
+from kvnode.live_move.status import MoveStatus, add_evidence, read_status
 from tests.support.servers.etcd import EtcdMember, etcd_cluster, require
 from tests.support.servers.node import Node
 from tests.support.servers.process import Server
 from tests.support.servers.warm import Warm
 from tests.support.waiting import wait_until
+
+
+def die_at(program: Server, point: str, folder: Path) -> None:
+    """Makes the next run kill itself at ROLE:NAME, once."""
+    program.env |= {failpoint.VARIABLE: f"{point}:1", failpoint.FOLDER_VARIABLE: str(folder)}
 
 
 class Program(Server):
@@ -34,10 +39,6 @@ class Program(Server):
 
     def _launch(self) -> Warm:
         return Warm(self.argv, self.env)
-
-    def die_at(self, point: str, folder: Path) -> None:
-        """Makes the next run kill itself at ROLE:NAME, once."""
-        self.env |= {failpoint.VARIABLE: f"{point}:1", failpoint.FOLDER_VARIABLE: str(folder)}
 
     def restart(self) -> None:
         self.kill()
@@ -56,14 +57,21 @@ class Machine:
         self.url = f"http://127.0.0.1:{etcd.port}"
         self.data_dir = folder / f"{name}.kvnode"
         self.stop_file = folder / f"{name}.stop"
-        self.start_file = folder / f"{name}.start"
-        self.node = Node(self.data_dir, "--name", name, "--listen-peer-urls", etcd.peer_url)
+        stop_program = folder / f"{name}.sh"
+        stop_program.write_text(f"#!/bin/sh\ntouch {self.stop_file}\n")
+        stop_program.chmod(0o700)
+        self.node = Node(
+            self.data_dir,
+            f"--name={name}",
+            f"--listen-client-urls={self.url}",
+            f"--listen-peer-urls={etcd.peer_url}",
+            "--initial-cluster-state=existing",
+        )
         self.migrator = self.command(
             "--follow",
             f"--snapshot={folder / 'snapshot'}",
             f"--source-data-dir={folder / name}",
-            f"--stop-command=touch {self.stop_file}",
-            f"--start-command=touch {self.start_file}",
+            f"--stop-command={stop_program}",
         )
 
     def command(self, *words: str) -> Program:
@@ -77,10 +85,23 @@ class Machine:
     def status(self) -> MoveStatus:
         return read_status(MoveDirectory(str(self.data_dir)))
 
+    def is_released(self) -> bool:
+        return MoveDirectory(str(self.data_dir)).is_released()
+
+    def has_migrator_begun(self) -> bool:
+        """One that has switched follows nothing, but may wait for etcd's stop."""
+        migrator = self.migrator
+        return bool(migrator.ready_seconds) or not migrator.running() or self.stop_file.exists()
+
+    def start_node(self) -> None:
+        """Starts the node again. Returns once it waits, unless the wait is over."""
+        self.node.kill()
+        self.node.begin()
+        if not self.is_released():
+            wait_until(lambda: self.is_released() or "waiting" in str(list(self.node.tail)))
+
     def crash(self) -> None:
-        """Kills all programs. The service manager will start a node again."""
-        if self.node.running():
-            self.start_file.touch()
+        """Kills all programs."""
         for server in (self.migrator, self.etcd, self.node):
             server.kill()
 
@@ -88,9 +109,6 @@ class Machine:
         if self.stop_file.exists():
             self.stop_file.unlink()
             self.etcd.kill()
-        if self.start_file.exists() and not self.node.running():
-            self.start_file.unlink()
-            self.node.begin()
 
 
 class MovingCluster:
@@ -138,11 +156,15 @@ class MovingCluster:
         snapshot_download.save(self.etcd.snapshot(), self.folder / "snapshot")
 
     def follow(self) -> None:
-        """Starts the migrators that don't run."""
-        stopped = [one.migrator for one in self.machines if not one.migrator.running()]
-        for migrator in stopped:
-            migrator.restart()
-        wait_until(lambda: all(one.ready_seconds or not one.running() for one in stopped))
+        """Starts the migrators and the nodes that don't run."""
+        stopped = [machine for machine in self.machines if not machine.migrator.running()]
+        for machine in stopped:
+            machine.migrator.restart()
+        for machine in stopped:
+            wait_until(machine.has_migrator_begun)
+        for machine in self.machines:
+            if not machine.node.running():
+                machine.start_node()
 
     def _write(self) -> None:
         with Client([machine.url for machine in self.machines], 0.5) as client:
@@ -163,7 +185,7 @@ class MovingCluster:
 
     def wait_for_writes(self) -> None:
         before = len(self.acknowledged)
-        wait_until(lambda: len(self.acknowledged) > before + 1, "etcd takes writes")
+        wait_until(lambda: len(self.acknowledged) > before + 1, "the store takes writes")
 
     def tend_until(self, condition: Callable[[], object]) -> None:
         def tend() -> object:
@@ -174,13 +196,23 @@ class MovingCluster:
         wait_until(tend, seconds=60)
 
     def finish(self) -> None:
-        status, output = self.machines[0].run("--finish", "--yes")
+        finisher = self.machines[0].command("--finish", "--yes")
+        finisher.begin()
+        self.tend_until(lambda: not finisher.running())
+        status, output = finisher.outcome()
         assert status == 0, output
 
+    def decide(self) -> None:
+        """Returns when all migrators have run their stop command. etcd runs until `tend`."""
+        finisher = self.machines[0].command("--finish", "--yes")
+        finisher.begin()
+        wait_until(lambda: all(machine.stop_file.exists() for machine in self.machines))
+        finisher.kill()
+
     def share_evidence(self) -> None:
-        tokens = ",".join(machine.status().evidence for machine in self.machines)
+        tokens = [machine.status().evidence for machine in self.machines]
         for machine in self.machines:
-            assert machine.run("--finish", "--evidence", tokens)[0] == 0
+            add_evidence(MoveDirectory(str(machine.data_dir)), tokens)
 
     def check_writes(self, client: Client) -> None:
         stored = {kv.key: kv.mod_revision for kv in client.range("load/", "load0").kvs}

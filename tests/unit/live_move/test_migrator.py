@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -13,19 +15,20 @@ import pytest
 from kvnode._core.codec.messages import encode_put, encode_txn
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError
 from kvnode.base.fence import MANUAL_FENCE
+from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import TXN_DEPTH_MAX
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
-from kvnode.live_move import migrator, replica
+from kvnode.live_move import migrator, replica, waiting_node
 from kvnode.live_move.comparison import Outcome
 from kvnode.live_move.directory import Evidence, MoveDirectory, Progress, Record, Setup
 from kvnode.live_move.messages import Note, RollCall, encode_message
 from kvnode.live_move.protocol import Abort, Fence, Go, Lift, Stage, Standing, Vote
 from kvnode.live_move.rehearsal import Rehearsal, warnings
-from kvnode.live_move.status import add_evidence, read_status
+from kvnode.live_move.status import add_evidence, describe_node, read_status
 from kvnode.net.members import Member
 from kvnode.server.bootstrap.data_directory import open_data_dir
 from kvnode.state.members import MemberTable
@@ -62,14 +65,18 @@ class Rig:
             replica.create_replica(self.directory, self.setup, snapshot, str(folder / "log"))
         for content in (Record(), Evidence([]), Progress(SNAPSHOT_INDEX), self.setup):
             self.directory.write(content)
+        self.directory.admit_node(db.stat())
+        self.node = waiting_node.WaitingNode(Mock(), self.directory)
+        self.stop_program = folder / "stop"
+        self.stop_program.write_text(f"#!/bin/sh\n: > {folder}/stopped\n")
+        self.stop_program.chmod(0o700)
         self.options = migrator.Options(
             source_data_dir=str(folder / "etcd"),
             source_wal_dir="",
             data_dir=str(folder / "new"),
             wal_dir="",
             snapshot="",
-            stop_command=f": > {folder}/stopped",
-            start_command=":",
+            stop_command=str(self.stop_program),
             quota_backend_bytes=0,
             compare_every=1,
         )
@@ -108,13 +115,18 @@ class Rig:
 
 
 @pytest.fixture
-def rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Rig:
+def rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
     sender = Mock()
     monkeypatch.setattr(migrator, "Sender", lambda _: sender)
     monkeypatch.setattr(migrator, "is_running", lambda *_: not (tmp_path / "stopped").exists())
     monkeypatch.setattr(migrator, "INFORM_SECONDS", 0)
     monkeypatch.setattr(DiskSpace, "segment_bytes", lambda *_: 1 << 16)
-    return Rig(tmp_path, sender)
+    monkeypatch.setattr(migrator.NodeQuestion, "maybe_obstacle", lambda *_: "")
+    monkeypatch.setattr(waiting_node, "is_log_locked", migrator.is_running)
+    monkeypatch.setattr(waiting_node, "REVIEW_SECONDS", 0)
+    rig = Rig(tmp_path, sender)
+    with closing_fd(rig.directory.lock_waiting()):
+        yield rig
 
 
 def test_a_node_can_start_only_after_a_committed_go(rig: Rig, tmp_path: Path) -> None:
@@ -124,14 +136,80 @@ def test_a_node_can_start_only_after_a_committed_go(rig: Rig, tmp_path: Path) ->
     assert rig.run() == ("ready", "undecided")
     with pytest.raises(ConfigError, match="has not finished"):
         open_data_dir(rig.options.data_dir)
+    assert rig.node.reason_to_wait()
     rig.log()
     assert rig.run() == ("switched", "kvnode")
-    with pytest.raises(CallerError, match="status 3"):
-        migrator.follow(replace(rig.options, start_command="exit 3"), Mock(), print)
+    assert rig.node.reason_to_wait()
     migrator.follow(rig.options, Mock(), print)
+    assert not rig.node.reason_to_wait()
     files = [rig.directory.path, *tmp_path.glob("new/member/**/*"), *tmp_path.glob("log/*")]
     assert {path.lstat().st_uid for path in files} == {owner}
-    os.close(open_data_dir(rig.options.data_dir))
+    with closing_fd(open_data_dir(rig.options.data_dir)):
+        assert "the other node" in rig.node.reason_to_wait()
+
+
+def test_there_is_no_vote_without_a_waiting_node(rig: Rig) -> None:
+    rig.directory.waiting.rmdir()
+    rig.log(Fence(ALARM))
+    assert rig.run() == ("following", "etcd")
+    assert "no node waits" in rig.sent.why
+
+
+@pytest.mark.parametrize(
+    ("text", "mode"),
+    [
+        ("", 0),
+        ("#!/bin/sh\n", 0o600),
+        ("true\n", 0o700),
+        ("#!/no\n", 0o700),
+        ("#!/bin/sh\r\n", 0o700),
+    ],
+)
+def test_a_stop_program_that_cannot_run_forbids_the_move(rig: Rig, text: str, mode: int) -> None:
+    rig.stop_program.write_text(text)
+    rig.stop_program.chmod(mode)
+    if not text:
+        rig.stop_program.unlink()
+    rig.log(RollCall(1, 1))
+    rig.run()
+    assert "--stop-command" in rig.sent.obstacle
+    with pytest.raises(CallerError, match="--stop-command"):
+        migrator.follow(rig.options, Mock(), print)
+
+
+@pytest.mark.parametrize("event", ["lifted", "deleted", "an old lift was committed"])
+def test_a_released_member_notices_that_etcd_may_be_newer(
+    rig: Rig, tmp_path: Path, event: str
+) -> None:
+    fence = rig.vote().fence
+    rig.log(Go(fence))
+    if "old" in event:
+        rig.log(Lift(ALARM), commits=False)
+        rig.hear(2, Stage.SWITCHED, fence)
+        rig.hear(3, Stage.SWITCHED, fence)
+        rig.run()
+    rig.run()
+    migrator.follow(rig.options, Mock(), print)
+    assert not rig.node.reason_to_wait()
+    (tmp_path / "stopped").unlink()
+    assert "etcd runs again" in rig.node.reason_to_wait()
+
+    rig.log(Lift(ALARM) if event == "lifted" else b"", PUT)
+    if event == "deleted":
+        shutil.rmtree(rig.wal)
+    assert "newer data" in rig.node.reason_to_wait()
+    (tmp_path / "stopped").touch()
+    with pytest.raises(CallerError, match="newer data"):
+        rig.node.reason_to_wait()
+    status = read_status(rig.directory)
+    assert status.verdict == "undecided" and "unfence" not in status.advice
+    assert rig.setup.decode_evidence(status.evidence).stage is Stage.READY
+    assert "at any moment" in describe_node(rig.directory)
+
+
+def test_the_last_stage_of_release_0_2_is_understood(rig: Rig) -> None:
+    rig.directory.write(Record("started", rig.vote().fence))
+    assert read_status(rig.directory).stage is Stage.SWITCHED
 
 
 @pytest.mark.parametrize("is_lifted", [False, True])
@@ -189,10 +267,10 @@ def test_after_harm_only_a_majority_allows_the_switch(
     assert rig.run() == ("refused", "undecided")
     assert (tmp_path / "stopped").exists() != commits
     rig.hear(2, Stage.SWITCHED, fence)
-    rig.hear(2, Stage.STARTED, fence)
-    with pytest.raises(CallerError, match="kvnode is not started"):
+    rig.hear(3, Stage.GO, fence)
+    with pytest.raises(CallerError, match="kvnode does not serve"):
         rig.run()
-    rig.hear(3, Stage.STARTED, fence)
+    rig.hear(3, Stage.SWITCHED, fence)
     assert rig.run() == ("switched", "kvnode")
 
 

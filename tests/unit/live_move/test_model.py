@@ -34,7 +34,6 @@ STORED = {
     Step.RESUME: Stage.FOLLOWING,
     Step.ACCEPT: Stage.GO,
     Step.REFUSE: Stage.REFUSED,
-    Step.START: Stage.STARTED,
 }
 
 
@@ -132,7 +131,7 @@ def migrators(world: World) -> Iterator[World]:
 def check(world: World, is_settled: bool) -> None:
     now = world.log[-1]
     standings = [one.standing for one in world.machines]
-    switched = [one for one in standings if one.stage in (Stage.SWITCHED, Stage.STARTED)]
+    switched = [one for one in standings if one.stage is Stage.SWITCHED]
     assert all(now.phase is Phase.GO and one.fence == now.fence for one in switched)
     if 2 * len(switched) > len(standings):
         assert not any(one.has_harm for one in world.machines), "both stores take writes"
@@ -164,7 +163,7 @@ def search(size: int, attempts: int) -> set[World]:
     ],
 )
 def test_every_order_of_events_is_safe_and_can_end(size: int, attempts: int) -> None:
-    moved = tuple(Standing(member, Stage.STARTED, attempts) for member in range(size))
+    moved = tuple(Standing(member, Stage.SWITCHED, attempts) for member in range(size))
     assert moved in {
         tuple(one.standing for one in world.machines) for world in search(size, attempts)
     }

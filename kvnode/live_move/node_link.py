@@ -1,0 +1,91 @@
+"""Asks the waiting node whether it could take etcd's place now.
+
+A certificate or a firewall can change during a week of waiting, and a process can freeze. So the
+node repeats its checks for each connection to its Unix socket. It then sends two lines, its version
+and its first problem, and closes. A node without a problem sends "0.3.0\\n\\n".
+
+Invariant: only a complete answer counts as ready.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from concurrent.futures import Future
+from math import inf
+from threading import Thread
+
+from kvnode import __version__
+from kvnode.base.files.safe_paths import closing_fd, open_file
+from kvnode.live_move.directory import MoveDirectory
+from kvnode.server.process import short_path
+
+SOCKET = "socket"
+ANSWER_SECONDS = 30.0
+FRESH_SECONDS = 10.0
+_PROBLEM_CHARACTERS_MAX = 1000
+_ANSWER_BYTES_MAX = 8192
+
+
+def encode_answer(problem: str) -> bytes:
+    line = " ".join(problem.split())[:_PROBLEM_CHARACTERS_MAX]
+    return f"{__version__}\n{line}\n".encode(errors="replace")
+
+
+def absent_node(directory: MoveDirectory) -> str:
+    """Returns an obstacle if no node waits, or "". It does not block."""
+    if directory.has_waiting_node():
+        return ""
+    return (
+        f"no node waits on {directory.path}. Start `kvnode serve` there, with etcd's user and "
+        "flags. If it exits, read its log"
+    )
+
+
+def ask_node(directory: MoveDirectory) -> str:
+    """Returns why the node is not ready, or "". Blocking: about ANSWER_SECONDS at most."""
+    try:
+        if obstacle := absent_node(directory):
+            return obstacle
+        with (
+            closing_fd(open_file(directory.waiting / SOCKET, os.O_PATH)) as fd,
+            socket.socket(socket.AF_UNIX) as sock,
+            sock.makefile("rb") as answer,
+        ):
+            sock.settimeout(ANSWER_SECONDS)
+            sock.connect(short_path(fd))
+            version, problem, _ = answer.read(_ANSWER_BYTES_MAX).decode().split("\n")
+    except (OSError, ValueError):
+        return "the waiting node does not answer. Read its log, and restart it"
+    if version != __version__:
+        return f"the waiting node is kvnode {version}, but this is {__version__}"
+    return problem and f"the waiting node is not ready: {problem}"
+
+
+class NodeQuestion:
+    """Runs `ask_node` on a thread, so that the migrator keeps following etcd meanwhile."""
+
+    def __init__(self, directory: MoveDirectory) -> None:
+        self._directory = directory
+        self._since = 0
+        self._answer: Future[str] = Future()
+        self._expires_at = -inf
+
+    def maybe_obstacle(self, since: int) -> str | None:
+        """Returns a recent result of `ask_node`, or None until there is one.
+
+        `since` names one run of `--finish`. The next run asks again, because the operator may have
+        corrected something. So does a run that has waited for the operator's confirmation.
+        """
+        now = time.monotonic()
+        if since != self._since or now > self._expires_at:
+            self._since = since
+            self._expires_at = now + ANSWER_SECONDS + FRESH_SECONDS
+            answer: Future[str] = Future()
+            self._answer = answer
+            Thread(target=lambda: answer.set_result(ask_node(self._directory)), daemon=True).start()
+        if not self._answer.done():
+            return None
+        self._expires_at = min(self._expires_at, now + FRESH_SECONDS)
+        return self._answer.result()

@@ -1,0 +1,159 @@
+"""Holds `kvnode serve` back until its migrator has switched.
+
+The node starts days before the move, with its real user, sandbox and settings. So a mistake in any
+of those shows while etcd still serves. And nothing has to start a unit or a pod during the pause,
+which takes a kubelet a minute when its API server has no store.
+
+Invariants:
+  1. The wait ends only on what the migrator has stored. Whether a migrator runs does not matter.
+  2. It ends only while this machine's etcd is stopped, and has no harmful entry after the fence.
+     That holds for every start, until the operator removes the folder `move`.
+  3. It opens no port. It starts no thread, because the supervisor forks afterwards.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+import signal
+import socket
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from kvnode.base.errors import CallerError, ConfigError, KvnodeError
+from kvnode.base.failpoint import hit
+from kvnode.base.files.safe_paths import closing_fd
+from kvnode.config.node_config import Config
+from kvnode.etcd_files.data_directory import is_log_locked
+from kvnode.live_move.directory import MoveDirectory, Record, Setup
+from kvnode.live_move.move_log import late_obstacle
+from kvnode.live_move.node_checks import check_node
+from kvnode.live_move.node_link import SOCKET, encode_answer
+from kvnode.live_move.protocol import Stage
+from kvnode.server.process import short_path
+from kvnode.server.supervisor.forked import HANDLED
+from kvnode.server.supervisor.service_manager import ServiceManager
+from kvnode.server.supervisor.system_checks import check_run_folder
+
+log = logging.getLogger("supervisor")
+
+POLL_SECONDS = 0.05
+REVIEW_SECONDS = 10.0
+"""How often a node reads etcd's log, if it still waits this long after the decision. Reading can
+take seconds, which must not become a part of an ordinary pause."""
+_BEFORE_THE_DECISION = "waiting for the move from etcd"
+
+
+def wait_for_switch(config: Config, manager: ServiceManager) -> None:
+    """Returns when the node may start. SIGTERM and SIGINT end the process with status 0.
+
+    Blocking: without a limit. Errors: CallerError, DiskError, OSError.
+    """
+    directory = MoveDirectory(config.data_dir)
+    node = WaitingNode(config, directory)
+    with _exit_on_signals(), _listening(directory) as listener:
+        status = ""
+        alive_at = 0.0
+        while reason := node.reason_to_wait():
+            if reason != status:
+                log.info(reason)
+                if reason == _BEFORE_THE_DECISION:
+                    node.check()
+                status = reason
+                manager.report_started(status)
+            if time.monotonic() > alive_at + manager.interval:
+                alive_at = time.monotonic()
+                manager.report_alive()
+            if select.select([listener], [], [], POLL_SECONDS)[0]:
+                with suppress(OSError), listener.accept()[0] as asker:
+                    hit("checking")
+                    asker.sendall(encode_answer(node.check()))
+    hit("released")
+
+
+class WaitingNode:
+    """Decides from the files of the migrator and of etcd whether the wait is over."""
+
+    def __init__(self, config: Config, directory: MoveDirectory) -> None:
+        self._config = config
+        self._directory = directory
+        self._review_at = 0.0
+        self._obstacle = ""
+
+    def check(self) -> str:
+        """Logs and returns why the node could not replace etcd now, or returns ""."""
+        try:
+            check_node(self._config, self._directory)
+        except (KvnodeError, OSError) as error:
+            log.error(f"this node can't replace etcd yet: {error}")
+            return str(error)
+        return ""
+
+    def reason_to_wait(self) -> str:
+        """Returns "" once the node may start. Errors: CallerError if it never may."""
+        directory = self._directory
+        record = directory.maybe_read(Record)
+        if not record and not directory.waiting.exists():
+            raise CallerError(f"{directory.waiting} was removed while this node waited")
+        if not record or record.stage in (Stage.FOLLOWING, Stage.READY):
+            self._review_at = time.monotonic() + REVIEW_SECONDS
+            return _BEFORE_THE_DECISION
+        if record.stage == Stage.REFUSED:
+            return f"waiting, because the migrator has refused to switch: {record.why_refused}"
+        if record.stage != Stage.SWITCHED or not directory.is_released():
+            return self._review() or "waiting for the migrator to stop etcd"
+        if directory.has_node():  # Under kubeadm, the final pod takes over from the first one.
+            return "waiting for the other node on this directory to stop"
+        if is_log_locked(directory.read(Setup).etcd_log):
+            return self._review() or "waiting, because etcd runs again"
+        if obstacle := late_obstacle(directory, is_stopped=True):
+            raise CallerError(f"kvnode does not serve, because {obstacle}")
+        return ""
+
+    def _review(self) -> str:
+        """Notices that somebody has put etcd back into service."""
+        if not self._obstacle and time.monotonic() > self._review_at:
+            self._obstacle = late_obstacle(self._directory)
+            self._review_at = time.monotonic() + REVIEW_SECONDS
+            if self._obstacle:
+                log.error(f"kvnode does not serve, because {self._obstacle}")
+        return self._obstacle and "waiting, because etcd may have newer data"
+
+
+@contextmanager
+def _exit_on_signals() -> Iterator[None]:
+    """The first process of a container ignores a signal for which it has no handler."""
+    former = {number: signal.signal(number, lambda *_: sys.exit(0)) for number in HANDLED}
+    former[signal.SIGHUP] = signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as a node that serves
+    try:
+        yield
+    finally:
+        for number, handler in former.items():
+            signal.signal(number, handler)
+
+
+@contextmanager
+def _listening(directory: MoveDirectory) -> Iterator[socket.socket]:
+    """Locks the folder of the waiting node, and yields the socket of live_move/node_link.
+
+    The migrator has given that folder to the user who will get the member. So this also proves
+    that the node has the right user, and that its sandbox lets it write to the data directory.
+    """
+    if not os.access(directory.waiting, os.R_OK | os.W_OK | os.X_OK):
+        raise ConfigError(
+            f"this node can't write to {directory.waiting}: run it as the owner of etcd's files, "
+            f"and add {directory.path} to the unit's ReadWritePaths="
+        )
+    with closing_fd(directory.lock_waiting()) as fd, socket.socket(socket.AF_UNIX) as listener:
+        folder = Path(short_path(fd))
+        for leftover in folder.iterdir():
+            if leftover.is_socket() or leftover.is_symlink():
+                leftover.unlink()
+        check_run_folder(str(folder), str(directory.path))
+        listener.bind(str(folder / SOCKET))
+        listener.listen()
+        yield listener
