@@ -104,6 +104,7 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
             attempt = log.attempt
     except (LogGapError, CorruptionError, OSError) as error:
         log_error = str(error)
+        attempt = replace(attempt, harm=log_error)  # The missing entries may have lifted the fence.
     record = directory.read(Record)  # after the log, so it is as new as any vote in there
     own = record.standing(setup)
     if own.stage is Stage.FOLLOWING:

@@ -207,6 +207,15 @@ def test_a_released_member_notices_that_etcd_may_be_newer(
     assert "at any moment" in describe_node(rig.directory)
 
 
+def test_a_go_no_longer_counts_once_etcds_log_has_a_gap(rig: Rig) -> None:
+    rig.directory.write(Record(Stage.GO, rig.vote().fence))
+    assert read_status(rig.directory).verdict == "kvnode"
+    rig.index += 1
+    rig.log(PUT)
+    assert read_status(rig.directory).verdict == "undecided"
+    assert "newer data" in rig.node.reason_to_wait()
+
+
 def test_the_last_stage_of_release_0_2_is_understood(rig: Rig) -> None:
     rig.directory.write(Record("started", rig.vote().fence))
     assert read_status(rig.directory).stage is Stage.SWITCHED
