@@ -12,6 +12,8 @@ import math
 from collections.abc import Callable
 from typing import Any
 
+from kvnode.client.recipes.nested_data import YAML_WORDS
+
 REQUIRED = object()
 """Stands for a default that the template has not given."""
 
@@ -49,7 +51,8 @@ def _float(value: Any) -> float:
 
 
 def _fromjson(value: Any) -> Any:
-    return json.loads(_text(value), parse_float=_float, parse_constant=_float)
+    text = _text(value)
+    return json.loads(YAML_WORDS.get(text.strip(), text), parse_float=_float, parse_constant=_float)
 
 
 def _b64decode(value: Any) -> str:

@@ -19,6 +19,7 @@ from jinja2 import nodes
 from jinja2.sandbox import SandboxedEnvironment
 from jinja2.visitor import NodeTransformer
 
+from kvnode.client.recipes.nested_data import YAML_WORDS
 from kvnode.sidecar.conversions import CONVERSIONS, UnfitValueError, maybe_bool
 
 # The names of the filters. They have spaces, so that no template can use them.
@@ -42,9 +43,13 @@ def _spells_number(value: object) -> bool:
     return isinstance(value, str) and bool(_NUMBER.fullmatch(value.strip()))
 
 
+def _spells_null(text: str) -> bool:
+    return YAML_WORDS.get(text.strip()) == "null"
+
+
 def _check_tested(value: object) -> object:
     text = value.strip() if isinstance(value, str) else ""
-    is_false_json = text in ("[]", "{}", "null", "0.0")
+    is_false_json = text in ("[]", "{}", "0.0") or _spells_null(text)
     if is_false_json or maybe_bool(text) is False:
         conversion = "fromjson" if is_false_json else "bool"
         raise UnfitValueError(
@@ -59,6 +64,10 @@ def _check_equated(value: object, other: object) -> object:
         case str(text), bool() if maybe_bool(text) is not None:
             raise UnfitValueError(
                 f"the text {text.strip()!r} equals neither true nor false; convert it with `| bool`"
+            )
+        case str(text), None if _spells_null(text):
+            raise UnfitValueError(
+                f"the text {text.strip()!r} is not none; convert it with `| fromjson`"
             )
         case str(), int() | float():
             _check_computed(value)
@@ -189,6 +198,7 @@ def guard_builtins(jinja: SandboxedEnvironment) -> None:
     tests[_TESTED] = lambda value: bool(tested(value))
     tests["true"] = lambda value: equated(value, True) is True
     tests["false"] = lambda value: equated(value, False) is False
+    tests["none"] = lambda value: equated(value, None) is None
     tests["in"] = is_in
     for name in ("sameas", "eq", "equalto", "==", "ne", "!="):
         tests[name] = partial(compare, equated, tests[name])

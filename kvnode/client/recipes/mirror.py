@@ -139,10 +139,11 @@ class MirrorView(Mapping[Data, bytes]):
 
     @public
     def nested(self, *, lists: str = "json") -> dict[str, Any]:
-        """Returns the keys of one revision as nested data, as `kvnode export --format json` does.
+        """Returns the keys of one revision as nested data, as `kvnode export --format yaml` does.
 
         Below /shop/, the key /shop/db/port with the value 5432 gives {"db": {"port": 5432}}.
-        Plain numbers, true, false, null and imported lists get their types. The rest is str.
+        Plain numbers and imported lists get their types. So do true, false and null, also in the
+        spellings of YAML 1.2, such as False and ~. The rest is str.
         Unlike an export, it includes the keys that have a lease.
 
         lists: how the keys hold lists, as at the import: "json", "numbered" or "padded".

@@ -1,7 +1,7 @@
 """Turns keys into nested data: db/port with the value 5432 becomes {"db": {"port": 5432}}.
 
-The store keeps no types. So a value gets one only if an import of the result would write exactly
-the same bytes. Callers: mirrors, and the pipeline's exports. It needs none of the extras.
+The store keeps no types. So a value gets one only if it is in YAML_WORDS, or if an import of the
+result would write exactly the same bytes. It needs none of the extras.
 """
 
 from __future__ import annotations
@@ -16,6 +16,12 @@ from typing import Any
 from kvnode.base.text.log_text import log_text
 
 LIST_FORMS = "json", "numbered", "padded"
+YAML_WORDS = {
+    spelling: word
+    for word in ("true", "false", "null")
+    for spelling in (word, word.title(), word.upper())
+} | {"~": "null"}
+"""The JSON for YAML 1.2's spellings. Its empty null is missing, because that is also empty text."""
 _DEPTH_MAX = 100
 _FAULTS_MAX = 20
 _BRACKETS_DEEP_MAX = 40  # with the depth of its key, a value stays within what an import reads
@@ -71,13 +77,23 @@ def _all_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> Iterator[str]
         shorter.append(key)
 
 
+def word_value(text: str) -> Any:
+    """Returns True, False or None for one of YAML_WORDS."""
+    return json.loads(YAML_WORDS[text])
+
+
 def nest(
-    pairs: Pairs, prefix: bytes, lists: str, number: Callable[[str], Any] | None = None
+    pairs: Pairs,
+    prefix: bytes,
+    lists: str,
+    number: Callable[[str], Any] | None = None,
+    word: Callable[[str], Any] = word_value,
 ) -> dict[str, Any]:
     """Returns the tree of keys that have no `tree_faults`.
 
     lists: how the keys hold lists, one of LIST_FORMS.
     number: converts the text of each number. By default it becomes an int or a float.
+    word: converts those YAML_WORDS that are not JSON, such as False and ~.
     """
     decode = json.JSONDecoder(parse_int=number, parse_float=number).decode
     root: dict[str, Any] = {}
@@ -87,8 +103,10 @@ def nest(
         for folder in folders:
             parent = parent.setdefault(folder, {})
         text = value.decode()
-        is_typed = _is_literal(text) or (lists == "json" and _is_list(text))
-        parent[name] = decode(text) if is_typed else text
+        if _is_literal(text) or (lists == "json" and _is_list(text)):
+            parent[name] = decode(text)
+        else:
+            parent[name] = word(text) if text in YAML_WORDS else text
     if lists == "json":
         return root
     return {name: _with_lists(item, lists) for name, item in root.items()}

@@ -36,7 +36,9 @@ _Dumper.add_representer(Raw, _Dumper.represent_literal)
 
 def encode_document(records: Iterable[Record], prefix: bytes, format: str, lists: str) -> bytes:
     """Encodes records whose names form a tree. `lists` says how they hold lists."""
-    root = nest(((one.key, one.value) for one in records), prefix, lists, number=Raw)
+    pairs = ((record.key, record.value) for record in records)
     if format == "json":
+        root = nest(pairs, prefix, lists, number=Raw, word=str)
         return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
+    root = nest(pairs, prefix, lists, number=Raw, word=Raw)
     return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)

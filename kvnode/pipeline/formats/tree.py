@@ -16,11 +16,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-_WORDS = {
-    spelling: word
-    for word in ("true", "false", "null")
-    for spelling in (word, word.title(), word.upper())
-} | {"": "null", "~": "null"}
+from kvnode.client.recipes.nested_data import YAML_WORDS
+
+_WORDS = YAML_WORDS | {"": "null"}
 _INT_DIGITS_MAX = 399
 _DECIMAL = re.compile(r"(?:\+|(-))?(?=\.?[0-9])(0|[1-9][0-9]*|)(\.[0-9]*)?([eE][-+]?[0-9]+)?")
 _OTHER_BASE = re.compile(r"0x[0-9a-fA-F]{1,256}|0o[0-7]{1,256}")

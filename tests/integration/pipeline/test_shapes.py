@@ -205,7 +205,7 @@ def test_an_export_gives_lists_back(store: StoreUnderTest, format: str) -> None:
 @pytest.mark.parametrize("format", ["yaml", "json"])
 def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> None:
     typed = {text: json.loads(text) for text in ("true", "false", "null", "{}", "0", "-2", "0.5")}
-    texts = {text: text for text in ("1.10", "089", "-0", "1e3", "n", "False", "9" * 16, "1_0")}
+    texts = {text: text for text in ("1.10", "089", "-0", "1e3", "n", "off", "9" * 16, "1_0")}
     records = [Record(b"k" + text.encode(), text.encode(), 0, 0, 0) for text in typed | texts]
     document = encode_document(records, b"", format, lists).decode()
     assert list(yaml.safe_load(document).values()) == list((typed | texts).values())

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.client.filled_mirror import filled_mirror
 
 TYPED = "8080", "-0.5", "true", "null", "{}", "[]", '[1.10,"ä\\n",{"a":null}]', "9" * 15
-TEXT = "", "010", "1.10", "1e3", "True", "[1, 2]", "[NaN]", '[{"a":1,"a":2}]', '{"a":1}', "9" * 16
+TEXT = "", "010", "1.10", "1e3", "tRUE", "[1, 2]", "[NaN]", '[{"a":1,"a":2}]', '{"a":1}', "9" * 16
 
 
 def test_a_value_gets_a_type_only_if_nothing_is_lost() -> None:
@@ -17,6 +17,13 @@ def test_a_value_gets_a_type_only_if_nothing_is_lost() -> None:
         assert repr(filled_mirror("", {"a": text}).nested()) == repr({"a": json.loads(text)})
     for text in (*TEXT, "[" * 41 + "]" * 41, "[" * 100_000, '["\\ud800"]'):
         assert filled_mirror("", {"a": text}).nested() == {"a": text}
+
+
+def test_the_spellings_of_yaml() -> None:
+    for value, spellings in {True: "True TRUE", False: "False FALSE", None: "Null NULL ~"}.items():
+        for text in spellings.split():
+            assert filled_mirror("", {"a": text}).nested()["a"] is value
+    assert filled_mirror("", {"a": "no", "b": "off"}).nested() == {"a": "no", "b": "off"}
 
 
 def test_the_prefix_is_a_folder() -> None:
