@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
 
 from kvnode.base.text.log_text import hide_passwords
 
@@ -27,3 +28,9 @@ def is_terminal() -> bool:
 def discard_output() -> None:
     """Sends the rest of standard output to /dev/null, after a write to it has failed."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def report_warnings(warnings: Iterable[str]) -> None:
+    """Prints a line for each warning to standard error."""
+    for warning in warnings:
+        report(f"Warning: {warning}")

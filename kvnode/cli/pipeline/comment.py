@@ -42,10 +42,11 @@ def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
     """Yields the comment's text, in pieces of whole lines without the last newline."""
     yield f"**{plan_text(plan)}**"
     warnings = [*plan.warnings, *(f"skipped {problem}" for problem in plan.skipped)]
-    lines = [f"! Warning: {_short_name(text)}" for text in warnings[-_WARNINGS_MAX:]]
+    remarks = [f"! Warning: {_short_name(text)}" for text in warnings[-_WARNINGS_MAX:]]
     if len(warnings) > _WARNINGS_MAX:
-        lines.append(f"! ... and {len(warnings) - _WARNINGS_MAX:,} more warnings")
-    size = len("\n".join(lines).encode())
+        remarks.append(f"! ... and {len(warnings) - _WARNINGS_MAX:,} more warnings")
+    size = len("\n".join(remarks).encode())
+    lines = []
     unlisted = plan.summary.total
     for entry in _entries(plan, shown):
         size += len(entry.encode()) + 1
@@ -53,6 +54,7 @@ def comment_lines(plan: Plan, shown: ShownKeys) -> Iterator[str]:
             break
         lines.append(entry)
         unlisted -= 1
+    lines += remarks
     if lines:
         yield from ("", "```diff", *lines, "```")
     advice = "Without `-w markdown`, `kvnode diff` lists all."

@@ -7,6 +7,7 @@ import json
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, islice, pairwise, repeat, starmap, zip_longest
 from typing import Any
 
@@ -14,7 +15,7 @@ from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_iso
 from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
-from kvnode.cli.output.stdio import discard_output, report, write_line
+from kvnode.cli.output.stdio import discard_output, report, report_warnings, write_line
 from kvnode.cli.pipeline.comment import comment_lines
 from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, plan_text
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
@@ -45,17 +46,23 @@ class Display(ProgressBar):
 
     def __init__(self, format: str, with_bar: bool) -> None:
         super().__init__(with_bar)
+        self._warnings: list[str] = []
         self._as_json = format == "json"
         self._as_markdown = format == "markdown"
         self._with_colour = (
             sys.stdout.isatty() and not os.getenv("NO_COLOR") and os.getenv("TERM") != "dumb"
         )
 
-    def remarks(self, plan: Plan) -> None:
-        """Reports what was left out of the source."""
+    def close(self) -> None:
+        """Prints the warnings. They come last, so that a long change can't scroll them away."""
         self.remove_bar()
-        for warning in plan.warnings:
-            report(f"Warning: {warning}")
+        with suppress(OSError):  # a closed pipe must not look like a failure to write
+            report_warnings(self._warnings)
+
+    def remarks(self, plan: Plan) -> None:
+        """Reports what was left out of the source, and keeps the warnings for `close`."""
+        self.remove_bar()
+        self._warnings += plan.warnings
         for problem in plan.skipped:
             report(f"Skipped: {problem}")
         _report_leased(plan.leased)

@@ -14,7 +14,7 @@ from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
 from kvnode.cli.flags import Args, Flag, command, positional, refuse_both, when
 from kvnode.cli.global_flags import GLOBAL, client_command, connect
-from kvnode.cli.output.stdio import report, write_line
+from kvnode.cli.output.stdio import report_warnings, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
 from kvnode.cli.pipeline.flags import (
     EXCLUDE,
@@ -64,10 +64,9 @@ def validate(args: Args) -> None:
             override=args.override,
             max_record_bytes=args.max_record_bytes,
         )
-    for warning in found.warnings:
-        report(f"Warning: {warning}")
     noun = "key" if found.keys == 1 else "keys"
     write_line(f"valid; {found.keys:,} {noun}")
+    report_warnings(found.warnings)
 
 
 @client_command(

@@ -45,7 +45,7 @@ def open_cluster_or_archive(
 def open_display(
     args: Args, *, allows_markdown: bool = False, allows_bar: bool = True
 ) -> Iterator[Display]:
-    """Opens the output in the format of -w. Its progress bar is removed at the end."""
+    """Opens the output in the format of -w. Its warnings are printed at the end."""
     from kvnode.cli.pipeline.display import Display
 
     if allows_markdown and setting(args, "write_out") == "markdown":
@@ -56,4 +56,4 @@ def open_display(
     try:
         yield display
     finally:
-        display.remove_bar()
+        display.close()

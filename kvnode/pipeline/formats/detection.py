@@ -31,6 +31,11 @@ def by_name(path: str) -> str | None:
     return EXTENSIONS.get(dot + extension, "env" if is_env else None)
 
 
+def is_dotnet_settings(path: str) -> bool:
+    """Returns whether .NET reads this JSON file. It allows comments and trailing commas."""
+    return "appsettings" in os.path.basename(path).lower()
+
+
 def by_first_line(line: bytes) -> str | None:
     """Recognizes JSONL. Other text is ambiguous: a="x" is valid in three formats."""
     return "jsonl" if not line or _JSONL_START.match(line.removeprefix(BOM)) else None

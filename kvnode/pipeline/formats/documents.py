@@ -23,10 +23,15 @@ import msgspec
 import yaml
 
 from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.formats.detection import is_dotnet_settings
 from kvnode.pipeline.formats.tree import DocumentError, Entry, List, Map, is_null, unquoted
 from kvnode.pipeline.source.collector import Collector
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
+# These two also match strings and an unclosed comment, so that the search skips them.
+_SKIPPED_STRING = r'"(?:[^"\\]|\\.)*+"?'
+_JSON_COMMENT = re.compile(_SKIPPED_STRING + r"|(//[^\r\n]*|/\*.*?\*/)|/\*.*", re.DOTALL)
+_TRAILING_COMMA = re.compile(_SKIPPED_STRING + r"|[\[{]\s*+,|(,)(?=\s*+[\]}])")
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
 _TOML_DEEP_NAME = re.compile(
     r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){100}""", re.M
@@ -107,6 +112,8 @@ def _parse_json(text: str, out: Collector) -> Any:
     def entry(name: str, line: int, column: int, item: Any) -> Entry:
         return Entry(name, out.file, line, column, build(item, line))
 
+    if is_dotnet_settings(out.file_names[out.file]):
+        text = _TRAILING_COMMA.sub(_blanked, _JSON_COMMENT.sub(_blanked, text))
     try:
         parsed = json.loads(
             text,
@@ -116,9 +123,17 @@ def _parse_json(text: str, out: Collector) -> Any:
             parse_constant=unquoted,
         )
     except json.JSONDecodeError as error:
-        raise DocumentError(error.lineno, f"not JSON: {error.msg}") from None
+        reason = error.msg
+        if text.startswith(("//", "/*"), error.pos):
+            reason = "a comment must be closed, and only .NET's appsettings*.json may have one"
+        raise DocumentError(error.lineno, f"not JSON: {reason}") from None
     places = _json_places(text)
     return build(parsed, line=1)
+
+
+def _blanked(found: re.Match[str]) -> str:
+    """Replaces a comment or a comma by spaces, so that all lines and columns stay."""
+    return re.sub(r"[^\n]", " ", found[0]) if found[1] else found[0]
 
 
 def _json_places(text: str) -> Iterator[tuple[int, int]]:
@@ -225,7 +240,8 @@ class _YamlParser:
             return self._alias(event.anchor or "", line)
         if depth > _DEPTH_MAX:
             raise DocumentError(line, _TOO_DEEP)
-        if event.tag and not (event.tag.startswith(_YAML_TAG) or self._any_tags):
+        is_standard = event.tag in (None, "!") or event.tag.startswith(_YAML_TAG)
+        if not (is_standard or self._any_tags):
             raise DocumentError(line, "unknown tag; put a value that starts with ! in quotes")
         if event.anchor:
             anchor = _Anchor()

@@ -41,7 +41,11 @@ def read_consul(data: bytes, out: Collector) -> None:
         if name.endswith(b"/") and not entry.value:
             continue
         if entry.flags:
-            out.warn(line, f"the flags of {printable(name)} are dropped, because keys have none")
+            out.warn(
+                line,
+                f"the flags of {printable(name)} are dropped, because keys have none",
+                kind="flags",
+            )
         _add(name, entry.value or b"", line, out)
 
 

@@ -37,7 +37,12 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
         try:
             name = text.encode(errors="surrogateescape" if depth is None else "strict")
             if "/" in text and not _is_meant_as_path(entry, entry_depth, shape):
-                out.warn_of_slash(entry)
+                out.warn(
+                    entry.line,
+                    f"the slash in the name {text} makes a folder, so an export gives a nested "
+                    "map; --json-depth or --format files keeps such names",
+                    kind="slash",
+                )
             _add_entry(entry, folder + name, entry_depth, shape, out)
         except UnicodeEncodeError:
             out.reject(entry.line, "a \\u escape is not a valid character")

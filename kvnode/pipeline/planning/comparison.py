@@ -22,6 +22,7 @@ from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.source.collector import Record
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader, StoreReader
+from kvnode.pipeline.warning_lines import WarningLines
 
 _GUARD_OVERHEAD_BYTES = 32
 _STAYS_LEASED = "not written, and has a lease in the store, so it is deleted when that expires"
@@ -95,7 +96,7 @@ class Comparison:
         self.store = reader.client
         self._target = target
         self._guard_bytes = 0
-        self._warned: dict[str, tuple[bytes, int]] = {}  # the first key, and how many more
+        self._warnings = WarningLines()
         done = 0
         for page, stored in _read_ahead(_sections(records, target, reader)):
             self._compare(page, stored)
@@ -125,17 +126,10 @@ class Comparison:
 
     def warnings(self) -> list[str]:
         """Names the keys of the source that seem to belong to someone else."""
-        return [
-            printable(key) + (f" and {more:,} more" if more else "") + f": {text}"
-            for text, (key, more) in self._warned.items()
-        ]
+        return self._warnings.lines()
 
     def _warn(self, key: bytes, text: str) -> None:
-        if text in self._warned:
-            first, more = self._warned[text]
-            self._warned[text] = first, more + 1
-        else:
-            self._warned[text] = key, 0
+        self._warnings.add(printable(key), text)
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         """Compares records with the stored keys of their range. Both are sorted."""

@@ -10,6 +10,7 @@ from collections import Counter
 from kvnode.pipeline.errors import PipelineError, place
 from kvnode.pipeline.planning.comparison import Comparison
 from kvnode.pipeline.source.collector import SourceContents
+from kvnode.pipeline.warning_lines import WarningLines
 
 
 def check_empty_files(source: SourceContents, comparison: Comparison) -> None:
@@ -43,10 +44,10 @@ def empty_file_warnings(source: SourceContents, comparison: Comparison) -> list[
     blanked = {
         change.key for change in comparison.changes if change.previous and change.value == b""
     }
-    warnings = []
+    warnings = WarningLines()
     for path, key in source.empty_files.items():
         if key in blanked:
-            warnings.append(f"{place(path)}: it is empty, and replaces a value that is not")
+            warnings.add(place(path), "it is empty, and replaces a value that is not")
         elif not key and comparison.summary.deleted:
-            warnings.append(f"{place(path)}: it is empty, which may be why keys are deleted")
-    return warnings
+            warnings.add(place(path), "it is empty, which may be why keys are deleted")
+    return warnings.lines()

@@ -21,6 +21,7 @@ from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
+from kvnode.pipeline.warning_lines import WarningLines
 
 _RECORD_OVERHEAD_BYTES = 170  # of a record's Python objects
 _EXCERPT_BYTES = 64 << 10
@@ -58,6 +59,13 @@ class SourceContents:
     """The path of each empty file, and the key that its name stands for, or b"" for none."""
     settings_files: set[int] = field(default_factory=set)
     """The numbers of the files in YAML, JSON, TOML, env or properties."""
+    template_files: set[int] = field(default_factory=set)
+    """The numbers of the files that say that their templates are intended."""
+
+    def settings(self) -> Iterator[Record]:
+        """Yields the records of `settings_files`."""
+        if self.settings_files:
+            yield from (record for record in self.records if record.file in self.settings_files)
 
     def check_outside(self, path: str | os.PathLike[str], flag: str) -> None:
         """Raises PipelineError if the next run would read the output file `path` as its source."""
@@ -91,7 +99,7 @@ class Collector:
         self.file = -1  # the number of the file that records and problems belong to
         self.layers = Layers()  # all documents, if they are to be merged or checked
         self.layered_files: set[int] = set()  # the numbers of the files in `layers`
-        self._files_with_slashes: set[int] = set()
+        self._warnings = WarningLines()
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
@@ -186,9 +194,11 @@ class Collector:
         """Notes that a part of the source comes from a pipe."""
         self.contents.piped = True
 
-    def mark_settings(self) -> None:
+    def mark_settings(self, keeps_templates: bool) -> None:
         """Notes that the current file has the names of settings, and not whole keys."""
         self.contents.settings_files.add(self.file)
+        if keeps_templates:
+            self.contents.template_files.add(self.file)
 
     def mark_revision(self, revision: int) -> None:
         """Notes the revision at which a store was read."""
@@ -223,20 +233,13 @@ class Collector:
         """Reports a file or folder that cannot be read."""
         self.contents.problems.append(Problem(path, line=0, reason=reason, unreadable=True))
 
-    def warn(self, line: int, text: str) -> None:
-        """Reports something about input that is accepted."""
-        self.contents.warnings.append(str(Problem(self.file_names[self.file], line, text)))
+    def warn(self, line: int, text: str, kind: str = "") -> None:
+        """Reports something about input that is accepted. Texts that vary need a common `kind`."""
+        self._warnings.add(place(self.file_names[self.file], line), text, kind)
 
-    def warn_of_slash(self, entry: Entry) -> None:
-        """Reports the first name with a slash in each file."""
-        if self.file not in self._files_with_slashes:
-            self._files_with_slashes.add(self.file)
-            self.warn(
-                entry.line,
-                f"the slash in the name {entry.name} makes a folder, so an export gives a nested "
-                "map; to keep such names, store their map as one value with --json-depth, or the "
-                "file with --format files",
-            )
+    def warn_of_path(self, path: str, text: str) -> None:
+        """Like `warn`, for another file than the current one."""
+        self._warnings.add(place(path), text)
 
     def add_hint(self, text: str) -> None:
         """Adds advice to the last problem."""
@@ -253,6 +256,7 @@ class Collector:
             self._progress("sorting", records.item_count, self._spool.item_count)
         if any(problem.unreadable or not self._skip_invalid for problem in problems):
             raise SourceError(problems)
+        self.contents.warnings += self._warnings.lines()
         return self.contents
 
     def _end_run(self) -> None:

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
 
-from kvnode.pipeline.errors import Problem, place
+from kvnode.pipeline.errors import place
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.source.collector import Collector, Record, SourceContents
+from kvnode.pipeline.warning_lines import WarningLines
 from kvnode.sidecar.variables import variable_name
 
-_WARNINGS_MAX = 20
 _TO_DOTS = bytes.maketrans(b"/[", b"..")
 
 _Pair = tuple[Record, Record]
@@ -24,17 +23,13 @@ _Records = Callable[[], Iterator[Record]]
 
 def collision_warnings(out: Collector) -> list[str]:
     """Returns the warnings for what a collector has finished."""
-    if not out.contents.settings_files:
-        return []
-
-    def warning(pair: _Pair, effect: str) -> str:
+    warnings = WarningLines()
+    for pair, effect in _collisions(out.contents.settings, out.prefix):
         earlier, later = sorted(pair, key=lambda record: (record.file, record.line))
-        where = f"from {place(out.file_names[earlier.file], earlier.line)}"
-        text = _text(later, earlier, where, effect)
-        return str(Problem(out.file_names[later.file], later.line, text))
-
-    found = _collisions(lambda: _settings(out.contents), out.prefix)
-    return _first(warning(pair, effect) for pair, effect in found)
+        origin = f"from {place(out.file_names[earlier.file], earlier.line)}"
+        text = f"{printable(later.key)} {_text(earlier, origin, effect)}"
+        warnings.add(place(out.file_names[later.file], later.line), text, kind="collision")
+    return warnings.lines()
 
 
 def stored_collision_warnings(
@@ -46,25 +41,15 @@ def stored_collision_warnings(
         return []
 
     def records() -> Iterator[Record]:
-        yield from _settings(contents)
+        yield from contents.settings()
         yield from (Record(key, b"", file=-1, line=0, column=0) for key in sorted(others))
 
-    return _first(
-        _text(one, other, "in the store", effect)
-        for (one, other), effect in _collisions(records, prefix)
-        if one.key not in others and other.key in others
-    )
-
-
-def _settings(contents: SourceContents) -> Iterator[Record]:
-    return (record for record in contents.records if record.file in contents.settings_files)
-
-
-def _first(found: Iterator[str]) -> list[str]:
-    warnings = list(islice(found, _WARNINGS_MAX))
-    if more := sum(1 for _ in found):
-        warnings.append(f"{more:,} more names collide")
-    return warnings
+    warnings = WarningLines()
+    for (new, stored), effect in _collisions(records, prefix):
+        if new.key not in others and stored.key in others:
+            text = f"it {_text(stored, 'in the store', effect)}"
+            warnings.add(printable(new.key), text, kind="collision")
+    return warnings.lines()
 
 
 def _collisions(records: _Records, prefix: bytes) -> Iterator[tuple[_Pair, str]]:
@@ -98,8 +83,8 @@ def _pairs(records: _Records, prefix: bytes, name_of: Callable[[bytes], bytes]) 
             first[name] = record
 
 
-def _text(one: Record, other: Record, where: str, effect: str) -> str:
+def _text(other: Record, where: str, effect: str) -> str:
     return (
-        f"{printable(one.key)} collides with {printable(other.key)} {where}: neither overrides "
+        f"collides with {printable(other.key)} {where}: neither overrides "
         f"the other, and {effect}; if they are one setting, write both in the same way"
     )

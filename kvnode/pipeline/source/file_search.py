@@ -18,13 +18,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvnode.base.files.folders import LOST_AND_FOUND
-from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import OPTIONS_FILE
 
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
-_NAMED_FILES_MAX = 3
+_NEVER_SETTINGS = re.compile(r"\.git(ignore|attributes|keep|hub)|(README|LICENSE)(\.\w+)?")
+"""Nearly every repository has these, so they are left out without a warning."""
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
@@ -93,13 +93,9 @@ class FileFinder:
                 f"no file ends in {', '.join(detection.EXTENSIONS)}; "
                 "--format files stores each file as one value",
             )
-        elif left_out:
-            names = ", ".join(place(path) for path in left_out[:_NAMED_FILES_MAX])
-            if len(left_out) > _NAMED_FILES_MAX:
-                names += ", ..."
-            self._out.contents.warnings.append(
-                f"{len(left_out)} left out (hidden, or unknown extension): {names}"
-            )
+        for path in left_out:
+            if not _NEVER_SETTINGS.fullmatch(os.path.basename(path)):
+                self._out.warn_of_path(path, "left out (hidden, or unknown extension)")
         return paths
 
     def _walk(

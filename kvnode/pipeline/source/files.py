@@ -23,6 +23,7 @@ from kvnode.pipeline.formats.tree_to_records import flatten
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.file_search import FileFinder, report_if_unreadable
 from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, combine, ignore_matcher, make_shape
+from kvnode.pipeline.source.unfinished_values import KEEP_TEMPLATES, template_hint
 
 PathName = str | os.PathLike[str]
 T = TypeVar("T")
@@ -31,9 +32,6 @@ _STDIN = "-"
 _BUFFER_BYTES = 256 << 10
 _EMPTY = re.compile(rb"(?:\s|#[^\r\n]*|---|null)*+")
 """What a program without any data writes, perhaps below a comment."""
-_TEMPLATE = re.compile(rb"\{\{[^{}]++\}\}|\{%[^{}%]++%\}")
-"""An action of a Go template, as Traefik and Helm run them, or of Jinja."""
-_INTENDED = "# kvnode: keep templates"
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
 FORMATS = ("jsonl", *_TREES, "env", "properties", "files", *_DUMPS)
@@ -46,6 +44,7 @@ class Files:
         default, each file's extension and content decide.
     strip_newline: for the format `files`, drop one newline at the end of each value.
     allow_encrypted: read encrypted files and pointers, such as those of Git LFS, as they are.
+        Encrypted values then get no warning.
     allow_links: follow links that lead out of the source.
 
     The other options shape the keys. A file .kvnode.yml in the source's folder may set them too.
@@ -158,18 +157,6 @@ def _read_options(path: str) -> Shape:
     return make_shape(options)
 
 
-def _template_remark(data: bytes) -> str:
-    """Returns advice if a file seems to be a template, or ""."""
-    found = _TEMPLATE.search(data)
-    if not found:
-        return ""
-    line = data.count(b"\n", 0, found.start()) + 1
-    return (
-        f"line {line} looks like a Go or Jinja template. kvnode does not run it, and Traefik runs "
-        "templates only in its own files; unless your program expects it, import the rendered file"
-    )
-
-
 class _FileReader:
     def __init__(self, files: Files, shape: Shape, out: Collector) -> None:
         self._files = files
@@ -217,13 +204,9 @@ class _FileReader:
             self._parse(data, format, name)
         if format in _DUMPS:
             return
-        out.mark_settings()
-        if remark := _template_remark(data):
-            if len(out.contents.problems) > problems_before:
-                out.add_hint(remark)
-            elif _INTENDED.encode() not in data:
-                way_out = f". The comment `{_INTENDED}` ends this warning"
-                out.warn(0, remark if format == "json" else remark + way_out)
+        out.mark_settings(keeps_templates=KEEP_TEMPLATES.encode() in data)
+        if len(out.contents.problems) > problems_before and (hint := template_hint(data)):
+            out.add_hint(hint)
 
     def _parse(self, data: bytes, format: str, name: str) -> None:
         out = self._out
@@ -308,6 +291,6 @@ class _FileReader:
                 assignments.read_properties(data, b"", scratch)
             elif format == "jsonl":
                 jsonl.check_syntax(data, scratch)
-        if scratch.contents.problems and (remark := _template_remark(data)):
-            scratch.add_hint(remark)
+        if scratch.contents.problems and (hint := template_hint(data)):
+            scratch.add_hint(hint)
         self._out.add_problems_of(scratch)

@@ -20,6 +20,7 @@ from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
+from kvnode.pipeline.source.unfinished_values import unfinished_value_warnings
 from kvnode.pipeline.store_reader import open_reader
 
 
@@ -67,6 +68,8 @@ def read_source(
     )
     _read(source, exclusions, out)
     contents = out.finish()
+    allow_encrypted = isinstance(source, Files) and source.allow_encrypted
+    contents.warnings.extend(unfinished_value_warnings(out, allow_encrypted))
     contents.warnings.extend(collision_warnings(out))
     if validator is not None:
         check_schema(validator, out)

@@ -403,7 +403,8 @@ def test_hostile_text_stays_in_the_comments_code_block(store: StoreUnderTest) ->
     assert len(comment.encode()) < 65_536
     heading, block, ending = (one.content for one in MarkdownIt().parse(comment) if one.content)
     assert heading.startswith("**206 to add, 1 to change, 1 to delete")
-    assert re.match(r"! Warning: .*\n- /p/zz  \(last changed by 127.0.0.1 .* UTC\)\n", block)
+    assert re.match(r"- /p/zz  \(last changed by 127.0.0.1 .* UTC\)\n", block)
+    assert block.splitlines()[-1].startswith("! Warning: ")
     assert "@all" in block and "<img" in block and "/p/many/0" in block
     assert ending.startswith(f"**{208 - len(re.findall('^[-+~] ', block, re.M))} more not shown")
     store.refused("import c -w markdown", 128)
@@ -486,7 +487,7 @@ def test_an_empty_file_without_keys_of_its_own_gets_a_warning(
 def test_a_name_that_collides_with_an_earlier_import(store: StoreUnderTest) -> None:
     store.put({"/p/server/port": "1", "/p/a.b": "1", "/p/a/b": "1"})
     write_files(".", {"prod.yml": "server.port: 2"})
-    warning = "/p/server.port collides with /p/server/port in the store"
+    warning = "/p/server.port: it collides with /p/server/port in the store"
     prune = "diff prod.yml --prefix /p/ --prune --max-deletes 3"
     assert "collides" not in store.run(prune, 1)
     assert warning in store.run(f"{prune} --exclude server", 1)

@@ -23,6 +23,8 @@ def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:
             "db/.env": "B=2",
             "db/hosts.json": '["x"]',
             "README": "",
+            "notes.txt": "",
+            ".old.yml": "a: 1",
             "db/rows.jsonl": '{"key":"own","value":"3"}',
             ".github/ci.yml": "on: push",
         },
@@ -35,7 +37,7 @@ def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:
         b"/p/own": b"3",
     }
     [warning] = contents.warnings
-    assert warning.startswith("2 left out") and "README" in warning
+    assert ".old.yml and 1 more: left out" in warning
 
 
 def test_one_key_in_two_files(tmp_path: Path) -> None:

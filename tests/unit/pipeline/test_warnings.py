@@ -34,17 +34,52 @@ def test_names_that_collide(name: str, text: str, effect: str, override: bool) -
     assert "collides with /p/server/max-size from a.yml:2" in warning and effect in warning
 
 
-@pytest.mark.parametrize(("count", "last"), [(20, "same way"), (22, "2 more names collide")])
-def test_many_collisions(count: int, last: str) -> None:
-    Path("a.yml").write_text("".join(f"a.{n}: 1\na_{n}: 1\n" for n in range(count)))
-    assert validate("a.yml").warnings[-1].endswith(last)
+@pytest.mark.parametrize("text", ["a.b: 1\na_b: 1", "a/b: 1", "a: '{{ b }}'", "a: '{cipher}b'"])
+def test_each_kind_gets_one_line(text: str) -> None:
+    write_files("c", {f"{number}.yml": text for number in range(30)})
+    [warning] = validate("c").warnings
+    assert warning.startswith("c/0.yml:") and " and 29 more: " in warning
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.yml", "a: '{cipher}secret'"),
+        ("a.yml", "a: [b, '{cipher}secret']"),
+        ("a.yml", "a: >\n  ENC[PKCS7,secret]"),
+        ("a.properties", "a={cipher}secret"),
+        ("a.env", "A=ENC(secret)"),
+    ],
+)
+def test_an_encrypted_value(name: str, text: str) -> None:
+    Path(name).write_text(text)
+    [warning] = validate(name).warnings
+    assert warning.startswith(f"{name}:1: this value is encrypted") and "secret" not in warning
+    assert not validate(Files(name, allow_encrypted=True)).warnings
+
+
+def test_comments_get_no_warning() -> None:
+    comment = "{{ a }} '{cipher}b'"
+    files = {
+        "a.yml": f"a: 1 # {comment}",
+        "b.toml": f"a = 1 # {comment}",
+        "c.properties": f"! {comment}\na=1",
+        "appsettings.json": f'{{"a": 1 /* {comment} */}}',
+        "README.md": comment,
+    }
+    write_files("c", files)
+    assert not validate("c").warnings
+    Path("bad.yml").write_text(f"# {comment}\na: b: c")
+    with pytest.raises(SourceError) as raised:
+        validate("bad.yml")
+    assert "template" not in str(raised.value)
 
 
 @pytest.mark.parametrize("override", [False, True])
 def test_a_name_with_a_slash(override: bool) -> None:
     Path("a.yml").write_text("labels:\n  example.org/team: a\n  example.org/tier: b\n/p/whole: 1")
     [warning] = validate("a.yml", override=override).warnings
-    assert warning.startswith("a.yml:2: the slash in the name example.org/team")
+    assert warning.startswith("a.yml:2 and 1 more: the slash in the name example.org/team")
     for advice in {"json_depth": 1}, {"format": "files"}:
         assert not validate(Files("a.yml", **advice)).warnings
 
@@ -60,7 +95,7 @@ def test_a_name_with_a_slash(override: bool) -> None:
 def test_a_template_that_parses(name: str, text: str) -> None:
     Path(name).write_text(f"\n{text}")
     [warning] = validate(name).warnings
-    assert "line 2 looks like a Go" in warning and "secret" not in warning
+    assert f"{name}:2: this looks like a Go" in warning and "secret" not in warning
     assert not validate(Files(name, format="files")).warnings
     Path(name).write_text(f"{warning.split('`')[1]}\n{text}")
     assert not validate(name).warnings

@@ -38,6 +38,12 @@ VALID = [
     ("a.yml", "---\na: |\n  x\nb: !!binary aGk=\n---\n", {"a": "x\n", "b": "hi"}),
     ("a.yml", "apiVersion: 1\nx: {kind: metadata}", {"apiVersion": "1", "x/kind": "metadata"}),
     ("a.yml", "# nothing yet", {}),
+    ("a.yml", "a: ! '%x'\n! 'b': ! [! 1, 1]", {"a": "%x", "b": '["1",1]'}),
+    (
+        "appsettings.Development.json",
+        '// "x": 1\n{"a": "http://b/*c*/,]", /* "d":\n */ "e": [1,], // f\n}',
+        {"a": "http://b/*c*/,]", "e": "[1]"},
+    ),
     (
         "a.yml",
         "l: [False, ~, TRUE, Null, '~', +1, .5, 1., 1e3, 0x1F, 0o17, .inf, !!int '7']\nb: ~",
@@ -116,6 +122,9 @@ def test_values_are_stored_as_written(
         ("a.json", '{"a":1,\n"b":secret}', [2], "not JSON"),
         ("a.json", '{"a":"secret\\ud800"}', [1], "not a valid character"),
         ("a.json", b'{\n"a":"\xff"}', [2], "not UTF-8"),
+        ("a.json", '{"a": 1\n// secret\n}', [2], "only .NET's appsettings"),
+        ("appsettings.json", '{"a": 1}\n' + "/* " * 100_000, [2], "must be closed"),
+        ("appsettings.json", '/*\n*/{"a": [,]}', [2], "not JSON"),
         ("a.json", "", [1], "not JSON"),
         ("a.json", "[" * 100_000, [1], "nested too deeply"),
         ("a.yml", "a: " + "[" * 100_000, [1], "nest"),
