@@ -9,7 +9,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.responses import FORMATS
-from kvnode.cli.pipeline.flags import LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
+from kvnode.cli.pipeline.flags import EXACT, LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
 from kvnode.cli.pipeline.resources import open_cluster_or_archive
 
 
@@ -29,6 +29,7 @@ from kvnode.cli.pipeline.resources import open_cluster_or_archive
         default="-",
         metavar="PATH",
     ),
+    EXACT,
     LISTS,
     when("at", f"Export the keys as they were at {WHEN_HELP}"),
     *ARCHIVE_FLAGS,
@@ -62,6 +63,7 @@ def export(args: Args) -> None:
             revision=args.at,
             exclude=exclude_patterns(args),
             lists=args.lists or "json",
+            exact=args.exact,
             allow=args.allow.split(","),
             progress=display.progress,
         )

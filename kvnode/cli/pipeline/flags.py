@@ -76,6 +76,7 @@ LISTS = choice(
     "or padded (numbered with leading zeros, so that the keys sort)  [json]",
     ("json", "numbered", "padded"),
 )
+EXACT = switch("exact", "Values are JSON and names are escaped, so that the data returns unchanged")
 FILE_FLAGS = (
     Flag(
         "format",
@@ -84,6 +85,7 @@ FILE_FLAGS = (
         default=None,
         metavar="WORD",
     ),
+    EXACT,
     LISTS,
     number(
         "json-depth",

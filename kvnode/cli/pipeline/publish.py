@@ -248,6 +248,7 @@ def _files(args: Args) -> Files:
         strip_newline=args.strip_newline,
         allow_encrypted=args.allow_encrypted,
         allow_links=args.allow_links,
+        exact=args.exact or None,
         lists=args.lists,
         json_depth=args.json_depth,
         file_names=False if args.no_file_names else None,

@@ -35,7 +35,7 @@ from kvnode.client.misuse import require_prefix
 from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
 from kvnode.client.recipes.bytes_dict import BytesDict
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
-from kvnode.client.recipes.nested_data import LIST_FORMS, nest, text_fault, tree_faults
+from kvnode.client.recipes.nested_data import LIST_FORMS, exact_fault, nest, text_fault, tree_faults
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000
@@ -138,7 +138,7 @@ class MirrorView(Mapping[Data, bytes]):
         return BytesDict(values, source._prefix)
 
     @public
-    def nested(self, *, lists: str = "json") -> dict[str, Any]:
+    def nested(self, *, lists: str = "json", exact: bool = False) -> dict[str, Any]:
         """Returns the keys of one revision as nested data, as `kvnode export --format yaml` does.
 
         Below /shop/, the key /shop/db/port with the value 5432 gives {"db": {"port": 5432}}.
@@ -147,9 +147,11 @@ class MirrorView(Mapping[Data, bytes]):
         Unlike an export, it includes the keys that have a lease.
 
         lists: how the keys hold lists, as at the import: "json", "numbered" or "padded".
+        exact: the keys come from `kvnode import --exact`, so all names and types return unchanged.
 
         Errors: ValueError if a key is also a folder, if a key or its value is not UTF-8, or if all
         keys are outside the prefix's folder, as app.port is for the prefix "app.".
+        With `exact`, also if a value is not JSON.
         """
         if lists not in LIST_FORMS:
             raise ValueError(f"lists must be one of {', '.join(LIST_FORMS)}, not {lists!r}")
@@ -158,9 +160,9 @@ class MirrorView(Mapping[Data, bytes]):
         pairs = sorted((key, value) for key, value in items if key.startswith(folder))
         if items and not pairs:
             raise ValueError(f"none of the mirror's keys is in {folder!r}: only / starts a level")
-        if faults := tree_faults(pairs, folder, text_fault):
+        if faults := tree_faults(pairs, folder, exact_fault if exact else text_fault):
             raise ValueError("\n".join(["these keys can't be nested", *faults]))
-        return nest(pairs, folder, lists)
+        return nest(pairs, folder, lists, exact)
 
     def keys(self) -> KeysView[bytes]:
         """Returns all keys as of one revision. Errors: none."""

@@ -2,13 +2,16 @@
 
 The store keeps no types. So a value gets one only if it is in YAML_WORDS, or if an import of the
 result would write exactly the same bytes. It needs none of the extras.
+
+An *exact* import leaves nothing to guess. Each value is JSON, and each name is escaped as in JSON
+Pointer (RFC 6901): {"a/b": "1"} is the key a~1b with the value "1", including the quotes.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -24,6 +27,7 @@ YAML_WORDS = {
 """The JSON for YAML 1.2's spellings. Its empty null is missing, because that is also empty text."""
 _DEPTH_MAX = 100
 _FAULTS_MAX = 20
+_EXACT_DEPTH_MAX = 150  # of a value; an import reads no deeper YAML
 _BRACKETS_DEEP_MAX = 40  # with the depth of its key, a value stays within what an import reads
 _PLAIN_NUMBER = re.compile(r"(?!-0\Z)-?(0|[1-9][0-9]*)(\.0|\.[0-9]*[1-9])?")
 """Other spellings would not survive a parser: 1.10 becomes 1.1, and 010 becomes 8."""
@@ -41,6 +45,22 @@ def item_names(count: int, lists: str | None) -> list[str]:
     return [str(number).zfill(width) for number in range(count)]
 
 
+def is_numbered(names: Collection[str], lists: str | None) -> bool:
+    """Returns whether a folder with these names counts as a list."""
+    has_numbered_lists = lists in ("numbered", "padded")
+    return has_numbered_lists and bool(names) and set(names) == set(item_names(len(names), lists))
+
+
+def escape_name(name: bytes) -> bytes:
+    """Returns a name as an exact import writes it."""
+    return name.replace(b"~", b"~0").replace(b"/", b"~1")
+
+
+def unescape_name(name: bytes) -> bytes:
+    """Reverses `escape_name`."""
+    return name.replace(b"~1", b"/").replace(b"~0", b"~")
+
+
 def text_fault(name: bytes, value: bytes) -> str:
     """The `FaultOf` of `nest`."""
     try:
@@ -49,6 +69,28 @@ def text_fault(name: bytes, value: bytes) -> str:
     except UnicodeDecodeError:
         return "the key or its value is not UTF-8"
     return ""
+
+
+def exact_fault(name: bytes, value: bytes) -> str:
+    """The `FaultOf` of `nest` with `exact`."""
+    if re.search(rb"~(?![01])", name):
+        return "an exact name has ~0 in place of ~"
+    try:
+        tree = json.loads(value.decode(), parse_int=_NumberText, parse_float=_NumberText)
+        _compact_json(tree, _EXACT_DEPTH_MAX).encode()  # refuses NaN, and half of a surrogate pair
+    except (ValueError, RecursionError):
+        return "an exact value must be JSON, so text needs double quotes"
+    return text_fault(name, value)
+
+
+def looks_exact(values: Iterable[bytes]) -> bool:
+    """Returns whether all values are JSON, and some are text in quotes."""
+    has_text = False
+    for value in values:
+        if exact_fault(b"", value):
+            return False
+        has_text |= value.startswith(b'"')
+    return has_text
 
 
 def tree_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> list[str]:
@@ -64,9 +106,10 @@ def _all_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> Iterator[str]
         name = key.removeprefix(prefix)
         shorter = [other for other in shorter if key.startswith(other)]
         parents = [other for other in shorter if key.startswith(other + b"/")]
+        is_unnamed = not name or (prefix and name.startswith(b"/"))
         if parents:
             fault = f"{log_text(parents[0])} has a value, so it cannot also be a folder"
-        elif not name or (prefix and name.startswith(b"/")):
+        elif is_unnamed and fault_of is not exact_fault:  # only an exact import reads it back
             fault = "the name after the prefix is empty"
         elif name.count(b"/") > _DEPTH_MAX:
             fault = f"it is nested deeper than {_DEPTH_MAX}"
@@ -86,29 +129,30 @@ def nest(
     pairs: Pairs,
     prefix: bytes,
     lists: str,
+    exact: bool,
     number: Callable[[str], Any] | None = None,
     word: Callable[[str], Any] = word_value,
 ) -> dict[str, Any]:
     """Returns the tree of keys that have no `tree_faults`.
 
     lists: how the keys hold lists, one of LIST_FORMS.
+    exact: whether the keys come from an exact import.
     number: converts the text of each number. By default it becomes an int or a float.
     word: converts those YAML_WORDS that are not JSON, such as False and ~.
     """
     decode = json.JSONDecoder(parse_int=number, parse_float=number).decode
     root: dict[str, Any] = {}
     for key, value in pairs:
-        *folders, name = key.removeprefix(prefix).decode().split("/")
+        parts = key.removeprefix(prefix).split(b"/")
+        *folders, name = ((unescape_name(part) if exact else part).decode() for part in parts)
         parent = root
         for folder in folders:
-            parent = parent.setdefault(folder, {})
+            parent = parent.setdefault(folder, _Folder())
         text = value.decode()
-        if _is_literal(text) or (lists == "json" and _is_list(text)):
+        if exact or _is_literal(text) or (lists == "json" and _is_list(text)):
             parent[name] = decode(text)
         else:
             parent[name] = word(text) if text in YAML_WORDS else text
-    if lists == "json":
-        return root
     return {name: _with_lists(item, lists) for name, item in root.items()}
 
 
@@ -116,6 +160,10 @@ def _is_literal(text: str) -> bool:
     if _PLAIN_NUMBER.fullmatch(text):
         return len(text.lstrip("-").replace(".", "")) <= _DIGITS_MAX
     return text in ("true", "false", "null", "{}")
+
+
+class _Folder(dict[str, Any]):
+    """A map whose entries are keys. Unlike a map inside a value, it may stand for a list."""
 
 
 class _NumberText(str):
@@ -146,10 +194,9 @@ def _compact_json(tree: Any, levels: int) -> str:
 
 
 def _with_lists(tree: Any, lists: str) -> Any:
-    """Turns each map whose names are 0, 1, and so on into a list."""
-    if not isinstance(tree, dict) or not tree:
+    """Turns each folder into a list if its names are 0, 1, and so on, or else into a dict."""
+    if not isinstance(tree, _Folder):
         return tree
-    numbers = item_names(len(tree), lists)
-    if tree.keys() == set(numbers):
-        return [_with_lists(tree[number], lists) for number in numbers]
+    if is_numbered(tree, lists):
+        return [_with_lists(tree[number], lists) for number in item_names(len(tree), lists)]
     return {name: _with_lists(item, lists) for name, item in tree.items()}

@@ -46,7 +46,7 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
             out.charge(len(folder), line)
             quoted = _SINGLE_QUOTED.match(text)
             value = quoted[1].replace("\\'", "'") if quoted else binding.value
-            out.add(folder + encode(binding.key), encode(value), line)
+            out.add_assignment(folder, encode(binding.key), encode(value), line)
         elif binding.error or binding.key is not None:
             out.reject(line, "expected NAME=VALUE; check the = and the quotes", encode(text))
 
@@ -76,7 +76,7 @@ def read_properties(data: bytes, folder: bytes, out: Collector, line: int = 1) -
             if isinstance(element, javaproperties.KeyValue):
                 name = element.key.encode()
                 out.charge(len(folder), number)
-                out.add(folder + name if name else b"", element.value.encode(), number)
+                out.add_assignment(folder, name, element.value.encode(), number)
         except (javaproperties.InvalidUEscapeError, UnicodeEncodeError):
             out.reject(number, "invalid \\u escape; write a backslash as \\\\", logical.encode())
 

@@ -16,6 +16,10 @@ from kvnode.pipeline.source.collector import Record
 _TYPED_IN_GO = re.compile(r"[yYnN]|[-+]?(0[xXoObB]\w+|[0-9_]*(\.[0-9_]*)?([eE][-+]?[0-9_]+)?)")
 
 
+class _ExactNumber(str):
+    """The JSON of a number that must be a number for every parser."""
+
+
 class _Dumper(yaml.CSafeDumper):
     def represent_text(self, text: str) -> yaml.Node:
         """PyYAML would leave 1e3, 089 and n without quotes, but other parsers give them types."""
@@ -29,16 +33,24 @@ class _Dumper(yaml.CSafeDumper):
         tag = self.resolve(yaml.ScalarNode, text, as_unquoted)  # type: ignore[no-untyped-call]
         return self.represent_scalar(tag, text)
 
+    def represent_number(self, number: _ExactNumber) -> yaml.Node:
+        """YAML 1.1 takes 1e3 for text, so the emitter writes the tag before such a number."""
+        kind = "int" if number.lstrip("-").isdigit() else "float"
+        return self.represent_scalar(f"tag:yaml.org,2002:{kind}", str(number))
 
+
+_Dumper.add_representer(_ExactNumber, _Dumper.represent_number)
 _Dumper.add_representer(str, _Dumper.represent_text)
 _Dumper.add_representer(Raw, _Dumper.represent_literal)
 
 
-def encode_document(records: Iterable[Record], prefix: bytes, format: str, lists: str) -> bytes:
-    """Encodes records whose names form a tree. `lists` says how they hold lists."""
+def encode_document(
+    records: Iterable[Record], prefix: bytes, format: str, lists: str, exact: bool = False
+) -> bytes:
+    """Encodes records whose names form a tree. `lists` and `exact` are those of `nest`."""
     pairs = ((record.key, record.value) for record in records)
     if format == "json":
-        root = nest(pairs, prefix, lists, number=Raw, word=str)
+        root = nest(pairs, prefix, lists, exact, number=Raw, word=str)
         return msgspec.json.format(msgspec.json.encode(root)) + b"\n"
-    root = nest(pairs, prefix, lists, number=Raw, word=Raw)
+    root = nest(pairs, prefix, lists, exact, number=_ExactNumber if exact else Raw, word=Raw)
     return yaml.dump(root, Dumper=_Dumper, allow_unicode=True, encoding="utf-8", sort_keys=False)

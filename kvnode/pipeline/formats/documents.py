@@ -24,7 +24,15 @@ import yaml
 
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.formats.detection import is_dotnet_settings
-from kvnode.pipeline.formats.tree import DocumentError, Entry, List, Map, is_null, unquoted
+from kvnode.pipeline.formats.tree import (
+    DocumentError,
+    Entry,
+    List,
+    Map,
+    disputed,
+    is_null,
+    unquoted,
+)
 from kvnode.pipeline.source.collector import Collector
 
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
@@ -120,7 +128,7 @@ def _parse_json(text: str, out: Collector) -> Any:
             object_pairs_hook=tuple,
             parse_int=unquoted,
             parse_float=unquoted,
-            parse_constant=unquoted,
+            parse_constant=disputed,
         )
     except json.JSONDecodeError as error:
         reason = error.msg
@@ -171,7 +179,7 @@ def _parse_toml(text: str, out: Collector) -> Any:
         return Entry(name, out.file, line, column=0, value=build(item, line))
 
     def parse_float(text: str) -> Any:
-        return unquoted(text.replace("_", ""))
+        return disputed(text) if text.endswith(("inf", "nan")) else unquoted(text.replace("_", ""))
 
     if deep := _TOML_DEEP_NAME.search(text):
         raise DocumentError(text.count("\n", 0, deep.start()) + 1, _TOO_DEEP)

@@ -1,7 +1,7 @@
 """The tree of a YAML, JSON or TOML document, and how layers of trees merge.
 
     Map, List        their items are entries, which know their place
-    UnquotedValue    a number, true, false or null
+    UnquotedValue    a number, true, false or null; or see `disputed`
     str              a string
     bytes            YAML's !!binary
 
@@ -21,6 +21,10 @@ from kvnode.client.recipes.nested_data import YAML_WORDS
 _WORDS = YAML_WORDS | {"": "null"}
 _INT_DIGITS_MAX = 399
 _DECIMAL = re.compile(r"(?:\+|(-))?(?=\.?[0-9])(0|[1-9][0-9]*|)(\.[0-9]*)?([eE][-+]?[0-9]+)?")
+_DISPUTED = re.compile(
+    r"yes|no|on|off|[-+]?(\.inf|\.nan|0b[01_]+|0x[0-9a-f_]+|[0-9][0-9_]*(:[0-5]?[0-9])*)",
+    re.IGNORECASE,
+)
 _OTHER_BASE = re.compile(r"0x[0-9a-fA-F]{1,256}|0o[0-7]{1,256}")
 
 
@@ -68,7 +72,21 @@ def unquoted(text: str) -> UnquotedValue | str:
         if fraction == ".":
             fraction = ".0"
         return UnquotedValue(text, sign + (whole or "0") + fraction + exponent)
-    return UnquotedValue(text, str(int(text, 0))) if _OTHER_BASE.fullmatch(text) else text
+    if _OTHER_BASE.fullmatch(text):
+        return UnquotedValue(text, str(int(text, 0)))
+    return disputed(text) if _DISPUTED.fullmatch(text) else text
+
+
+def disputed(text: str) -> UnquotedValue:
+    """Returns a value that is text for us, and has a type for others, such as off, 0644 or .inf."""
+    return UnquotedValue(text, json.dumps(text))
+
+
+def loses_type(tree: Any) -> bool:
+    """Returns whether a tree has a disputed or a binary value. In JSON, both are strings."""
+    if isinstance(tree, Map):
+        return any(loses_type(entry.value) for entry in tree.entries.values())
+    return tree.json.startswith('"') if isinstance(tree, UnquotedValue) else isinstance(tree, bytes)
 
 
 def is_null(tree: Any) -> bool:

@@ -1,7 +1,7 @@
 """Turns a tree into records: `db: {port: 5432}` becomes the key db/port with the value 5432.
 
 A value is the text that its author wrote, so 0123, off and 1.10 stay as they are. A `Shape` decides
-what becomes of lists, deep subtrees and empty maps.
+what becomes of lists, deep subtrees and empty maps. With `exact`, each value is JSON instead.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from kvnode.client.recipes.nested_data import item_names
-from kvnode.pipeline.formats.tree import Entry, List, Map, UnquotedValue, plain
+from kvnode.client.recipes.nested_data import escape_name, is_numbered, item_names
+from kvnode.pipeline.formats.tree import Entry, List, Map, UnquotedValue, loses_type, plain
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import Shape
 
@@ -36,11 +36,13 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
             out.return_to_file(entry.file)
         try:
             name = text.encode(errors="surrogateescape" if depth is None else "strict")
-            if "/" in text and not _is_meant_as_path(entry, entry_depth, shape):
+            if shape.exact:
+                name = escape_name(name)
+            elif "/" in text and not _is_meant_as_path(entry, entry_depth, shape):
                 out.warn(
                     entry.line,
                     f"the slash in the name {text} makes a folder, so an export gives a nested "
-                    "map; --json-depth or --format files keeps such names",
+                    "map; --exact, --json-depth or --format files keeps such names",
                     kind="slash",
                 )
             _add_entry(entry, folder + name, entry_depth, shape, out)
@@ -61,15 +63,44 @@ def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: 
         return
     if isinstance(value, Map):
         depth = 0 if value.is_document else depth
-        too_deep = depth is not None and shape.json_depth is not None and depth >= shape.json_depth
-        if too_deep or (isinstance(value, List) and shape.lists in (None, "json")):
-            value = as_json(value)
-        elif value.entries or value.is_document or isinstance(value, List):
+        if _is_folder(value, depth, shape):
             _add_entries(value, name + b"/", depth, shape, out)
             return
+    if shape.exact:
+        _add_exact(entry, name, out)
+        return
+    if isinstance(value, Map):
+        if _is_json(value, depth, shape):
+            value = as_json(value)
         else:
             value = "{}" if shape.empty_map is None else shape.empty_map
             out.charge(len(value), entry.line)
     elif isinstance(value, UnquotedValue):
         value = value.text
     out.add(name, value.encode() if isinstance(value, str) else value, entry.line, entry.column)
+
+
+def _is_json(tree: Map, depth: int | None, shape: Shape) -> bool:
+    too_deep = depth is not None and shape.json_depth is not None and depth >= shape.json_depth
+    return too_deep or (isinstance(tree, List) and shape.lists in (None, "json"))
+
+
+def _is_folder(tree: Map, depth: int | None, shape: Shape) -> bool:
+    """Returns whether each entry of a map or a list gets its own keys."""
+    if _is_json(tree, depth, shape):
+        return False
+    if not tree.entries:  # as a folder, it leaves no trace
+        return not shape.exact and (tree.is_document or isinstance(tree, List))
+    if shape.exact and depth is not None and not isinstance(tree, List):
+        return not is_numbered(tree.entries, shape.lists)  # it would come back as a list
+    return True
+
+
+def _add_exact(entry: Entry, name: bytes, out: Collector) -> None:
+    if loses_type(entry.value):
+        out.warn(
+            entry.line,
+            "a value such as yes, off, 0644, .inf or !!binary comes back as text; write true, "
+            "false or a decimal number, or put it in quotes",
+        )
+    out.add_key(out.prefix + name, as_json(entry.value), entry.line, entry.column)

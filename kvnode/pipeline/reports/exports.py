@@ -7,6 +7,7 @@ Only env and properties change names, into those that programs expect.
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
@@ -15,14 +16,23 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
+import msgspec
+
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, locate, work_folder
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder
-from kvnode.client.recipes.nested_data import LIST_FORMS, FaultOf, text_fault, tree_faults
-from kvnode.pipeline.errors import OptionError, PipelineError, one_line
+from kvnode.client.recipes.nested_data import (
+    LIST_FORMS,
+    FaultOf,
+    exact_fault,
+    text_fault,
+    tree_faults,
+    unescape_name,
+)
+from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, one_line
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.assignments import encode_env, encode_properties
 from kvnode.pipeline.formats.document_writer import encode_document
@@ -58,6 +68,7 @@ def export(
     revision: When = 0,
     exclude: Data | Iterable[Data] = (),
     lists: str = "json",
+    exact: bool = False,
     allow: Iterable[str] = (),
     progress: Progress = no_progress,
 ) -> Exported:
@@ -68,6 +79,7 @@ def export(
     format: one of FORMATS. The default follows the path's extension, or is jsonl.
     revision: the revision or the time to export, or 0 for the current one.
     lists: how the keys hold lists, as for `Files`. YAML and JSON get them back as lists.
+    exact: the keys come from an exact import, as `Files` describes it. All values must be JSON.
     allow: for env, the protected variables that keys may set, such as PATH.
     exclude, progress: as for `plan`.
 
@@ -76,21 +88,32 @@ def export(
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     format = format or detection.by_name(path) or "jsonl"
     _check_options(path, format, lists)
+    check_switches(exact=exact)
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
     read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
     contents = collector.finish()
-    if format in ("yaml", "json", "files"):
-        _check_tree(contents.records, prefix, _file_fault if format == "files" else text_fault)
+    if format == "files":
+        _check_tree(contents.records, prefix, _file_fault)
+    elif exact and format != "jsonl":
+        _check_tree(contents.records, prefix, exact_fault)
+    elif format in ("yaml", "json"):
+        _check_tree(contents.records, prefix, text_fault)
     records = _with_progress(contents.records, progress)
+    if exact and format in ("env", "properties"):
+        records = (_as_text(record, prefix) for record in records)
     if format == "files":
         _write_folder(records, prefix, path)
     else:
         with _open_output(output) as file:
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
+            elif format == "env":
+                file.write(encode_env(records, prefix, allow))
+            elif format == "properties":
+                file.write(encode_properties(records, prefix))
             else:
-                file.write(_encode(records, prefix, format, lists, allow))
+                file.write(encode_document(records, prefix, format, lists, exact))
     return Exported(contents.revision, contents.records.item_count, contents.leased)
 
 
@@ -107,14 +130,14 @@ def _open_output(output: PathName | BinaryIO) -> AbstractContextManager[BinaryIO
     return private_file(output) if isinstance(output, str | os.PathLike) else nullcontext(output)
 
 
-def _encode(
-    records: Iterable[Record], prefix: bytes, format: str, lists: str, allow: Iterable[str]
-) -> bytes:
-    if format == "env":
-        return encode_env(records, prefix, allow)
-    if format == "properties":
-        return encode_properties(records, prefix)
-    return encode_document(records, prefix, format, lists)
+def _as_text(record: Record, prefix: bytes) -> Record:
+    """Removes the escapes and the quotes of an exact import."""
+    is_string = record.value.lstrip().startswith(b'"')
+    return msgspec.structs.replace(
+        record,
+        key=prefix + unescape_name(record.key.removeprefix(prefix)),
+        value=json.loads(record.value).encode() if is_string else record.value,
+    )
 
 
 def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:

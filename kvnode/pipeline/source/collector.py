@@ -17,6 +17,7 @@ import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
 from kvnode.base.progress import Progress, no_progress
+from kvnode.client.recipes.nested_data import escape_name
 from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
@@ -92,6 +93,7 @@ class Collector:
     ) -> None:
         self.prefix = prefix
         self.override = override
+        self.exact = False  # whether the values of settings are JSON, and their names escaped
         # Whether a file is parsed even if it is stored as one value.
         self.checks_files = checks_files or for_schema
         self.contents = SourceContents()
@@ -169,6 +171,18 @@ class Collector:
         """Adds a record by its name below the prefix."""
         self.add_key(key_below(self.prefix, name) if name else b"", value, line, column)
 
+    def add_assignment(self, folder: bytes, name: bytes, value: bytes, line: int) -> None:
+        """Adds a setting from a format that has only text."""
+        if self.exact:
+            folder = b"/".join(map(escape_name, folder.split(b"/")))
+            name = escape_name(name)
+            try:
+                value = msgspec.json.encode(value.decode())
+            except UnicodeDecodeError:
+                self.reject(line, "not UTF-8 text, which --exact needs")
+                return
+        self.add(folder + name if name else b"", value, line)
+
     def add_key(self, key: bytes, value: bytes, line: int = 0, column: int = 0) -> None:
         """Adds a record by its whole key."""
         size = len(key) + len(value)
@@ -189,6 +203,10 @@ class Collector:
     def skip_leased(self) -> None:
         """Counts a key that is left out because it has a lease."""
         self.contents.leased += 1
+
+    def mark_exact(self) -> None:
+        """Notes that the import is exact."""
+        self.exact = True
 
     def mark_piped(self) -> None:
         """Notes that a part of the source comes from a pipe."""

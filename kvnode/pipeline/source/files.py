@@ -49,6 +49,8 @@ class Files:
 
     The other options shape the keys. A file .kvnode.yml in the source's folder may set them too.
 
+    exact: store each value as JSON, and escape ~ and / in names as ~0 and ~1. With the same option,
+        `export` and `Mirror.nested` then return the data unchanged.
     lists: "json" makes a list one value, which is the default. "numbered" gives each item a key.
         So does "padded", but with numbers of equal width, so that the keys sort as the items do.
     json_depth: a map or list that is this deep in its document becomes one JSON value.
@@ -65,6 +67,7 @@ class Files:
         strip_newline: bool = False,
         allow_encrypted: bool = False,
         allow_links: bool = False,
+        exact: bool | None = None,
         lists: str | None = None,
         json_depth: int | None = None,
         file_names: bool | None = None,
@@ -82,6 +85,7 @@ class Files:
         self.allow_links = allow_links
         self.shape = make_shape(
             {
+                "exact": exact,
                 "lists": lists,
                 "json-depth": json_depth,
                 "file-names": file_names,
@@ -104,6 +108,9 @@ def read_files(files: Files, out: Collector) -> None:
         files.paths, takes_all=files.format == "files", any_links=files.allow_links, out=out
     )
     shape, ignored = _read_folder_options(files, finder, out)
+    shape.check()
+    if shape.exact:
+        out.mark_exact()
     reader = _FileReader(files, shape, out)
     for path in finder.paths:
         if path == _STDIN:

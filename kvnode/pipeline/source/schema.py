@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kvnode.base.extras import need
+from kvnode.client.recipes.nested_data import unescape_name
 from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
 from kvnode.pipeline.formats import detection, documents
 from kvnode.pipeline.formats.tree import Entry, Map, below, parse_literal, plain
@@ -103,9 +104,12 @@ def _whole_tree(out: Collector) -> Map:
     for record in out.contents.records:
         if record.file not in out.layered_files:
             text = record.value.decode(errors="replace")
+            names = record.key.removeprefix(out.prefix).split(b"/")
+            if out.exact and record.file in out.contents.settings_files:
+                text = json.loads(text)
+                names = [*map(unescape_name, names)]
             entry = Entry("", record.file, record.line, column=0, value=text)
-            name = os.fsdecode(record.key.removeprefix(out.prefix))
-            out.layers.add(below(name.split("/"), entry))
+            out.layers.add(below([*map(os.fsdecode, names)], entry))
     hidden = [
         Problem(
             out.file_names[new.file],

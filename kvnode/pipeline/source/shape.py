@@ -27,12 +27,18 @@ _SECONDS_PER_PATH = 0.005
 class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
     """`Files` describes the fields. None means that an option is not set."""
 
+    exact: bool | None = None
     lists: Literal["json", "numbered", "padded"] | None = None
     json_depth: Annotated[int, msgspec.Meta(ge=0)] | None = None
     file_names: bool | None = None
     empty_map: str | None = None
     documents: Literal["all"] | tuple[Annotated[int, msgspec.Meta(ge=1)], ...] | None = None
     ignore: tuple[str, ...] = ()
+
+    def check(self) -> None:
+        """Raises OptionError if the options contradict each other."""
+        if self.exact and self.empty_map is not None:
+            raise OptionError("--empty-map changes a value, so it can't be used with --exact")
 
 
 def make_shape(options: Any) -> Shape:

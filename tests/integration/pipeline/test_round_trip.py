@@ -6,8 +6,10 @@ import json
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
+from tests.support.files.pipeline_sources import write_files
 
 
 @on_one_store
@@ -30,3 +32,24 @@ def test_a_template_knows_each_null(store: StoreUnderTest, text: str) -> None:
         assert "`| fromjson`" in store.run("render t.j2 - --prefix /p", 1)
     Path("t.j2").write_text("{{ key('a') | fromjson is none }} {{ not key('b') | fromjson }}")
     assert store.run("render t.j2 - --prefix /p") == "True True"
+
+
+def test_an_exact_round_trip(store: StoreUnderTest) -> None:
+    web = "pin: '80'\nport: 80\nproxy:\n/a/b~1: {'': 1.10}\nlist: '[1]'"
+    files = {"web.yml": web, "~1.env": "A/B=1", "none.json": "{}", ".kvnode.yml": "exact: true"}
+    write_files("c", files)
+    data = {"web": yaml.safe_load(web), "~1": {"A/B": "1"}, "none": {}}
+    Path("schema.json").write_text(json.dumps({"const": data}))
+    assert "Warning" not in store.run("import c --prefix /p --schema schema.json")
+    assert store.contents().items() >= {("/p/web/pin", '"80"'), ("/p/web/~1a~1b~01/", "1.10")}
+    with store.client.mirror("/p/") as mirror:
+        assert mirror.nested(exact=True) == data
+    for name in "out.yml", "out.json":
+        assert "Warning" not in store.run(f"export --prefix /p --exact -o {name}")
+        assert yaml.safe_load(Path(name).read_text()) == data
+        store.run(f"diff {name} --prefix /p --exact --prune")
+    assert store.run("export --prefix /p/~01 --exact --format env").endswith("\nA_B=1\n")
+    store.put({"/p/web/host": "secret"})
+    refusal = store.run("export --prefix /p --exact --format json", 1)
+    assert "/p/web/host: an exact value must be JSON" in refusal and "secret" not in refusal
+    assert "--empty-map" in store.refused("import c --prefix /p --empty-map x", 128)

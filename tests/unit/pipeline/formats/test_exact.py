@@ -1,0 +1,69 @@
+"""Generated documents come back from an exact import as they were."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import yaml
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from kvnode.client.recipes.nested_data import LIST_FORMS
+from kvnode.pipeline import Files, validate
+from kvnode.pipeline.formats.document_writer import encode_document
+from kvnode.pipeline.source.collector import SourceContents
+from tests.support.files.pipeline_sources import pairs, read
+from tests.unit.client.filled_mirror import filled_mirror
+
+TRAPS = "", "0", "1", "00", "/", "/p/a", "~", "~1", "<<", "=", "False", "no", "1e3", "[]", "{}", '"'
+TEXTS = st.sampled_from(TRAPS) | st.text(max_size=5)
+NUMBERS = st.integers() | st.floats(allow_nan=False, allow_infinity=False)
+TREES = st.recursive(
+    st.none() | st.booleans() | NUMBERS | TEXTS,
+    lambda trees: st.lists(trees, max_size=12) | st.dictionaries(TEXTS, trees, max_size=3),
+    max_leaves=15,
+)
+typed = partial(json.dumps, sort_keys=True)  # for ==, True is 1 and 1 is 1.0
+
+
+@given(
+    st.dictionaries(TEXTS, TREES, min_size=1, max_size=4),
+    st.sampled_from(LIST_FORMS),
+    st.sampled_from([None, 1, 2]),
+)
+@example({"": {"": 1e-7}, "a": {"0": []}, "b": [{"0": {}}, *range(11)]}, "padded", None)
+def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> None:
+    def imported(text: bytes, format: str) -> SourceContents:
+        with TemporaryDirectory() as folder:
+            path = Path(folder, f"a.{format}")
+            path.write_bytes(text)
+            contents = read(Files(path, exact=True, lists=lists, json_depth=json_depth), b"/p/")
+        assert contents.problems == contents.warnings == []
+        return contents
+
+    stored = imported(json.dumps(data).encode(), "json")
+    assert typed(filled_mirror("/p/", pairs(stored)).nested(lists=lists, exact=True)) == typed(data)
+    for format, parse in {"json": json.loads, "yaml": yaml.safe_load}.items():
+        exported = encode_document(stored.records, b"/p/", format, lists, exact=True)
+        assert typed(parse(exported)) == typed(data)
+        assert pairs(imported(exported, format)) == pairs(stored)
+
+
+@pytest.mark.parametrize("value", ["yes", "[{a: Off}]", "0644", "1_000", "-.inf", "!!binary aGk="])
+def test_a_lost_type_gets_a_warning(tmp_path: Path, value: str) -> None:
+    path = tmp_path / "a.yml"
+    path.write_text(f"on: '{value}'\nb: {value}")
+    [warning] = validate(Files(path, exact=True)).warnings
+    assert "a.yml:2: a value such as" in warning and not validate(path).warnings
+
+
+@pytest.mark.parametrize(
+    "contents", [{"a": ""}, {"a": "NaN"}, {"a": '"\\ud800"'}, {"a": "[" * 100_000}, {"a~": "1"}]
+)
+def test_keys_that_are_not_exact(contents: dict[str, str]) -> None:
+    with pytest.raises(ValueError, match="an exact"):
+        filled_mirror("", contents).nested(exact=True)
