@@ -1,6 +1,7 @@
 """Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/.
 
-Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE.
+Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE. With `keep_names`, only its
+slashes change, and it becomes db_max-size.
 """
 
 from __future__ import annotations
@@ -41,13 +42,17 @@ _SEPARATORS = f" {punctuation}".encode()
 _TO_UNDERSCORES = bytes.maketrans(_SEPARATORS, b"_" * len(_SEPARATORS))
 
 
-def variable_name(name: bytes) -> bytes:
+def variable_name(name: bytes, keep_names: bool = False) -> bytes:
     """Returns the variable for a key's name below its prefix. It may not be a valid one."""
-    return name.lstrip(b"/").translate(_TO_UNDERSCORES).upper()
+    name = name.lstrip(b"/")
+    return name.replace(b"/", b"_") if keep_names else name.translate(_TO_UNDERSCORES).upper()
 
 
 def as_variables(
-    prefix: bytes, pairs: Iterable[tuple[bytes, bytes]], allow: Iterable[str] = ()
+    prefix: bytes,
+    pairs: Iterable[tuple[bytes, bytes]],
+    allow: Iterable[str] = (),
+    keep_names: bool = False,
 ) -> dict[bytes, bytes]:
     """Returns the variables for (key, value) pairs below `prefix`.
 
@@ -63,13 +68,17 @@ def as_variables(
     for key, value in pairs:
         if key.endswith(b"/") and not value:
             continue  # Consul marks a folder like this
-        name = variable_name(key.removeprefix(prefix))
+        name = variable_name(key.removeprefix(prefix), keep_names)
         shown = name.decode("latin-1")
-        if not re.fullmatch(rb"[A-Z_]\w*", name):
+        # Programs also obey other spellings, such as http_proxy and npm_config_script-shell.
+        standard = variable_name(name).decode("latin-1")
+        if not re.fullmatch(r"[A-Z_]\w*", standard, re.ASCII):
             faults.append(f"{_show(key)}: a name must be ASCII, and must not start with a digit")
+        elif not re.fullmatch(rb"[\w.:-]+", name):
+            faults.append(f"{_show(key)}: a kept name may have only letters, digits and _ . : -")
         elif name in keys:
             faults.append(f"{_show(keys[name])} and {_show(key)} would both set {shown}")
-        elif protected.match(shown) and not allowed.match(shown):
+        elif protected.match(standard) and not (allowed.match(shown) or allowed.match(standard)):
             faults.append(f"{_show(key)} would set {shown}, which needs --allow {shown}")
         elif b"\0" in value:
             faults.append(f"{_show(key)}: a variable can't hold a NUL byte")
@@ -83,7 +92,10 @@ def as_variables(
 
 
 def layered_variables(
-    prefixes: Iterable[bytes], pairs: Collection[tuple[bytes, bytes]], allow: Collection[str]
+    prefixes: Iterable[bytes],
+    pairs: Collection[tuple[bytes, bytes]],
+    allow: Collection[str],
+    keep_names: bool = False,
 ) -> dict[bytes, bytes]:
     """Like `as_variables`, for several prefixes. A later one replaces the earlier ones' settings.
 
@@ -94,8 +106,8 @@ def layered_variables(
     setting_of: dict[bytes, bytes] = {}
     for prefix in prefixes:
         own = {key: value for key, value in pairs if key.startswith(prefix)}
-        layer = as_variables(prefix, own.items(), allow)
-        list_of = _lists_by_variable(key.removeprefix(prefix) for key in own)
+        layer = as_variables(prefix, own.items(), allow, keep_names)
+        list_of = _lists_by_variable((key.removeprefix(prefix) for key in own), keep_names)
         settings = {name: list_of.get(name, name) for name in layer}
         replaced = set(settings.values())
         kept = {name: variables[name] for name in variables if setting_of[name] not in replaced}
@@ -104,13 +116,14 @@ def layered_variables(
     return variables
 
 
-def _lists_by_variable(names: Iterable[bytes]) -> dict[bytes, bytes]:
+def _lists_by_variable(names: Iterable[bytes], keep_names: bool) -> dict[bytes, bytes]:
     """Finds the folders whose entries are 0, 1 and so on: hosts/0/ip gives {HOSTS_0_IP: HOSTS}."""
     numbers: dict[bytes, set[int]] = defaultdict(set)
     folders = {}
     for name in names:
         if item := _LIST_ITEM.search(name):
-            folder = folders[variable_name(name)] = variable_name(name[: item.start()])
+            folder = variable_name(name[: item.start()], keep_names)
+            folders[variable_name(name, keep_names)] = folder
             numbers[folder].add(int(item[1] or item[2]))
     lists = {folder for folder, found in numbers.items() if max(found) == len(found) - 1}
     return {name: folder for name, folder in folders.items() if folder in lists}

@@ -221,6 +221,7 @@ async def _outlast_outage(attempt: Callable[[], Awaitable[T]]) -> T:
         metavar="NAMES",
         repeats=True,
     ),
+    switch("keep-names", "Keep the spelling of names, as in TF_VAR_region; only / becomes _"),
 )
 def exec_command(args: Args) -> None:
     """Runs a program with the keys under a prefix as environment variables.
@@ -291,7 +292,8 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     if not args.allow_empty:
         require_keys(prefixes, contents)
     pairs = sorted((kv.key, kv.value) for kv in contents.kvs)
-    variables = _inherited_variables() | layered_variables(prefixes, pairs, args.allow.split(","))
+    from_keys = layered_variables(prefixes, pairs, args.allow.split(","), args.keep_names)
+    variables = _inherited_variables() | from_keys
     check_size(args.positional, variables)
     return variables
 

@@ -6,7 +6,7 @@ import sys
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, Flag, when
+from kvnode.cli.flags import Args, Flag, switch, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.responses import FORMATS
 from kvnode.cli.pipeline.flags import EXACT, LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
@@ -23,6 +23,7 @@ from kvnode.cli.pipeline.resources import open_cluster_or_archive
         metavar="WORD",
     ),
     Flag("allow", "For env, protected variables that keys may set", metavar="NAMES", repeats=True),
+    switch("keep-names", "For env, keep the spelling of names, as in TF_VAR_region"),
     Flag(
         "output o",
         "File to write, or a new folder for --format files  [-]",
@@ -65,6 +66,7 @@ def export(args: Args) -> None:
             lists=args.lists or "json",
             exact=args.exact,
             allow=args.allow.split(","),
+            keep_names=args.keep_names,
             progress=display.progress,
         )
         display.exported(exported)

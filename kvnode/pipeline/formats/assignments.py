@@ -96,12 +96,21 @@ def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
             parts = []
 
 
-def encode_env(records: Iterable[Record], prefix: bytes, allow: Iterable[str]) -> bytes:
+def encode_env(
+    records: Iterable[Record], prefix: bytes, allow: Iterable[str], keep_names: bool
+) -> bytes:
     """Encodes the variables that `kvnode exec` would set. Errors: PipelineError."""
     try:
-        variables = as_variables(prefix, ((one.key, one.value) for one in records), allow)
+        variables = as_variables(
+            prefix, ((one.key, one.value) for one in records), allow, keep_names
+        )
     except CallerError as error:
         raise PipelineError(str(error)) from None
+    for name in variables:
+        if not re.fullmatch(rb"\w+", name):  # a shell would run the line as a command
+            raise PipelineError(
+                f"a shell can't set {name.decode()}; use `kvnode exec`, or --exclude its key"
+            )
     return b"".join(b"%s=%s\n" % (name, _quote(name, value)) for name, value in variables.items())
 
 

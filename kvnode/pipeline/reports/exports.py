@@ -70,6 +70,7 @@ def export(
     lists: str = "json",
     exact: bool = False,
     allow: Iterable[str] = (),
+    keep_names: bool = False,
     progress: Progress = no_progress,
 ) -> Exported:
     """Writes the keys under a prefix, except those with a lease.
@@ -81,6 +82,7 @@ def export(
     lists: how the keys hold lists, as for `Files`. YAML and JSON get them back as lists.
     exact: the keys come from an exact import, as `Files` describes it. All values must be JSON.
     allow: for env, the protected variables that keys may set, such as PATH.
+    keep_names: for env, don't turn names into capitals.
     exclude, progress: as for `plan`.
 
     Errors: PipelineError if the format cannot hold a key; OSError; the client's errors.
@@ -88,7 +90,7 @@ def export(
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     format = format or detection.by_name(path) or "jsonl"
     _check_options(path, format, lists)
-    check_switches(exact=exact)
+    check_switches(exact=exact, keep_names=keep_names)
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
     read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
@@ -109,7 +111,7 @@ def export(
             if format == "jsonl":
                 file.writelines(encode_line(prefix, one.key, one.value) for one in records)
             elif format == "env":
-                file.write(encode_env(records, prefix, allow))
+                file.write(encode_env(records, prefix, allow, keep_names))
             elif format == "properties":
                 file.write(encode_properties(records, prefix))
             else:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.sidecar.variables import layered_variables
+from kvnode.base.errors import CallerError
+from kvnode.sidecar.variables import as_variables, layered_variables
 
 
 @pytest.mark.parametrize(
@@ -27,3 +28,20 @@ def test_a_later_prefix_wins(shared: str, own: str, result: str) -> None:
     ]
     variables = layered_variables([b"/shared/", b"/own/"], pairs, allow=())
     assert b" ".join(map(b"=".join, variables.items())).decode() == result
+
+
+def test_kept_names() -> None:
+    keys = b"/a/TF_VAR_region", b"/a/db/max-size", b"/a/l/0", b"/a/l/1", b"/b/l/0", b"/b/L"
+    pairs = [(key, b"1") for key in keys]
+    variables = layered_variables([b"/a/", b"/b/"], pairs, (), keep_names=True)
+    assert variables.keys() == {b"TF_VAR_region", b"db_max-size", b"l_0", b"L"}
+    with pytest.raises(CallerError, match="only letters"):
+        as_variables(b"", [(b"PATH=a", b"1")], keep_names=True)
+
+
+@pytest.mark.parametrize("name", ["http_proxy", "npm_config_script-shell", "LD_PRELOAD"])
+def test_kept_names_are_protected(name: str) -> None:
+    pairs = [(name.encode(), b"1")]
+    with pytest.raises(CallerError, match=f"--allow {name}"):
+        as_variables(b"", pairs, keep_names=True)
+    assert as_variables(b"", pairs, [name], keep_names=True) == dict(pairs)
