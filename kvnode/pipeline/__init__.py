@@ -18,6 +18,7 @@ The modules beside them are what these folders share:
     changes, keys, stamp_text      changes and their counts; rules for keys; times and authors
     spool, private_file            temporary files that bound the memory; output files
     errors, progress               what a caller is told
+    prefix_counts                  counts keys for a remark, if that is permitted
     warning_lines                  one line for each kind of warning
 """
 

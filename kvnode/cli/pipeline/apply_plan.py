@@ -58,4 +58,4 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
             undo = undo_command(
                 args, result.revisions, result.prefix, result.digest, atomic=not args.no_atomic
             )
-            display.result(result, undo if result.total else None)
+            display.result(result, plan.kept, undo if result.total else None)

@@ -17,7 +17,7 @@ from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, report_warnings, write_line
 from kvnode.cli.pipeline.comment import comment_lines
-from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, plan_text
+from kvnode.cli.pipeline.plan_text import SIGNS, kept_text, last_change_text, plan_text
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
@@ -81,11 +81,11 @@ class Display(ProgressBar):
                 self._write_values(change, shown, indent="    ")
             write_line(plan_text(plan))
 
-    def result(self, result: Result, undo_command: str | None) -> None:
+    def result(self, result: Result, kept: int | None, undo_command: str | None) -> None:
         """Prints what was written. A failure to print must not look like a failure to write."""
         self.remove_bar()
         try:
-            self._write_result(result, undo_command)
+            self._write_result(result, kept, undo_command)
             sys.stdout.flush()
         except OSError as error:
             discard_output()
@@ -96,7 +96,7 @@ class Display(ProgressBar):
         if result.message_lost:
             report(MESSAGE_LOST)
 
-    def _write_result(self, result: Result, undo_command: str | None) -> None:
+    def _write_result(self, result: Result, kept: int | None, undo_command: str | None) -> None:
         if self._as_json:
             fields = {
                 "revision": result.revision,
@@ -104,6 +104,7 @@ class Display(ProgressBar):
                 "revisions": result.revisions,
                 **_counts(result),
                 "unchanged": result.unchanged,
+                **_kept_field(kept),
                 "unknown": result.unknown,
                 "undo": undo_command,
                 "first_keys": _first_keys(result),
@@ -114,7 +115,8 @@ class Display(ProgressBar):
             return  # "0 added" could be false
         self._write_keys(result, len(result.first_keys))
         write_line(
-            f"{_counts_text(result)}, {result.unchanged:,} unchanged; revision {result.revision}"
+            f"{_counts_text(result, kept)}, {result.unchanged:,} unchanged; "
+            f"revision {result.revision}"
         )
         if undo_command:
             write_line(f"To undo: {undo_command}")
@@ -293,7 +295,7 @@ def _write_json_diff(plan: Plan, shown: ShownKeys) -> None:
         return fields | _value_fields(change, shown)
 
     head = {"revision": plan.revision, **_counts(plan.summary), "unchanged": plan.unchanged}
-    _write_json_rows(head, "changes", starmap(row, plan.stamped_changes()))
+    _write_json_rows(head | _kept_field(plan.kept), "changes", starmap(row, plan.stamped_changes()))
 
 
 def _write_json_history(
@@ -367,5 +369,10 @@ def _counts(summary: Summary) -> dict[str, int]:
     return {"added": summary.added, "changed": summary.changed, "deleted": summary.deleted}
 
 
-def _counts_text(summary: Summary) -> str:
-    return ", ".join(f"{count:,} {action}" for action, count in _counts(summary).items())
+def _kept_field(kept: int | None) -> dict[str, int]:
+    return {"kept": kept} if kept else {}
+
+
+def _counts_text(summary: Summary, kept: int | None = None) -> str:
+    others = kept_text(kept) if kept else f"{summary.deleted:,} deleted"
+    return f"{summary.added:,} added, {summary.changed:,} changed, {others}"

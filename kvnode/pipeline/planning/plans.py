@@ -39,6 +39,7 @@ from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_size
+from kvnode.pipeline.prefix_counts import maybe_count
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
@@ -256,6 +257,8 @@ class Plan:
     source_revision: the revision that was read, if the source is a store. Otherwise 0.
     summary: how many keys would be added, changed and deleted.
     unchanged: how many keys of the source would not be written.
+    kept: without prune, how many other keys the prefix has. None with prune, for a revert or an
+        archive, and without permission to count them.
     leased: how many keys were left out of the source because they have a lease.
     skipped: the invalid records that were left out.
     warnings: remarks on input that was accepted.
@@ -285,6 +288,7 @@ class Plan:
         self.source_revision = contents.revision
         self.summary = self._comparison.summary
         self.unchanged = self._comparison.unchanged
+        self.kept = self._count_kept()
         self.result: Result | None = None
         self.leased = contents.leased
         self.skipped = contents.problems
@@ -449,6 +453,12 @@ class Plan:
             kind = UnknownOutcomeError if result.unknown else PartialWriteError
             reason = reason_of(writer.uncertain_error or error)
             raise kind(f"{outcome}: {reason}", result) from error
+
+    def _count_kept(self) -> int | None:
+        if self._target.prune or self._comparison_type is Reversal:
+            return None
+        stored = maybe_count(self._client, self.prefix, self.revision)
+        return None if stored is None else stored - self.unchanged - self.summary.changed
 
     def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
         """Returns the stamps of the sorted keys, by revision."""

@@ -15,7 +15,9 @@ from kvnode.pipeline.keys import Exclusions, KeyPatterns
 
 def comment(old: str, new: str, key: bytes = b"k") -> str:
     change = Change(key, new.encode(), old.encode())
-    plan = Mock(summary=Summary(changed=1), unchanged=0, revision=1, warnings=[], skipped=[])
+    plan = Mock(
+        kept=None, summary=Summary(changed=1), unchanged=0, revision=1, warnings=[], skipped=[]
+    )
     plan.stamped_changes = lambda only: [(change, None)] if only == "changed" else []
     return "\n".join(comment_lines(plan, shown={key}))
 
