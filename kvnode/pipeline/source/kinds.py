@@ -20,6 +20,7 @@ from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
+from kvnode.pipeline.source.schema_coverage import SchemaCoverage
 from kvnode.pipeline.source.unfinished_values import unfinished_value_warnings
 from kvnode.pipeline.store_reader import open_reader
 
@@ -56,7 +57,8 @@ def read_source(
 ) -> SourceContents:
     """Reads and checks a whole source. Errors: SourceError, PipelineError, OSError."""
     check_switches(override=override, skip_invalid=skip_invalid)
-    validator = None if schema is None else load_schema(schema)
+    coverage = SchemaCoverage()
+    validator = None if schema is None else load_schema(schema, coverage)
     out = Collector(
         prefix,
         progress,
@@ -73,6 +75,7 @@ def read_source(
     contents.warnings.extend(collision_warnings(out))
     if validator is not None:
         check_schema(validator, out)
+        contents.warnings.extend(coverage.warnings(validator.schema, out.layers.root))
     return contents
 
 

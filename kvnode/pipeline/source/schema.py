@@ -18,6 +18,7 @@ from kvnode.pipeline.errors import PipelineError, Problem, SourceError, place
 from kvnode.pipeline.formats import detection, documents
 from kvnode.pipeline.formats.tree import Entry, Map, below, parse_literal, plain
 from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.source.schema_coverage import CHECKED_FORMATS, SchemaCoverage
 
 Schema = str | os.PathLike[str] | Mapping[str, Any]
 
@@ -27,8 +28,8 @@ _ABOUT_NAMES = ("required", "dependentRequired", "additionalProperties", "uneval
 """The rules for which the library's message shows only names."""
 
 
-def load_schema(schema: Schema) -> Any:
-    """Returns a validator. Errors: PipelineError, OSError."""
+def load_schema(schema: Schema, coverage: SchemaCoverage) -> Any:
+    """Returns a validator that reports to `coverage`. Errors: PipelineError, OSError."""
     need("import", "jsonschema", "a schema")
     import jsonschema
     from referencing import Registry
@@ -41,10 +42,24 @@ def load_schema(schema: Schema) -> Any:
         kind.check_schema(rules)
     except jsonschema.SchemaError as error:
         raise PipelineError(f"the schema is not valid at {error.json_path!a}") from None
-    kind = jsonschema.validators.extend(kind, {"uniqueItems": _unique_items})
-    # With $schema, a reference to the top would switch back to the library's own rules.
-    rules = {name: rule for name, rule in rules.items() if name != "$schema"}
-    return kind(rules, registry=Registry())  # an empty registry retrieves nothing
+    checks = kind.VALIDATORS | {"uniqueItems": _unique_items}
+    observed = {keyword: coverage.observed(keyword, check) for keyword, check in checks.items()}
+    return jsonschema.validators.extend(kind, observed)(
+        _without_dialect(rules, rules.get("$schema", kind.META_SCHEMA["$schema"])),
+        registry=Registry(),  # an empty registry retrieves nothing
+        format_checker=jsonschema.FormatChecker(CHECKED_FORMATS),
+    )
+
+
+def _without_dialect(rules: Any, dialect: str) -> Any:
+    """A part with $schema would switch back to the library's own functions for its keywords."""
+    if not isinstance(rules, Mapping):
+        return rules
+    return {
+        name: rule if name == "const" else _without_dialect(rule, dialect)
+        for name, rule in rules.items()
+        if (name, rule) != ("$schema", dialect)
+    }
 
 
 def _unique_items(_validator: Any, wanted: bool, items: Any, _schema: Any) -> Iterator[Any]:

@@ -121,3 +121,35 @@ def test_ordinary_input_gets_no_warning() -> None:
     write_files("c", {"rows.jsonl": rows, "eu/a.json": '{"a":{"b":[{"c/d":{}}]}}'})
     for folder in "c", *(ROOT / "examples" / name for name in ("dns", "shop", "traefik")):
         assert not validate(folder).warnings
+
+
+PORT = {"type": "object", "properties": {"port": {"type": "integer"}}}
+DIALECT = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
+
+
+@pytest.mark.parametrize(
+    ("schema", "expected"),
+    [
+        (PORT, "matched no value"),
+        ({"$ref": "#/$defs/a", "$defs": {"a": PORT}}, "matched no value"),
+        ({"propertys": {"web": PORT}}, "matched no value"),
+        ({"properties": {"web": {"properties": {"web": PORT}}}}, "matched no value"),
+        ({"properties": {"db": PORT, "wbe": PORT}}, "wbe matched nothing, and it has none for web"),
+        ({"properties": {"db": PORT}}, None),
+        ({"properties": {"db": PORT | DIALECT}}, None),
+        ({"required": ["web"]}, None),
+    ],
+)
+def test_a_schema_that_matches_nothing(schema: dict, expected: str | None) -> None:
+    write_files("c", {"web.yml": "port: eighty", "db.yml": "port: 1"})
+    warnings = validate("c", schema=schema).warnings
+    assert [expected in warning for warning in warnings] == ([True] if expected else [])
+
+
+def test_a_format_is_checked_or_named() -> None:
+    schema = {"properties": {"ip": {"format": "ipv4"}, "url": {"format": "uri"}}}
+    assert not validate({"ip": "10.0.0.1"}, schema=schema).warnings
+    with pytest.raises(SourceError, match=r'the rule format: "ipv4"$'):
+        validate({"ip": "10.0.0"}, schema=schema)
+    [warning] = validate({"url": "?"}, schema=schema).warnings
+    assert "`format` is ignored for uri" in warning

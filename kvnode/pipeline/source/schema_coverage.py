@@ -1,0 +1,72 @@
+"""Finds out what a schema has really checked.
+
+A JSON Schema accepts whatever it does not describe. So the schema of one file accepts any folder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from kvnode.pipeline.errors import one_line
+from kvnode.pipeline.formats.tree import Map
+
+CHECKED_FORMATS = "date", "email", "ipv4", "ipv6", "uuid"
+"""These need no optional package, so that a verdict is the same on every machine."""
+_NAMES_MAX = 3
+
+_Check = Callable[[Any, Any, Any, Any], Any]
+"""Takes a validator, a keyword's argument, a value and the schema around the keyword."""
+
+
+class SchemaCoverage:
+    """Observes the keywords of one validation."""
+
+    def __init__(self) -> None:
+        self._has_matched = False
+        self._ignored_formats: set[str] = set()
+
+    def observed(self, keyword: str, check: _Check) -> _Check:
+        """Returns the function of a keyword, changed so that it records its use."""
+
+        def observe(validator: Any, argument: Any, value: Any, schema: Any) -> Any:
+            # With `required` or `additionalProperties: false`, the wrong map would be an error.
+            checks_names = keyword in ("required", "const", "enum") and bool(argument)
+            self._has_matched |= not isinstance(value, dict) or checks_names or argument is False
+            if keyword == "format" and isinstance(value, str) and argument not in CHECKED_FORMATS:
+                self._ignored_formats.add(str(argument))
+            return check(validator, argument, value, schema)
+
+        return observe
+
+    def warnings(self, rules: dict[str, Any], root: Map) -> Iterator[str]:
+        """Yields what the schema with these top-level rules has left unchecked in a source."""
+        described = rules.get("properties", {})
+        absent = [name for name in described if name not in root.entries]
+        others = [name for name in root.entries if name not in described]
+        has_more_rules = rules.keys() & {
+            "additionalProperties",
+            "patternProperties",
+            "allOf",
+            "$ref",
+        }
+        if root.entries and not self._has_matched:
+            yield (
+                f"the schema matched no value, so nothing was checked. The source's top level has "
+                f"{_first([*root.entries])}; a folder's schema starts with the names of its files"
+            )
+        elif absent and others and not root.is_document and not has_more_rules:
+            yield (
+                f"the schema's rules for {_first(absent)} matched nothing, and it has none for "
+                f"{_first(others)}"
+            )
+        if self._ignored_formats:
+            yield (
+                f"the schema's `format` is ignored for {_first(sorted(self._ignored_formats))}; "
+                f"only {', '.join(CHECKED_FORMATS)} are checked, so use `pattern`"
+            )
+
+
+def _first(names: list[str]) -> str:
+    text = one_line(", ".join(names[:_NAMES_MAX]))
+    return f"{text} and {len(names) - _NAMES_MAX:,} more" if len(names) > _NAMES_MAX else text
