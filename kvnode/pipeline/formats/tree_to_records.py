@@ -38,7 +38,7 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
             name = text.encode(errors="surrogateescape" if depth is None else "strict")
             if shape.exact:
                 name = escape_name(name)
-            elif "/" in text and not _is_meant_as_path(entry, entry_depth, shape):
+            elif "/" in text and not _is_meant_as_path(entry, folder, entry_depth, shape):
                 out.warn(
                     entry.line,
                     f"the slash in the name {text} makes a folder, so an export gives a nested "
@@ -50,9 +50,9 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
             out.reject(entry.line, "a \\u escape is not a valid character")
 
 
-def _is_meant_as_path(entry: Entry, depth: int | None, shape: Shape) -> bool:
+def _is_meant_as_path(entry: Entry, folder: bytes, depth: int | None, shape: Shape) -> bool:
     """That holds for a whole key, and for a JSON record, which has no other way into a folder."""
-    is_whole_key = depth == 1 and entry.name.startswith("/")
+    is_whole_key = not folder and entry.name.startswith("/")
     return is_whole_key or (depth == shape.json_depth and isinstance(entry.value, Map))
 
 
@@ -64,6 +64,8 @@ def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: 
     if isinstance(value, Map):
         depth = 0 if value.is_document else depth
         if _is_folder(value, depth, shape):
+            if isinstance(value, List) and not value.entries:
+                out.warn(entry.line, "with numbered lists, an empty list gets no key")
             _add_entries(value, name + b"/", depth, shape, out)
             return
     if shape.exact:

@@ -102,6 +102,7 @@ class Collector:
         self.layers = Layers()  # all documents, if they are to be merged or checked
         self.layered_files: set[int] = set()  # the numbers of the files in `layers`
         self._warnings = WarningLines()
+        self._overridden_files: set[tuple[int, int]] = set()
         self._progress = progress
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
@@ -117,6 +118,10 @@ class Collector:
     def record_count(self) -> int:
         """The number of records so far."""
         return self._spool.item_count + len(self._run)
+
+    def overridden_files(self) -> set[tuple[int, int]]:
+        """Returns the numbers of each earlier and later file, if the later one replaced a value."""
+        return self._overridden_files | {(old.file, new.file) for old, new in self.layers.replaced}
 
     def begin(self, file_name: str) -> None:
         """Starts the next file."""
@@ -299,6 +304,8 @@ class Collector:
     def _on_duplicate(self, earlier: Record, later: Record) -> Record:
         """Returns the record to keep for a key that is given twice."""
         if self.override:  # the records of merged documents are added after all others
+            files = earlier.file, later.file
+            self._overridden_files.add((min(files), max(files)))
             return later if later.file >= earlier.file else earlier
         self.reject_duplicate(f"the key {printable(later.key)}", earlier, later)
         return earlier

@@ -60,6 +60,7 @@ class FileFinder:
         self._out = out
         self._visits: Counter[str] = Counter()
         self._roots: set[Path] = set()
+        self.ignored: list[str] = []  # the paths below their folders that a pattern has left out
         self.paths = [path for path in paths if self.admit_named_path(path)]
         self._roots = {Path(os.path.realpath(path)) for path in self.paths}
 
@@ -121,7 +122,10 @@ class FileFinder:
             path = os.path.join(folder, name)
             is_folder = os.path.isdir(path)
             relative = f"{below}{name}/" if is_folder else below + name
-            if is_bookkeeping(name) or ignores(relative):
+            if ignores(relative):
+                self.ignored.append(relative)
+                continue
+            if is_bookkeeping(name):
                 continue
             # A folder named .env is usually a Python environment.
             hidden = name.startswith(".") and (name != ".env" or is_folder)

@@ -20,6 +20,7 @@ from kvnode.pipeline.formats import (
     tree,
 )
 from kvnode.pipeline.formats.tree_to_records import flatten
+from kvnode.pipeline.source import mistakes
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.file_search import FileFinder, report_if_unreadable
 from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, combine, ignore_matcher, make_shape
@@ -111,6 +112,7 @@ def read_files(files: Files, out: Collector) -> None:
     shape.check()
     if shape.exact:
         out.mark_exact()
+    matchers = {folder: ignore_matcher(patterns) for folder, patterns in ignored.items()}
     reader = _FileReader(files, shape, out)
     for path in finder.paths:
         if path == _STDIN:
@@ -118,16 +120,25 @@ def read_files(files: Files, out: Collector) -> None:
             reader.read(sys.stdin.buffer, "<stdin>", name="")
             continue
         if os.path.isdir(path):
-            for found in finder.files_in(path, ignore_matcher(ignored[path])):
+            for found in finder.files_in(path, matchers[path]):
                 reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
         else:
             if not os.path.isfile(path):
                 out.mark_piped()
-            reader.read_file(path, os.path.basename(path) if files.format == "files" else "")
+            folder, name = os.path.split(path)
+            if matchers[folder](name):
+                out.warn_of_path(
+                    path, "it matches a pattern to ignore, but is named, so it is read"
+                )
+            reader.read_file(path, name if files.format == "files" else "")
         out.contents.paths.append(os.path.realpath(path))
     if out.override and files.format != "files":
         with out.parsing(b""):
             flatten(out.layers.root, shape, out)
+        if len(files.paths) == 1 and shape.file_names is not False:
+            mistakes.warn_of_separate_files(out)
+    mistakes.warn_of_unused_ignores(files.shape.ignore, finder.ignored, out)
+    mistakes.warn_of_unused_shape(shape, out)
 
 
 def _read_folder_options(
@@ -145,7 +156,9 @@ def _read_folder_options(
         path = os.path.join(folder, OPTIONS_FILE)
         options = Shape()
         try:
-            if os.path.lexists(path) and finder.admit_named_path(path):
+            if not os.path.lexists(path):
+                mistakes.warn_of_unread_options(folder, out)
+            elif finder.admit_named_path(path):
                 options = _read_options(path)
             shape = combine(shape, options)
         except (PipelineError, OSError) as error:
@@ -212,8 +225,12 @@ class _FileReader:
         if format in _DUMPS:
             return
         out.mark_settings(keeps_templates=KEEP_TEMPLATES.encode() in data)
-        if len(out.contents.problems) > problems_before and (hint := template_hint(data)):
-            out.add_hint(hint)
+        hint = mistakes.format_hint(data, format)
+        if len(out.contents.problems) > problems_before:
+            if hint := hint or template_hint(data):
+                out.add_hint(hint)
+        elif hint:
+            out.warn(0, hint)
 
     def _parse(self, data: bytes, format: str, name: str) -> None:
         out = self._out
@@ -238,6 +255,8 @@ class _FileReader:
     def _chosen(self, parts: list[tuple[int, T]]) -> list[tuple[int, T]]:
         """Returns the documents to read. Each comes with its first line."""
         numbers = self._shape.documents
+        if len(parts) == 1 and isinstance(numbers, tuple) and 1 not in numbers:
+            self._out.warn(0, "its only document is read, although --documents names others")
         if len(parts) < 2 or numbers == "all":
             return parts
         if numbers is None:

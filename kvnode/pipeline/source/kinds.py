@@ -19,6 +19,7 @@ from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files
+from kvnode.pipeline.source.mistakes import order_warnings, schema_file_warnings
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.source.schema_coverage import SchemaCoverage
 from kvnode.pipeline.source.unfinished_values import unfinished_value_warnings
@@ -73,6 +74,11 @@ def read_source(
     allow_encrypted = isinstance(source, Files) and source.allow_encrypted
     contents.warnings.extend(unfinished_value_warnings(out, allow_encrypted))
     contents.warnings.extend(collision_warnings(out))
+    contents.warnings.extend(order_warnings(out))
+    if isinstance(schema, str | os.PathLike):
+        contents.warnings.extend(schema_file_warnings(schema, out))
+    if not (contents.records.item_count or contents.problems or isinstance(source, Store)):
+        contents.warnings.append("the source has no keys")
     if validator is not None:
         check_schema(validator, out)
         contents.warnings.extend(coverage.warnings(validator.schema, out.layers.root))

@@ -153,3 +153,51 @@ def test_a_format_is_checked_or_named() -> None:
         validate({"ip": "10.0.0"}, schema=schema)
     [warning] = validate({"url": "?"}, schema=schema).warnings
     assert "`format` is ignored for uri" in warning
+
+
+PROFILES = {"app.yml": "a: 1", "app-prod.yml": "a: 2"}
+ROW = '{"key": "a", "value": "1"}\n'
+
+
+@pytest.mark.parametrize(
+    ("files", "source", "expected"),
+    [
+        ({"a.yml": "# soon"}, Files("c"), "the source has no keys"),
+        (PROFILES, Files("c", ignore="*.yml"), "the source has no keys"),
+        (PROFILES, Files("c", ignore=["app.yml", "c/app-*"]), "--ignore c/app-* leaves out no"),
+        (PROFILES | {".kvnode.yml": "ignore: [app.yml]"}, Files("c/app.yml"), "but is named"),
+        (PROFILES | {".kvnode.yaml": ""}, Files("c/app.yml"), "options are not used"),
+        ({"d/a.yml": "a: 1", ".kvnode.yml": ""}, Files("c/d"), "options are not used"),
+        (PROFILES, Files("c/app.yml", documents=[2]), "its only document is read"),
+        ({"a.properties": "server:\n  port: 1"}, Files("c"), "looks like another format"),
+        ({"a.properties": '{"a": 1}'}, Files("c"), "looks like another format"),
+        ({"a.toml": "[db]\na=1"}, Files("c", format="properties"), "looks like another format"),
+        ({"a.json": ROW}, Files("c"), "looks like JSONL"),
+        ({"a.jsonl": ROW}, Files("c", exact=True), "no effect on JSONL"),
+        (PROFILES, Files("c", format="files", file_names=False), "no effect on JSONL"),
+        ({"a.yml": "a: []\nb: [1]"}, Files("c", lists="numbered"), "an empty list gets no key"),
+        ({"a.yml": "/data: 1"}, Files("c"), "the slash in the name /data"),
+    ],
+)
+def test_likely_mistakes(files: dict, source: Files, expected: str) -> None:
+    write_files("c", files)
+    [warning] = validate(source).warnings
+    assert expected in warning
+
+
+@pytest.mark.parametrize("extension", ["yml", "properties"])
+def test_profiles_in_a_folder(extension: str) -> None:
+    base, profile = f"c/app.{extension}", f"c/app-prod.{extension}"
+    write_files(".", {base: "a: 1", profile: "a: 2"})
+    [warning] = validate("c", override=True).warnings
+    assert "does not merge the files of one folder" in warning
+    [warning] = validate(Files("c", file_names=False), override=True).warnings
+    assert warning.startswith(f"{base} overrides {profile}")
+    assert not validate([base, profile], override=True).warnings
+
+
+def test_a_schema_inside_the_source() -> None:
+    write_files("c", {"a.yml": "a: 1", "s.json": '{"required": ["a"]}'})
+    [warning] = validate("c", schema="c/s.json").warnings
+    assert "the schema is a part of the source" in warning
+    assert not validate(Files("c", ignore="s.json"), schema="c/s.json").warnings
