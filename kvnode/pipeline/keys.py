@@ -38,6 +38,11 @@ def printable(data: bytes) -> str:
     return one_line(text)
 
 
+def _compile(patterns: list[list[bytes]]) -> re.Pattern[bytes]:
+    choices = (b".*".join(map(re.escape, parts)) for parts in patterns)
+    return re.compile(b"|".join(choices), re.DOTALL)
+
+
 class KeyPatterns:
     """The keys that some patterns match: `key in patterns`. Errors: OptionError.
 
@@ -53,6 +58,7 @@ class KeyPatterns:
         self.as_given = [*map(as_bytes, patterns)]
         self.patterns: list[list[bytes]] = []
         """Patterns for whole keys, each as the literal parts between its wildcards."""
+        self._by_pattern: dict[bytes, re.Pattern[bytes]] = {}
         for pattern in self.as_given:
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise OptionError(
@@ -64,11 +70,11 @@ class KeyPatterns:
                     f'cannot match "{printable(pattern)}": write a name below '
                     "the prefix, without ./ or ! before it or spaces around it"
                 )
-            for name in self._names(prefix, pattern):
-                first, *rest = re.split(rb"\*+", name)
-                self.patterns.append([prefix + first, *rest])
-        choices = (b".*".join(map(re.escape, parts)) for parts in self.patterns)
-        self._match = re.compile(b"|".join(choices), re.DOTALL).fullmatch
+            names = (re.split(rb"\*+", name) for name in self._names(prefix, pattern))
+            own = [[prefix + first, *rest] for first, *rest in names]
+            self.patterns += own
+            self._by_pattern[pattern] = _compile(own)
+        self._match = _compile(self.patterns).fullmatch
 
     def __contains__(self, key: bytes) -> bool:
         return self._match(key) is not None
@@ -91,6 +97,25 @@ class Exclusions(KeyPatterns):
     """The keys of --exclude. Here it is safer to match more, so a name also stands for a folder."""
 
     _NAME_ENDINGS = (b"", b"/*")
+
+    def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
+        super().__init__(prefix, patterns)
+        self._unused = dict(self._by_pattern)
+
+    def note_match(self, key: bytes) -> None:
+        """Records that the patterns which match this key have a use."""
+        for pattern, regex in [*self._unused.items()]:
+            if regex.fullmatch(key):
+                del self._unused[pattern]
+
+    def warnings(self) -> list[str]:
+        """Names the patterns that have matched no key. A mistyped one protects nothing."""
+        if not self._unused:
+            return []
+        return [
+            f"--exclude {printable(b','.join(self._unused))} matches no key that was read; it "
+            "takes keys below the prefix, and not files"
+        ]
 
     def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:
         names = super()._names(prefix, pattern)

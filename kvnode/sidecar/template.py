@@ -6,6 +6,7 @@ A template reads keys through functions. With a mapping, Jinja2 would answer a m
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import socket
@@ -113,6 +114,8 @@ class _KeyFunctions:
         self._jinja = jinja
         self._prefix = prefix
         self._values = {kv.key: kv.value for kv in kvs}
+        self.whole_keys: set[bytes] = set()  # named with the prefix, so a default was used
+        self.empty_folders: set[bytes] = set()
 
     def key(self, name: str, default: object = REQUIRED) -> object:
         """Returns the value of a key."""
@@ -121,6 +124,8 @@ class _KeyFunctions:
             return self._value(key)
         if default is REQUIRED:
             raise _MissingError(f"the key {_text(key)!r} does not exist")
+        if _bytes(str(name)) in self._values:
+            self.whole_keys.add(_bytes(str(name)))
         return default
 
     def keys(self, folder: str = "") -> dict[str, str]:
@@ -134,6 +139,8 @@ class _KeyFunctions:
             for key in takewhile(lambda key: key.startswith(start), later)
             if key != start
         }
+        if not found:
+            self.empty_folders.add(start)
         self._jinja.note_folder(start)
         return found
 
@@ -161,6 +168,7 @@ class Template:
 
     def __init__(self, path: str) -> None:
         self.path = path
+        self._warnings: list[str] = []  # of the last rendering
         folder, name = os.path.split(os.path.abspath(path))
         self._files = TemplateFiles(folder)
         self._jinja = _TrackingEnvironment(self._files)
@@ -176,11 +184,31 @@ class Template:
         """Returns the file's contents. Errors: CallerError, which names the line and the key."""
         keys = _KeyFunctions(prefix, kvs, self._jinja)
         try:
-            return _bytes(self._template.render(key=keys.key, keys=keys.keys, folders=keys.folders))
+            text = self._template.render(key=keys.key, keys=keys.keys, folders=keys.folders)
+            self._warn(prefix, keys)
+            return _bytes(text)
         except Exception as error:  # a template can raise anything, such as ZeroDivisionError
             raise self._explain(error, self._without_values(error)) from None
         finally:
             self._jinja.forget()
+
+    def _warn(self, prefix: bytes, keys: _KeyFunctions) -> None:
+        """Logs the names that matched nothing, unless the last rendering has done so."""
+        warnings = [
+            f"key({_text(key)!r}) gives its default; leave the prefix out of the name"
+            for key in sorted(keys.whole_keys)
+            if self._files.mentions(_text(key))
+        ]
+        # A computed name is no typing error, and may hold a secret.
+        warnings += [
+            f"there are no keys under {_text(folder)!r}"
+            for folder in sorted(keys.empty_folders - {prefix})
+            if self._files.mentions(_text(folder.removeprefix(prefix)[:-1]))
+        ]
+        for text in warnings:
+            if text not in self._warnings:
+                logging.getLogger("kvnode").warning("%s: %s", self.path, text)
+        self._warnings = warnings
 
     def _without_values(self, error: Exception) -> str:
         """Returns an error's message. Python and Jinja2 quote values, which may be secret.

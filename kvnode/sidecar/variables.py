@@ -38,6 +38,7 @@ _SPARE_BYTES = 4096
 _POINTER_BYTES = 8
 _FAULTS_MAX = 20
 _LIST_ITEM = re.compile(rb"/([0-9]{1,9})(?:/|\Z)|\[([0-9]{1,9})\]")  # hosts/0, or Spring's hosts[0]
+_MIXED_CASE = re.compile(rb"[A-Z]{2,}_[A-Z0-9_]*[a-z]")
 _SEPARATORS = f" {punctuation}".encode()
 _TO_UNDERSCORES = bytes.maketrans(_SEPARATORS, b"_" * len(_SEPARATORS))
 
@@ -46,6 +47,15 @@ def variable_name(name: bytes, keep_names: bool = False) -> bytes:
     """Returns the variable for a key's name below its prefix. It may not be a valid one."""
     name = name.lstrip(b"/")
     return name.replace(b"/", b"_") if keep_names else name.translate(_TO_UNDERSCORES).upper()
+
+
+def name_change_warnings(prefixes: Collection[bytes], keys: Iterable[bytes]) -> list[str]:
+    """Finds a key such as TF_VAR_region. It is written as a variable, so its case is intended."""
+    for key in keys:
+        for name in (key.removeprefix(prefix) for prefix in prefixes if key.startswith(prefix)):
+            if _MIXED_CASE.match(name):
+                return [f"{_show(name)} becomes {_show(variable_name(name))}; see --keep-names"]
+    return []
 
 
 def as_variables(
@@ -61,7 +71,7 @@ def as_variables(
     Errors: CallerError, which lists the keys that can't be variables, but never a value.
     """
     protected = _any_of(PROTECTED)
-    allowed = _any_of(allow)
+    allowed = _any_of([allow] if isinstance(allow, str) else allow)
     variables: dict[bytes, bytes] = {}
     keys: dict[bytes, bytes] = {}
     faults = []

@@ -28,16 +28,17 @@ from kvnode.cli.global_flags import (
     urls,
     warn_if_unavailable,
 )
-from kvnode.cli.output.stdio import report
+from kvnode.cli.output.stdio import report, report_warnings
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.messages import as_folder
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
+from kvnode.client.recipes.nested_data import looks_exact
 from kvnode.client.recipes.shell_command import reap_orphans
 from kvnode.sidecar.key_feed import KeyFeed
 from kvnode.sidecar.prefixes import read_prefixes, require_keys
-from kvnode.sidecar.variables import check_size, layered_variables
+from kvnode.sidecar.variables import check_size, layered_variables, name_change_warnings
 
 T = TypeVar("T")
 
@@ -295,6 +296,10 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     from_keys = layered_variables(prefixes, pairs, args.allow.split(","), args.keep_names)
     variables = _inherited_variables() | from_keys
     check_size(args.positional, variables)
+    if not args.keep_names:
+        report_warnings(name_change_warnings(prefixes, (key for key, _ in pairs)))
+    if looks_exact(from_keys.values()):
+        report("Warning: all values are JSON, as after an exact import, so texts keep their quotes")
     return variables
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode.cli.fault import EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args
+from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.flags import shown_keys
 from kvnode.cli.pipeline.undo_hint import undo_command
 
@@ -33,6 +34,8 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
         display.diff(plan, shown_keys(args, plan.prefix))
         plan.check(**safeguards)
         return
+    if args.show_values or args.show_values_of:
+        report("Note: values are shown only with --dry-run")
     again = "run the same command again to finish"
     # A cancelled CI job gets SIGTERM, and its log should say what was written.
     handler = signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -57,7 +57,7 @@ def du(args: Args) -> None:
     options = {
         "prefix": args.prefix,
         "depth": args.depth,
-        "limit": args.limit or None,
+        "limit": args.limit,
         "top": args.top,
     }
     with open_display(args) as display, _without_garbage_collection():

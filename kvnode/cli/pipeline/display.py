@@ -176,6 +176,7 @@ class Display(ProgressBar):
     def exported(self, exported: Exported) -> None:
         """Reports an export on standard error, because standard output may hold its data."""
         self.remove_bar()
+        self._warnings += exported.warnings
         _report_leased(exported.leased)
         report(f"{exported.keys:,} exported; revision {exported.revision}")
 
@@ -196,6 +197,8 @@ class Display(ProgressBar):
             write_line(_json(fields))
         else:
             write_line("\n".join(_usage_lines(usage)))
+        if usage.total.key and not (usage.total.keys or usage.total.writes):
+            report(f"Note: there are no keys under {printable(usage.total.key)}")
         if not usage.has_history:
             report(
                 "Warning: history is not counted, because the store was compacted again and "

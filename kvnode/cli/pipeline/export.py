@@ -9,6 +9,7 @@ from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, switch, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.responses import FORMATS
+from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.flags import EXACT, LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
 from kvnode.cli.pipeline.resources import open_cluster_or_archive
 
@@ -70,3 +71,5 @@ def export(args: Args) -> None:
             progress=display.progress,
         )
         display.exported(exported)
+    if args.write_out == "json" and args.output == "-" and not args.format:
+        report("Note: this is JSONL; for one document, give --format json in place of -w json")

@@ -72,7 +72,7 @@ def history(args: Args) -> None:
             prefix=args.prefix,
             key=os.fsencode(key),
             exclude=exclude_patterns(args),
-            limit=limit or None,
+            limit=limit,
             since=args.since,
             until=args.until,
             author=args.author,

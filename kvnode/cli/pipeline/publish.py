@@ -14,7 +14,7 @@ from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_IO, Fault
 from kvnode.cli.flags import Args, Flag, command, positional, refuse_both, when
 from kvnode.cli.global_flags import GLOBAL, client_command, connect
-from kvnode.cli.output.stdio import report_warnings, write_line
+from kvnode.cli.output.stdio import report, report_warnings, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
 from kvnode.cli.pipeline.flags import (
     EXCLUDE,
@@ -188,6 +188,9 @@ def _plan_import(
     with ExitStack() as stack:
         if args.source_endpoints is not None:
             positional(args, 0, "give either files or --source-endpoints, not both")
+            for flag in _given_flags(args, FILE_FLAGS):
+                if flag != "--schema":
+                    report(f"Note: {flag} is for files, and has no effect on another store")
             source = pipeline.Store(
                 stack.enter_context(_connect_source(args)), args.source_prefix, args.source_at
             )

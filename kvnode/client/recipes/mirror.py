@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+import warnings
 from collections import OrderedDict
 from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import suppress
@@ -35,7 +36,14 @@ from kvnode.client.misuse import require_prefix
 from kvnode.client.reads.watch import AsyncWatch, WatchStream, event_timeout
 from kvnode.client.recipes.bytes_dict import BytesDict
 from kvnode.client.recipes.mirror_cache import Contents, MirrorCache
-from kvnode.client.recipes.nested_data import LIST_FORMS, exact_fault, nest, text_fault, tree_faults
+from kvnode.client.recipes.nested_data import (
+    LIST_FORMS,
+    exact_fault,
+    looks_exact,
+    nest,
+    text_fault,
+    tree_faults,
+)
 from kvnode.client.results import Event, Header, KeyValue
 
 PAGE_KEYS = 1000
@@ -145,6 +153,7 @@ class MirrorView(Mapping[Data, bytes]):
         Plain numbers and imported lists get their types. So do true, false and null, also in the
         spellings of YAML 1.2, such as False and ~. The rest is str.
         Unlike an export, it includes the keys that have a lease.
+        It gives a UserWarning if there are no keys, or if `exact` seems to be missing.
 
         lists: how the keys hold lists, as at the import: "json", "numbered" or "padded".
         exact: the keys come from `kvnode import --exact`, so all names and types return unchanged.
@@ -162,6 +171,12 @@ class MirrorView(Mapping[Data, bytes]):
             raise ValueError(f"none of the mirror's keys is in {folder!r}: only / starts a level")
         if faults := tree_faults(pairs, folder, exact_fault if exact else text_fault):
             raise ValueError("\n".join(["these keys can't be nested", *faults]))
+        if not pairs:
+            warnings.warn(f"there are no keys under {folder!r}", stacklevel=2)
+        elif not exact and looks_exact(value for _, value in pairs):
+            warnings.warn(
+                "all values are JSON; after an exact import, pass exact=True", stacklevel=2
+            )
         return nest(pairs, folder, lists, exact)
 
     def keys(self) -> KeysView[bytes]:

@@ -147,7 +147,9 @@ class Comparison:
                     changes.append(Change(record.key, record.value))
                     record = next(remaining, None)
                 protected = stored.lease or key in exclusions  # prune never deletes these
-                if not protected:
+                if protected:
+                    target.exclusions.note_match(key)
+                else:
                     covered.append(key)
                 if record is not None and record.key == key:
                     differs = record.value != stored.value or stored.lease
@@ -176,6 +178,7 @@ class Comparison:
         if self._target.exclusions.patterns:
             for change in changes:
                 if change.key in self._target.exclusions:
+                    self._target.exclusions.note_match(change.key)
                     self._warn(change.key, _EXCLUDED)
 
     def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:

@@ -39,7 +39,7 @@ from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_size
-from kvnode.pipeline.prefix_counts import maybe_count
+from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
@@ -108,6 +108,11 @@ def plan(
     )
     _warn_of_doubled_prefix(contents, prefix)
     made = Plan(client, contents, target, revision, progress)
+    is_new_prefix = made.summary.added == made.summary.total > 0 and not (
+        made.unchanged or made.kept
+    )
+    if is_new_prefix and not isinstance(source, Store) and (hint := prefix_hint(client, prefix)):
+        made.warnings.append(f"all keys under {printable(prefix)} are new, but {hint}")
     if contents.settings_files and made.summary.added and isinstance(client, Client):
         made.warnings.extend(
             stored_collision_warnings(contents, prefix, _kept_keys(client, target, made.revision))
@@ -297,6 +302,10 @@ class Plan:
             *self._comparison.warnings(),
             *empty_file_warnings(contents, self._comparison),
         ]
+        # A prune may protect a folder that is still empty. That matters only if keys are at risk.
+        prunes_for_files = target.prune and not contents.revision
+        if not review and (self.summary.deleted if prunes_for_files else self.summary.total):
+            self.warnings += target.exclusions.warnings()
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"

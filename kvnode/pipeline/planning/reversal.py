@@ -28,6 +28,7 @@ from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
 from kvnode.pipeline.source.collector import Collector, Record, SourceContents
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import StoreReader
+from kvnode.pipeline.warning_lines import WarningLines
 
 Revisions = int | Iterable[int | range]
 
@@ -76,28 +77,36 @@ def read_steps(
         client = past
     _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
+    found = set()
     digest = ChangeSetDigest()
     collector = _StepCollector(target.prefix, progress)
     collector.begin("<history>")
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
         if revision not in wanted:
             continue
+        found.add(revision)
         events = {event.kv.key: event for event in group}
         keys = sorted(events)
         before = StoreReader(client, revision - 1).find(keys)
         after = {key: event.kv for key, event in events.items() if event.type == "PUT"}
         digest.add(revision, changes_between(keys, before, after))
         for key in keys:
-            if key not in target.exclusions:
+            if key in target.exclusions:
+                target.exclusions.note_match(key)
+            else:
                 step = _Step(_state(before.get(key)), _state(after.get(key)))
                 collector.add_key(key, msgspec.msgpack.encode(step))
     contents = collector.finish()
+    where = f" under {printable(target.prefix)}" if target.prefix else ""
     if not contents.records.item_count:
-        where = f" under {printable(target.prefix)}" if target.prefix else ""
         raise PipelineError(
             f"there is nothing to revert: no key{where} was changed then; "
             "`kvnode history` lists the revisions"
         )
+    warnings = WarningLines()
+    for span in filter(found.isdisjoint, ranges):
+        warnings.add(f"revision {span[0]}", f"it changed no key{where}, so it is not reverted")
+    contents.warnings.extend(warnings.lines())
     return contents, digest
 
 

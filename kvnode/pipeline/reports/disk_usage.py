@@ -82,7 +82,7 @@ def usage(
     """Returns what fills a prefix. It reads all its values and history, and writes nothing.
 
     depth: list the folders down to so many levels below the prefix.
-    limit: list only so many of the largest folders. None lists all.
+    limit: list only so many of the largest folders. 0 and None list all.
     top: list so many of the largest keys, and of the most often written ones.
     progress: as for `plan`.
 
@@ -134,7 +134,7 @@ def usage_of_records(
     for page in filter(None, pages):
         key_sizes.add(page)
         revision = max(revision, page[-1].mod_revision)
-    folders = _FolderSizes(prefix, depth, limit)
+    folders = _FolderSizes(prefix, depth, limit or None)
     largest: list[Size] = []
     most_written: list[Size] = []
     for sizes in key_sizes.batches(progress):

@@ -11,7 +11,7 @@ import json
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -40,11 +40,13 @@ from kvnode.pipeline.formats.jsonl import encode_line
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.reports.export_warnings import name_warnings, shape_warnings
 from kvnode.pipeline.source.collector import Collector, Record
 from kvnode.pipeline.source.file_search import is_bookkeeping
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.source.kinds import Store, read_store
 from kvnode.pipeline.spool import Spool
+from kvnode.sidecar.variables import name_change_warnings
 
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
 _FILE_NAME_BYTES_MAX = 255
@@ -57,6 +59,8 @@ class Exported:
     revision: int
     keys: int
     leased: int
+    warnings: list[str] = field(default_factory=list)
+    """Remarks on likely mistakes, such as a prefix without keys."""
 
 
 def export(
@@ -69,7 +73,7 @@ def export(
     exclude: Data | Iterable[Data] = (),
     lists: str = "json",
     exact: bool = False,
-    allow: Iterable[str] = (),
+    allow: str | Iterable[str] = (),
     keep_names: bool = False,
     progress: Progress = no_progress,
 ) -> Exported:
@@ -88,12 +92,16 @@ def export(
     Errors: PipelineError if the format cannot hold a key; OSError; the client's errors.
     """
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
+    is_chosen = bool(format)
     format = format or detection.by_name(path) or "jsonl"
     _check_options(path, format, lists)
     check_switches(exact=exact, keep_names=keep_names)
+    if keep_names and format != "env":
+        raise OptionError("--keep-names needs --format env")
     prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
-    read_store(Store(client, revision=revision), Exclusions(prefix, exclude), collector)
+    exclusions = Exclusions(prefix, exclude)
+    read_store(Store(client, revision=revision), exclusions, collector)
     contents = collector.finish()
     if format == "files":
         _check_tree(contents.records, prefix, _file_fault)
@@ -116,7 +124,15 @@ def export(
                 file.write(encode_properties(records, prefix))
             else:
                 file.write(encode_document(records, prefix, format, lists, exact))
-    return Exported(contents.revision, contents.records.item_count, contents.leased)
+    warnings = [
+        *contents.warnings,
+        *exclusions.warnings(),
+        *name_warnings(output, format, is_chosen),
+        *shape_warnings(contents.records, prefix, format, lists, exact),
+    ]
+    if format == "env" and not keep_names:
+        warnings += name_change_warnings([prefix], (record.key for record in contents.records))
+    return Exported(contents.revision, contents.records.item_count, contents.leased, warnings)
 
 
 def _check_options(path: str, format: str, lists: str) -> None:

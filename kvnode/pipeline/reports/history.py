@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -103,6 +104,7 @@ def history(
     """Returns the revisions that changed a prefix. It needs read permission on the prefix.
 
     limit: return only so many of the newest revisions. It stops reading when it has them.
+        0 and None set no limit.
     key: list the revisions of this one key, instead of a prefix.
     since, until: the first and the last revision or time to list. 0 sets no bound. If `compacted`
         is set in the result, the period begins before the oldest history.
@@ -113,7 +115,7 @@ def history(
     """
     span, exclusions = _select(prefix, key, exclude)
     since, until = _check_period(since, until)
-    found = _Selection(exclusions, limit, author, needs_time=isinstance(since, datetime))
+    found = _Selection(exclusions, limit or None, author, needs_time=isinstance(since, datetime))
     if isinstance(client, RecordedPast):
         for events in client.replay(*span, since, until):
             found.add_older([events])
@@ -188,14 +190,19 @@ def compare_revisions(
 ) -> Summary:
     """Returns how the keys of a prefix differ between two revisions or times, except leased keys.
 
+    It gives a UserWarning if the prefix has no keys at either of them.
     Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, ()), prune=True, skip_existing=False)
     collector = Collector(prefix, progress)
     read_store(Store(client, revision=new), target.exclusions, collector)
-    records = collector.finish().records
-    return Comparison(records, target, StoreReader(client, old), progress).summary
+    contents = collector.finish()
+    summary = Comparison(contents.records, target, StoreReader(client, old), progress).summary
+    if not summary:  # a mistyped prefix would look like one without a change
+        for text in contents.warnings:
+            warnings.warn(text, stacklevel=2)
+    return summary
 
 
 def _select(prefix: Data, key: Data, exclude: Data | Iterable[Data]) -> tuple[_Span, Exclusions]:

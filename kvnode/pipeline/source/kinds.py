@@ -15,6 +15,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
 from kvnode.pipeline.errors import check_switches
 from kvnode.pipeline.keys import Exclusions
+from kvnode.pipeline.prefix_counts import no_keys_text
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
@@ -138,16 +139,23 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
     prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
     reader = open_reader(store.client, prefix, store.revision)
     out.begin("<store>")
+    found = 0
     for page in reader.pages(*prefix_range(prefix)):
+        found += len(page)
         for stored in page:
             # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
             name = stored.key.removeprefix(prefix or out.prefix[-1:])
             key = out.prefix + name
-            if stored.lease:
-                out.skip_leased()
-            elif not key or key not in exclusions:  # `add_key` reports an empty key
+            if stored.lease or (key and key in exclusions):  # `add_key` reports an empty key
+                exclusions.note_match(key)
+                if stored.lease:
+                    out.skip_leased()
+            else:
                 out.add_key(key, stored.value)
     out.mark_revision(reader.revision)
+    if not found:
+        text = no_keys_text(store.client, prefix)
+        out.contents.warnings.append(f"at revision {reader.revision}, {text}")
 
 
 def _read_items(items: Iterable[Any], out: Collector) -> None:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.integration.pipeline.store import StoreUnderTest
+from kvnode import pipeline
+from tests.integration.pipeline.store import StoreUnderTest, on_one_store
+from tests.support.files.pipeline_sources import write_files
+from tests.support.servers.node import CLI
 
 
 def test_a_removed_setting_is_counted(store: StoreUnderTest) -> None:
@@ -29,3 +33,88 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
     Path("a.yml").write_text("a: {x: 1}")
     printed = store.run("import a.yml --prefix / --user writer:secret")
     assert "1 added" in printed and "kept" not in printed
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("command", "wrong", "right", "expected"),
+    [
+        ("export --prefix", "/typo", "/p", "there are no keys under /typo/"),
+        ("export --prefix", "p", "/p", "but /p/ has 2"),
+        ("export --prefix", "/p/a", "/p", "/p/a is a key"),
+        ("export --prefix /p --exclude", "a,secrets", "a,secret", "--exclude secrets matches no"),
+        ("export --prefix /p -o", "out.csv", "out.jsonl", "out.csv is written as jsonl"),
+        ("export --prefix /p --format yaml -o", "out.json", "out.txt", "its name says json"),
+        ("export --prefix /p", "-w json", "--format json", "this is JSONL"),
+        ("export --prefix /exact --exact", "", "--format json", "no effect on jsonl"),
+        ("export --prefix /exact --format yaml", "", "--exact", "add --exact"),
+        ("export --prefix /list --format yaml", "", "--lists numbered", "the same --lists"),
+        ("export --prefix /env --format env", "", "--keep-names", "becomes 'TF_VAR_A'"),
+        ("import a.yml --dry-run --prefix", "p", "/new", "are new, but /p/ has 2"),
+        ("import a.yml --prefix /new --dry-run", "--exclude a.yml", "", "and not files"),
+        ("import a.yml --prefix /p --prune --dry-run --exclude", "x", "secret", "x matches no"),
+        ("import a.yml --prefix /p --show-values", "", "--dry-run", "only with --dry-run"),
+        ("import --prefix /q --source-endpoints {url} --source-prefix", "/x", "/p", "under /x/"),
+        ("import --prefix /p --source-endpoints {url}", "--exact", "", "--exact is for files"),
+        ("diff --at {last} --prefix", "/typo", "/p", "there are no keys under /typo/"),
+        ("revert {last} --prefix /p --dry-run", "{first}", "", "changed no key under /p/"),
+        ("revert {first}-{last} --dry-run --exclude", "env", "/env", "env matches no"),
+        ("rollback --prefix /p --at {before} --dry-run --exclude", "x", "secret", "x matches no"),
+        ("history --prefix", "/typo", "/p", "no revision was found"),
+        ("blame --prefix", "/typo", "/p", "no key matches"),
+        ("du --prefix", "/typo", "/p", "there are no keys under /typo/"),
+        ("render --prefix /list", "folder.j2 -", "good.j2 -", "no keys under '/list/typo/'"),
+        ("render --prefix /list", "whole.j2 -", "good.j2 -", "gives its default"),
+    ],
+)
+def test_a_mistake_gets_a_remark(
+    store: StoreUnderTest, command: str, wrong: str, right: str, expected: str
+) -> None:
+    first = store.revision + 1
+    store.put({"/exact/a": '"b"', "/list/l/0": "a", "/env/TF_VAR_a": "1"})
+    store.put({"/p/a": "1", "/p/secret": "b"})
+    files = {
+        "a.yml": "a: 1",
+        "folder.j2": "{{ keys('typo') }}",
+        "whole.j2": "{{ key('/list/l/0', 1) }}",
+        "good.j2": "{{ keys('l') }} {{ key('optional', 1) }}",
+    }
+    write_files(".", files)
+    words = {"url": store.url, "first": first, "before": store.revision - 1, "last": store.revision}
+    assert expected in store.run(f"{command} {wrong}".format(**words))
+    printed = store.run(f"{command} {right}".format(**words))
+    assert not any(text in printed for text in (expected, "Warning", "Note"))
+
+
+@on_one_store
+def test_the_python_functions(store: StoreUnderTest) -> None:
+    client = store.client
+    store.put({"/p/d/PATH": "1"})
+    with open("out.yaml", "wb") as redirected:
+        [warning] = pipeline.export(client, redirected, prefix="/p").warnings
+    assert "out.yaml is written as jsonl" in warning
+    with pytest.raises(pipeline.PipelineError, match="--allow PATH"):
+        pipeline.export(client, "a.env", prefix="/p/d", allow="LD_*")
+    assert pipeline.export(client, "a.env", prefix="/p/d", allow="PATH").keys == 1
+    with pytest.warns(UserWarning, match="no keys under /typo/"):
+        pipeline.compare_revisions(client, prefix="/typo", old=1, new=store.revision)
+    assert pipeline.plan(client, {}, prefix="/p").warnings == ["the source has no keys"]
+    assert pipeline.history(client, prefix="/p", limit=0).revisions
+    assert pipeline.usage(client, prefix="/p", limit=0).folders
+
+
+@on_one_store
+@pytest.mark.slow(seconds=20)
+def test_what_a_shell_sees(store: StoreUnderTest) -> None:
+    def run(command: str) -> str:
+        words = [*CLI, *command.split()]
+        return subprocess.check_output(words, stderr=subprocess.STDOUT, text=True, timeout=60)
+
+    Path("a.yml").write_text("TF_VAR_my-zone: '{{ a }}'")
+    for command in "validate", "import --dry-run", "import":
+        assert run(f"{command} a.yml --prefix /p").splitlines()[-1].startswith("Warning: a.yml:1")
+    assert "see --keep-names" in run("exec --prefix /p -- true")
+    assert run("exec --prefix /p --keep-names -- printenv TF_VAR_my-zone") == "{{ a }}\n"
+    assert "a shell can't set" in store.run("export --prefix /p --format env --keep-names", 1)
+    store.put({"/exact/a": '"b"'})
+    assert "keep their quotes" in run("exec --prefix /exact -- true")

@@ -26,13 +26,19 @@ def test_the_spellings_of_yaml() -> None:
     assert filled_mirror("", {"a": "no", "b": "off"}).nested() == {"a": "no", "b": "off"}
 
 
+def test_a_forgotten_exact() -> None:
+    with pytest.warns(UserWarning, match="pass exact=True"):
+        filled_mirror("", {"a": '"b"', "c": "1"}).nested()
+
+
 def test_the_prefix_is_a_folder() -> None:
     mirror = filled_mirror("/shop", {"/shop/a/1": "y", "/shop2/b": "", "/shop/a/0": "x"})
     assert mirror.nested() == {"a": {"0": "x", "1": "y"}}
     assert mirror.nested(lists="numbered") == {"a": ["x", "y"]}
     with pytest.raises(ValueError, match="lists must be"):
         mirror.nested(lists="yaml")
-    assert filled_mirror("app.", {}).nested() == {}
+    with pytest.warns(UserWarning, match="no keys under"):
+        assert filled_mirror("app.", {}).nested() == {}
     with pytest.raises(ValueError, match="only / starts a level"):
         filled_mirror("app.", {"app.port": "1"}).nested()
 

@@ -1,0 +1,55 @@
+"""Warns of an export that is correct, but probably not the one that was meant."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import BinaryIO
+
+from kvnode.client.recipes.nested_data import looks_exact
+from kvnode.pipeline.errors import place
+from kvnode.pipeline.formats import detection
+from kvnode.pipeline.keys import printable
+from kvnode.pipeline.source.collector import Record
+from kvnode.pipeline.source.files import PathName
+from kvnode.pipeline.spool import Spool
+
+
+def name_warnings(output: PathName | BinaryIO, format: str, is_chosen: bool) -> Iterator[str]:
+    """Compares a file's name with its format. `is_chosen` says that the user gave the format."""
+    path = os.fspath(output) if isinstance(output, str | os.PathLike) else _path_of(output)
+    named = detection.by_name(path)
+    if named and format not in (named, "files"):
+        yield f"{place(path)} is written as {format}, although its name says {named}; see --format"
+    elif not named and not is_chosen and isinstance(output, str | os.PathLike):
+        yield f"{place(path)} is written as {format}, because its name has no format; see --format"
+
+
+def _path_of(file: BinaryIO) -> str:
+    """Linux knows the file behind a shell's `> shop.yaml`. Elsewhere this returns ""."""
+    with suppress(OSError, AttributeError):
+        return os.readlink(f"/proc/self/fd/{file.fileno()}")
+    return ""
+
+
+def shape_warnings(
+    records: Spool[Record], prefix: bytes, format: str, lists: str, exact: bool
+) -> Iterator[str]:
+    """Looks for options that have no effect, and for those of the import that are missing."""
+    if format in ("jsonl", "files"):
+        if exact or lists != "json":
+            yield f"--exact and --lists have no effect on {format}; see --format"
+        return
+    if not exact and looks_exact(record.value for record in records):
+        yield "all values are JSON, so texts keep their quotes; after an exact import, add --exact"
+    if format in ("yaml", "json"):
+        for record in records:
+            names = record.key.removeprefix(prefix).split(b"/")[1:]
+            is_padded = b"00" in names or b"000" in names
+            if (is_padded and lists != "padded") or (b"0" in names and lists == "json"):
+                yield (
+                    f"{printable(record.key)} is exported in a map; if it belongs to a list, give "
+                    "the same --lists as at the import"
+                )
+                return
