@@ -30,7 +30,7 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 HOST = "127.0.0.1"
-LARGE_VALUE = bytes(1_500_000)  # at a rate of 1, the next request waits for 90 s
+LARGE_VALUE = bytes(1_500_000)  # at a rate of 1, the next read waits for 90 s
 
 
 def grpc_url(node: Node) -> str:
@@ -141,6 +141,32 @@ def test_native_requests_wait_without_becoming_late(node: Node) -> None:
         lifted = run(node.endpoint, f"limit lift address {HOST} -w json")
         assert json.loads(lifted)["limits"] == []
         assert binding.answer(2).code == Code.OK
+
+
+def test_an_unlock_does_not_wait_for_the_debt(node: Node) -> None:
+    with Client(node.endpoint) as client:
+        client.put("big", LARGE_VALUE)
+        client.put("own", "")
+        run(node.endpoint, "limit set address 127.0.0.9 --rate 1")
+        assert http_status(node, "POST", "/v3/kv/range", '{"key": "Ymln"}') == 200
+        assert http_status(node, "POST", "/v3/lock/unlock", '{"key": "b3du"}') == 200
+        assert client.get("own") is None
+
+
+def test_a_small_write_waits_only_for_the_writes_of_its_native_connection(node: Node) -> None:
+    run(node.endpoint, f"limit set address {HOST} --rate 1")
+    with closing(Binding(node.endpoint)) as writer, closing(Binding(node.endpoint)) as reader:
+        writer.hello()
+        reader.hello()
+        assert writer.ask(Kind.PUT, put(b"large", LARGE_VALUE)).code == Code.OK
+        writer.request((1, Kind.PUT, 0, put(b"k", bytes(5000))), (2, Kind.PUT, 0, put(b"k", b"2")))
+        reader.request((1, Kind.RANGE, 0, get(b"k")), (2, Kind.PUT, 0, put(b"k", b"1")))
+        assert reader.answer(2).code == Code.OK
+        with Client(node.endpoint) as client:
+            assert fetch_load(client).limits[0].waiting == 3
+            run(node.endpoint, f"limit lift address {HOST}")
+            assert writer.answer(2).code == Code.OK
+            assert [kv.value for kv in client.range("k").kvs] == [b"2"]
 
 
 def test_wrong_passwords_for_root_are_slowed_and_root_is_not(node: Node) -> None:

@@ -208,6 +208,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.user = USER_NOBODY
         conn.routing_id = routing_id
         conn.generation += 1
+        conn.account.client.pipeline = key_of(conn)
         conn.inflight = 0
         conn.held = 0
         conn.responses = 0

@@ -28,6 +28,7 @@ cdef cppclass Client:
     string common_name  # in its certificate
     string name  # that it gives itself
     bint is_connection
+    uint64_t pipeline  # identifies a connection whose writes must stay in order; else 0
     # The last lookup. The pointers are valid while `epoch` is the meter's.
     uint64_t epoch
     uint32_t user

@@ -14,7 +14,13 @@ Invariants:
   2. `name_of` is never called while a response is written, because it may reopen the database.
 """
 
-from kvnode._core.load.request_outline cimport OTHER_READ, OTHER_WRITE, PROBE
+from kvnode._core.load.request_outline cimport (
+    OTHER_KEY_WRITE,
+    OTHER_READ,
+    OTHER_WRITE,
+    PROBE,
+    is_small_write,
+)
 
 from kvnode.base.codes import REQUESTS, USER_NOBODY, USER_OLD
 
@@ -26,13 +32,16 @@ cdef dict KINDS = {row.rpc: kind for kind, row in REQUESTS.items()}
 cdef set ADMIN_CHANGES = {
     kind for kind, row in REQUESTS.items() if not (row.writes or row.repeats or row.streams)
 }
-cdef tuple OTHER_WRITES = ("/Lock", "/Unlock", "/Campaign", "/Proclaim", "/Resign")
+cdef tuple OTHER_WRITES = ("/Lock", "/Campaign")
+cdef tuple OTHER_KEY_WRITES = ("/Unlock", "/Proclaim", "/Resign")
 
 
 def kind_of_rpc(str path not None) -> int:
     """Returns the kind under which the meter counts the messages of an RPC."""
     if path.startswith("/grpc.health."):
         return PROBE
+    if path.endswith(OTHER_KEY_WRITES):
+        return OTHER_KEY_WRITE
     return int(KINDS.get(path, OTHER_WRITE if path.endswith(OTHER_WRITES) else OTHER_READ))
 
 
@@ -94,7 +103,9 @@ cdef class LoadMeter:
     cdef bint try_limit(self, Client *client, int kind, kv_slice body) except -1:
         if is_exempt(kind, body):
             return True
-        return (<object> client.limit).try_start(count_items(kind, body), body.n)
+        return (<object> client.limit).try_start(
+            count_items(kind, body), body.n, is_small_write(kind, body), client.pipeline
+        )
 
     cdef bint hold(
         self, Client *client, int kind, kv_slice body, resume, is_wanted, refuse, bint must_fit
@@ -103,5 +114,13 @@ cdef class LoadMeter:
         if not counts_as_write(kind, body) and kind not in ADMIN_CHANGES:
             refuse = None  # a late read undoes nothing, so it may wait beyond its deadline
         return (<object> client.limit).hold(
-            label, count_items(kind, body), body.n, resume, is_wanted, refuse, must_fit
+            label,
+            count_items(kind, body),
+            body.n,
+            resume,
+            is_wanted,
+            refuse,
+            must_fit,
+            is_small_write(kind, body),
+            client.pipeline,
         )

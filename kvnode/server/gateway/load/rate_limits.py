@@ -1,11 +1,14 @@
 """The rate limits of one gateway. Callers: `_core/load/load_meter`, surveys and the authenticator.
 
-A limit keeps the time until which its clients have used up their rate. A request may start once
-that time has come, and moves it on. Responses and work are charged when they are known, so the
-requests after a large one wait for it.
+A limit keeps two times, which its requests move on. The *count* lets `rate` requests start each
+second. The *debt* also includes their bytes and their work, which are charged when they are known.
+A small write (`_core/load/request_outline`) waits only for the count, because it may release a lock
+that unlimited clients need. All other requests wait for both.
 
 Invariants:
-  1. The requests of a limit start in the order of their arrival, whatever their connection.
+  1. The requests of a limit start in the order of their arrival, whatever their connection. But a
+     small write overtakes those that wait for the debt, except the writes of its own *pipeline*,
+     which is a native connection.
   2. A request whose client has given up is not charged.
   3. When a limit ends, all its requests start.
   4. A write never starts after its deadline. It is refused then, and its client may send it again.
@@ -15,9 +18,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
+import math
+from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from typing import NamedTuple
 
 from kvnode._core.gateway.deadlines import Deadlines
@@ -60,6 +65,43 @@ class _Held(NamedTuple):
     is_wanted: Callable[[], bool]
     refuse: Hook | None
     deadline: float
+    arrival_number: int
+    pipeline: int
+    """0 unless it is a write in a pipeline."""
+
+
+class _Queue:
+    """Requests in the order of their arrival, with their totals."""
+
+    def __init__(self) -> None:
+        self.requests: deque[_Held] = deque()
+        self.memory_bytes = 0
+        self.count_by_pipeline: Counter[int] = Counter()
+
+    def add(self, held: _Held) -> None:
+        self.requests.append(held)
+        self.memory_bytes += held.size + limits.RATE_LIMIT_REQUEST_BYTES
+        self.count_by_pipeline[held.pipeline] += 1
+
+    def take_first(self) -> _Held:
+        held = self.requests.popleft()
+        self._subtract(held)
+        return held
+
+    def remove_if(self, is_over: Callable[[_Held], bool]) -> None:
+        kept: deque[_Held] = deque()
+        for held in self.requests:
+            if is_over(held):
+                self._subtract(held)
+            else:
+                kept.append(held)
+        self.requests = kept
+
+    def _subtract(self, held: _Held) -> None:
+        self.memory_bytes -= held.size + limits.RATE_LIMIT_REQUEST_BYTES
+        self.count_by_pipeline[held.pipeline] -= 1
+        if not self.count_by_pipeline[held.pipeline]:
+            del self.count_by_pipeline[held.pipeline]
 
 
 def _address_of(caller: Caller) -> bytes:
@@ -73,7 +115,7 @@ def queue_bytes_max(config: Config) -> int:
 
 
 class RateLimit:
-    """One limit and its queue. Call `renew` first. `on_end` is called when its time is over."""
+    """One limit and its queues. Call `renew` first. `on_end` is called when its time is over."""
 
     def __init__(
         self, turns: TurnScheduler, deadlines: Deadlines, queue_bytes_max: int, on_end: Hook
@@ -83,8 +125,9 @@ class RateLimit:
         self.loop = turns.loop
         self.queue_bytes_max = queue_bytes_max
         self.on_end = on_end
-        self.queue: deque[_Held] = deque()
-        self.queued_bytes = 0
+        self.small_writes = _Queue()
+        self.others = _Queue()
+        self.arrival_numbers = count()
         self.refused = 0
         self.checked_at = 0.0
         self.timer: asyncio.TimerHandle | None = None
@@ -92,20 +135,28 @@ class RateLimit:
     def renew(self, rate: int, seconds: float) -> None:
         """Allow `rate` requests per second, for that long. Earlier charges are forgotten."""
         self.rate = rate
-        self.used_until = self.last_login_at = self.loop.time()
+        self.count_until = self.debt_until = self.last_login_at = self.loop.time()
         self.ends_at = self.loop.time() + seconds
         self._set_timer()
 
-    def charge(self, items: int = 0, size: int = 0, work: int = 0) -> None:
-        """Use up the rate for a number of requests, of bytes, and of units of work."""
-        cost = items + size / limits.RATE_LIMIT_UNIT_BYTES + work / limits.RATE_LIMIT_UNIT_WORK
-        self.used_until = max(self.used_until, self.loop.time() - BURST_SECONDS) + cost / self.rate
+    def waiting_labels(self) -> list[Label]:
+        """Return the client of each request that waits."""
+        return [held.label for held in self.small_writes.requests + self.others.requests]
 
-    def try_start(self, items: int, size: int) -> bool:
+    def charge(self, items: int = 0, size: int = 0, work: int = 0) -> None:
+        """Add a number of requests, of bytes, and of units of work to the debt."""
+        cost = items + size / limits.RATE_LIMIT_UNIT_BYTES + work / limits.RATE_LIMIT_UNIT_WORK
+        self.debt_until = self._moved_on(self.debt_until, cost)
+
+    def try_start(
+        self, items: int, size: int, is_small_write: bool = False, pipeline: int = 0
+    ) -> bool:
         """Charge a new request, or return False if it must wait."""
-        if self.queue or self.used_until > self.loop.time():
+        now = self.loop.time()
+        queue = self._queue_for(is_small_write, pipeline)
+        if self._due_at(queue) > now or self._maybe_next_queue(now):
             return False
-        self.charge(items, size)
+        self._charge_start(queue, items, size)
         return True
 
     def schedule_login(self) -> float:
@@ -124,22 +175,35 @@ class RateLimit:
         is_wanted: Callable[[], bool],
         refuse: Hook | None = None,
         must_fit: bool = False,
+        is_small_write: bool = False,
+        pipeline: int = 0,
     ) -> bool:
         """Call `resume` in the request's turn, if it `is_wanted` then.
 
         A write has `refuse`, which is called instead if its deadline comes first.
-        Return False if the queue is full. A request of any size fits into an empty one.
+        Return False if the queues are full. A request of any size fits into empty ones, and one
+        small write always fits.
         """
-        needed = self.queued_bytes + size + (len(self.queue) + 1) * limits.RATE_LIMIT_REQUEST_BYTES
-        if self.queue and needed > self.queue_bytes_max and not must_fit:
+        queue = self._queue_for(is_small_write, pipeline)
+        room = self.queue_bytes_max - self.small_writes.memory_bytes - self.others.memory_bytes
+        is_first = not (queue.requests or self.small_writes.requests)
+        if not is_first and size + limits.RATE_LIMIT_REQUEST_BYTES > room and not must_fit:
             self.refused += 1
             report_refused_call("the queue of its rate limit is full: see `kvnode top`")
             return False
-        resume = self.deadlines.keeping(resume)
-        deadline = self.deadlines.current()
-        self.queue.append(_Held(label, items, size, resume, is_wanted, refuse, deadline))
-        self.queued_bytes += size
-        if len(self.queue) == 1:
+        held = _Held(
+            label,
+            items,
+            size,
+            self.deadlines.keeping(resume),
+            is_wanted,
+            refuse,
+            deadline=self.deadlines.current(),
+            arrival_number=next(self.arrival_numbers),
+            pipeline=pipeline if refuse else 0,
+        )
+        queue.add(held)
+        if len(queue.requests) == 1:
             self._set_timer()
         return True
 
@@ -147,12 +211,35 @@ class RateLimit:
         """Start all requests. No new one may find this limit any more."""
         if self.timer is not None:
             self.timer.cancel()
-        while self.queue:
-            self._start_first()
+        self._start_due(math.inf)
+
+    def _queue_for(self, is_small_write: bool, pipeline: int) -> _Queue:
+        follows_write = pipeline and pipeline in self.others.count_by_pipeline
+        return self.small_writes if is_small_write and not follows_write else self.others
+
+    def _busy_queues(self) -> list[_Queue]:
+        return [queue for queue in (self.small_writes, self.others) if queue.requests]
+
+    def _due_at(self, queue: _Queue) -> float:
+        return max(self.count_until, self.debt_until) if queue is self.others else self.count_until
+
+    def _maybe_next_queue(self, now: float) -> _Queue | None:
+        """Return the queue with the oldest request that may start."""
+        due = [queue for queue in self._busy_queues() if self._due_at(queue) <= now]
+        return min(due, key=lambda queue: queue.requests[0].arrival_number, default=None)
+
+    def _moved_on(self, until: float, requests: float) -> float:
+        return max(until, self.loop.time() - BURST_SECONDS) + requests / self.rate
+
+    def _charge_start(self, queue: _Queue, items: int, size: int) -> None:
+        self.count_until = self._moved_on(self.count_until, 1)
+        if queue is self.others:  # steady small writes would keep the debt from ever being paid
+            self.charge(items, size)
 
     def _set_timer(self) -> None:
         now = self.loop.time()
-        due = min(self.used_until, now + CHECK_SECONDS) if self.queue else self.ends_at
+        busy = self._busy_queues()
+        due = min(now + CHECK_SECONDS, *map(self._due_at, busy)) if busy else self.ends_at
         if self.timer is not None:
             self.timer.cancel()
         self.timer = self.loop.call_later(max(due - now, PAUSE_SECONDS_MIN), self._on_timer)
@@ -164,18 +251,17 @@ class RateLimit:
             return
         if now >= self.checked_at + CHECK_SECONDS:
             self.checked_at = now
-            self.queue = deque(held for held in self.queue if not self._end_if_over(held))
-            self.queued_bytes = sum(held.size for held in self.queue)
-        while self.queue and self.used_until <= now:
-            self._start_first()
+            for queue in self._busy_queues():
+                queue.remove_if(self._end_if_over)
+        self._start_due(now)
         self._set_timer()
 
-    def _start_first(self) -> None:
-        held = self.queue.popleft()
-        self.queued_bytes -= held.size
-        if not self._end_if_over(held):
-            self.charge(held.items, held.size)
-            self._call(held.resume)
+    def _start_due(self, now: float) -> None:
+        while queue := self._maybe_next_queue(now):
+            held = queue.take_first()
+            if not self._end_if_over(held):
+                self._charge_start(queue, held.items, held.size)
+                self._call(held.resume)
 
     def _end_if_over(self, held: _Held) -> bool:
         """Refuse a write at its deadline. Return whether the request must leave the queue."""

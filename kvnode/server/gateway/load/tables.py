@@ -100,7 +100,7 @@ class LoadTables:
                     address=log_text(target.address),
                     rate=limit.rate,
                     left_ms=round(1000 * max(limit.ends_at - now, 0)),
-                    waiting=len(limit.queue),
+                    waiting=len(limit.waiting_labels()),
                     refused=limit.refused,
                 )
                 for target, limit in self.limits.in_force.items()
@@ -121,7 +121,7 @@ class LoadTables:
                 columns["watches"][label] += watches
                 columns["watch_lag"][label] = max(columns["watch_lag"][label], lag)
         for limit in self.limits.in_force.values():
-            columns["waiting"].update(held.label for held in limit.queue)
+            columns["waiting"].update(limit.waiting_labels())
         return columns
 
 

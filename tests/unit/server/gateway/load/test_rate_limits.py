@@ -5,6 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
+from google.protobuf.message import Message
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.base.codes import Code, Grpc, Kind
@@ -79,6 +80,68 @@ def test_large_responses_and_long_scans_count(keys: int, size: int) -> None:
     assert after.status is None
     member.wait(45)
     assert after.status == 0
+
+
+def in_debt(places: int = 100) -> tuple[MeteredMember, ClientCall]:
+    """Returns a member where HOST owes 11 s, and a read that waits for that."""
+    member = limited(places)
+    member.ask(Kind.PUT, pb.PutRequest(key=b"large", value=bytes(160 * KIB)), host=OTHER_HOST)
+    member.wait()
+    member.ask(Kind.RANGE, pb.RangeRequest(key=b"large"))
+    member.wait()
+    return member, member.ask(Kind.RANGE, GET)
+
+
+KEY = {"key": b"k"}
+RANGE = {"key": b"k", "range_end": b"l"}
+DELETE_KEY = {"request_delete_range": KEY}
+
+
+@pytest.mark.parametrize(
+    ("kind", "write", "is_small"),
+    [
+        (Kind.PUT, pb.PutRequest(key=b"k", value=bytes(4090)), True),
+        (Kind.PUT, pb.PutRequest(key=b"k", value=bytes(4091)), False),
+        (Kind.PUT, pb.PutRequest(key=b"k", prev_kv=True), False),
+        (Kind.PUT, pb.PutRequest(key=b"large", ignore_value=True), False),
+        (Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=b"k"), True),
+        (Kind.DELETE_RANGE, Mock(SerializeToString=lambda: b"\x0a\x01k\x12\0\x18\0"), True),
+        (Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=b"k", range_end=b"l"), False),
+        (Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=b"k", prev_kv=True), False),
+        (Kind.TXN, pb.TxnRequest(compare=[KEY] * 7, success=[DELETE_KEY]), True),
+        (Kind.TXN, pb.TxnRequest(compare=[KEY] * 8, success=[DELETE_KEY]), False),
+        (Kind.TXN, pb.TxnRequest(failure=[{"request_put": KEY}]), True),
+        (Kind.TXN, pb.TxnRequest(compare=[KEY]), False),
+        (Kind.TXN, pb.TxnRequest(compare=[RANGE], success=[DELETE_KEY]), False),
+        (Kind.TXN, pb.TxnRequest(failure=[{"request_delete_range": RANGE}]), False),
+        (Kind.TXN, pb.TxnRequest(success=[DELETE_KEY], failure=[{"request_range": KEY}]), False),
+        (Kind.TXN, pb.TxnRequest(success=[{"request_txn": {"compare": [RANGE]}}]), False),
+        (Kind.COMPACT, pb.CompactionRequest(revision=1), False),
+    ],
+)
+def test_only_small_writes_pass_the_debt(kind: Kind, write: Message, is_small: bool) -> None:
+    member, read = in_debt()
+    call = member.ask(kind, write)
+    member.wait(0.8)
+    assert call.status is None
+    member.wait(0.4)
+    assert statuses([read, call]) == [None, 0 if is_small else None]
+    member.wait(13)
+    assert statuses([read, call]) == [0, 0]
+
+
+def test_a_small_write_finds_room_beside_a_full_queue() -> None:
+    member, _ = in_debt(places=1)
+    calls = [member.ask(Kind.RANGE, GET), member.ask(Kind.PUT, PUT), member.ask(Kind.PUT, PUT)]
+    member.wait(1.2)
+    assert statuses(calls) == [Grpc.UNAVAILABLE, 0, Grpc.UNAVAILABLE]
+
+
+def test_small_writes_keep_the_rate_and_starve_no_read() -> None:
+    member, read = in_debt()
+    puts = [member.ask(Kind.PUT, PUT) for _ in range(50)]
+    member.wait(13.5)
+    assert (read.status, statuses(puts).count(0)) == (0, 12)
 
 
 def test_requests_that_were_given_up_cost_nothing() -> None:
