@@ -23,7 +23,7 @@ from kvnode._core.shared.work import count_python_task
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import Caller, NodeInterface
 from kvnode.api.rpc_table import RPCS, Rpc
-from kvnode.base.codes import USER_NOBODY, Code, Grpc
+from kvnode.base.codes import Code, Grpc
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.errors import AppliedError
 from kvnode.proto.rpc_pb2 import CompactionResponse
@@ -52,19 +52,24 @@ def _on_task_done(task: asyncio.Task[Any]) -> None:
 class Reply(Caller):
     """The response side of one call."""
 
-    user = USER_NOBODY
-    """The caller, known from the first message on."""
-
     def __init__(self, call: PythonCall) -> None:
         self.call = call
-        self.author = call.author
+
+    @property
+    def user(self) -> int:
+        """The number of the calling user."""
+        return self.client[0]
+
+    @property
+    def author(self) -> bytes:
         """The client's certificate name or address (base/connections/authors)."""
+        return self.client[1]
 
     def listen(self, rpc: Rpc, handler: Handler) -> None:
         """Run `handler(request, reply)` for each message of the client."""
 
         def on_message(data: bytes) -> None:
-            self.user = self.call.user  # admission has identified the caller by now
+            self.client = self.call.client  # admission has identified the caller by now
             self.handle(rpc.path, handler, data)
 
         self.call.listen(

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode.base.codes import Code
+from kvnode.base.connections.authors import NO_CLIENT
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
@@ -111,6 +112,8 @@ def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
 class Caller(ABC):
     """A client that waits for the response to one request."""
 
+    client = NO_CLIENT
+    """Who it is. That is known from its first message on."""
     open = True
     """False once the call has finished or its client has disconnected."""
     _on_disconnect: Callable[[], object] | None = None
@@ -211,6 +214,9 @@ class NodeInterface(Protocol):
         self, request: kvnodepb.LoadRequest | kvnodepb.LimitRequest, caller: Caller, done: Done
     ) -> None:
         """Send a valid request to all gateways of the cluster. `done` gets a LoadResponse."""
+
+    def log_call(self, message: str, caller: Caller, details: Mapping[str, object]) -> None:
+        """Write a line with the caller's user and address. `details` must be safe to print."""
 
     def defragment(self, done: Done) -> None:
         """Rebuild the database and call done(code, detail) once the new database is in use."""

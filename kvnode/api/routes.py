@@ -28,6 +28,7 @@ from kvnode.api.local_calls import LocalServices
 from kvnode.api.node import Done, NodeInterface
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import REQUESTS, Code, Kind
+from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
 
 HANDLERS: dict[int, Handler] = {
@@ -103,11 +104,10 @@ class NativeReply(Reply):
     """The response side of a native request, which is always unary."""
 
     def __init__(
-        self, done: Done, user: int, peer: Callable[[], SocketAddress], author: bytes
+        self, done: Done, client: ClientIdentity, peer: Callable[[], SocketAddress]
     ) -> None:
         self.done = done
-        self.author = author
-        self.user = user
+        self.client = client
         self._peer = peer
 
     def peer(self) -> SocketAddress:
@@ -130,12 +130,11 @@ def serve_native(
     kind: int,
     body: bytes,
     done: Done,
-    user: int,
+    client: ClientIdentity,
     peer: Callable[[], SocketAddress],
-    author: bytes = b"",
 ) -> NativeReply:
     """Handle a request of a kind in NATIVE_HANDLERS. `done` is called once, whatever the body."""
     handler = partial(NATIVE_HANDLERS[kind], node)
-    reply = NativeReply(done, user, peer, author)
+    reply = NativeReply(done, client, peer)
     reply.handle(REQUESTS[kind].rpc, handler, body)
     return reply

@@ -116,7 +116,7 @@ cdef inline bytes author_of_account(Account *account):
     return account.author.data()[:account.author.size()]
 
 
-# Returns (user, author, address), which name a request's client in the log.
+# Returns (user, author, address, name), which name a request's client in the log.
 cdef tuple client_of(Account *account, uint32_t user)
 
 

@@ -43,7 +43,7 @@ cdef WaitingRequest EMPTY
 
 cdef tuple client_of(Account *account, uint32_t user):
     address = account.address.data()[:account.address.size()]
-    return user, author_of_account(account), address
+    return user, author_of_account(account), address, <bytes> account.client.name
 
 
 cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept nogil:

@@ -5,6 +5,7 @@ from kvnode._core.admission.admission import Login
 from kvnode._core.admission.request_reports import RequestReports
 from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.responses import ResponseWriter
+from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
 
 class NativeConnections(ResponseWriter):
@@ -23,7 +24,9 @@ class NativeConnections(ResponseWriter):
         code: int,
         body: bytes = b"",
     ) -> None: ...
-    def on_hello(self, number: int, generation: int, peer: SocketAddress, name: bytes) -> None: ...
+    def on_hello(
+        self, number: int, generation: int, peer: SocketAddress, name: bytes
+    ) -> ClientIdentity: ...
     def accept_hello(
         self,
         number: int,

@@ -27,7 +27,7 @@ from libc.stdint cimport uintptr_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
-from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE
+from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE, client_of
 from kvnode._core.bytes.buf cimport (
     kv_buf_free,
     kv_buf_grow,
@@ -61,7 +61,7 @@ from kvnode._core.shared.meters cimport Counter
 
 from kvnode._core.shared import metrics, refusals
 from kvnode.base.codes import STATUS
-from kvnode.base.connections.authors import author_of
+from kvnode.base.connections.authors import NO_CLIENT, author_of
 
 cdef extern from *:
     """
@@ -446,17 +446,20 @@ cdef class NativeConnections(ResponseWriter):
 
     # --- connections ----------------------------------------------------------------------------
 
-    def on_hello(self, uint32_t number, uint32_t generation, peer, bytes name not None) -> None:
-        """Records the address and the name of a client, even if its HELLO will be rejected."""
-        if self.is_open(number, generation):
-            holder = self.holder_of[number]
-            holder.set_peer(peer, author_of(peer))
-            holder.set_name(name)
-            holder.count_as_client(peer, is_connection=True)
-            holder.count_read()
-            socket = <AcceptedSocket> self.socket_of[number]
-            socket.holder.set_peer(peer)
-            socket.holder.end_if_idle = partial(self._end_if_idle, number, generation, socket)
+    def on_hello(self, uint32_t number, uint32_t generation, peer, bytes name not None) -> tuple:
+        """Records and returns a client's identity, even if its HELLO will be rejected."""
+        cdef ClientConnection *conn = self.find(number, generation)
+        if conn == NULL:
+            return NO_CLIENT
+        holder = self.holder_of[number]
+        holder.set_peer(peer, author_of(peer))
+        holder.set_name(name)
+        holder.count_as_client(peer, is_connection=True)
+        holder.count_read()
+        socket = <AcceptedSocket> self.socket_of[number]
+        socket.holder.set_peer(peer)
+        socket.holder.end_if_idle = partial(self._end_if_idle, number, generation, socket)
+        return client_of(conn.account, USER_NOBODY)
 
     def _end_if_idle(self, uint32_t number, uint32_t generation, socket) -> bool:
         cdef ClientConnection *conn = self.find(number, generation)

@@ -4,6 +4,7 @@ from typing import Final
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.http2.streams import Streams
+from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.connections.source_address import SocketAddress
 
 class PythonCall:
@@ -15,9 +16,7 @@ class PythonCall:
     on_writable: Callable[[], object] | None
     metadata: Final[dict[str, str | bytes]]
     @property
-    def user(self) -> int: ...
-    @property
-    def author(self) -> bytes: ...
+    def client(self) -> ClientIdentity: ...
     @property
     def peer(self) -> SocketAddress: ...
     def listen(

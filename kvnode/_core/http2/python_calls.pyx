@@ -16,7 +16,7 @@ from cpython.bytes cimport PyBytes_FromStringAndSize
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
-from kvnode._core.admission.memory_accounts cimport REFUSE, AccountHolder, author_of_account
+from kvnode._core.admission.memory_accounts cimport REFUSE, AccountHolder, client_of
 from kvnode._core.http2.calls cimport (
     GRPC_INTERNAL,
     GRPC_RESOURCE_EXHAUSTED,
@@ -28,6 +28,7 @@ from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 
 from kvnode._core.shared import connection_errors
 from kvnode._core.shared.refusals import report_refused_call
+from kvnode.base.connections.authors import NO_CLIENT
 
 cdef enum:
     HANDLER_BYTES = 4096  # the Python objects of one call
@@ -77,15 +78,10 @@ cdef class PythonCall:
         return decode_metadata(metadata_of(stream)) if stream != NULL else {}
 
     @property
-    def user(self) -> int:
-        """The calling user (admission/admission), or 0 for an anonymous call."""
-        return self.method.streams.user(self.call)
-
-    @property
-    def author(self) -> bytes:
-        """The author of the client's writes, or b"" once the call has ended."""
+    def client(self) -> tuple:
+        """The caller's ClientIdentity, or NO_CLIENT once the call has ended."""
         cdef Stream *stream = self.method.streams.find(self.call)
-        return author_of_account(stream.account) if stream != NULL else b""
+        return client_of(stream.account, stream.user) if stream != NULL else NO_CLIENT
 
     @property
     def peer(self):

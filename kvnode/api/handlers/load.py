@@ -8,6 +8,7 @@ from kvnode.api.node import NodeInterface
 from kvnode.base.codes import Grpc
 from kvnode.base.connections.source_address import maybe_host
 from kvnode.base.limits import NAME_BYTES_MAX, RATE_LIMIT_DAYS_MAX
+from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 
 _DAY_MS = 86_400_000
@@ -22,6 +23,13 @@ def limit(node: NodeInterface, request: kvnodepb.LimitRequest, reply: Reply) -> 
     """Set or lift a rate limit on each gateway that can be reached, and report."""
     if problem := limit_problem(request):
         raise Refused(Grpc.INVALID_ARGUMENT, f"kvnode: {problem}")
+    field = "limited-user" if request.user else "limited-address"
+    target = {field: log_text((request.user or request.address).encode())}
+    if request.rate:
+        terms = {"rate": request.rate, "seconds": request.duration_ms / 1000}
+        node.log_call("a client asked to set a rate limit", reply, target | terms)
+    else:
+        node.log_call("a client asked to lift a rate limit", reply, target)
     node.survey(request, reply, reply.settle)
 
 

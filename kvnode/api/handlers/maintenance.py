@@ -86,6 +86,7 @@ def defragment(node: NodeInterface, request: Message, reply: Reply, native: bool
         response = rpcpb.DefragmentResponse(header=node.header() if native else None)
         reply.settle(code, detail if code else response.SerializeToString())
 
+    node.log_call("a client asked for a defragmentation", reply, {})
     node.defragment(done)
 
 
@@ -121,6 +122,7 @@ def hash_kv(node: NodeInterface, request: rpcpb.HashKVRequest, reply: Reply) -> 
 def snapshot(node: NodeInterface, request: Message, reply: Reply) -> None:
     """Stream this member's state as an etcd database file, then the file's SHA-256. As in etcd,
     there is no read index, so this works without a leader."""
+    node.log_call("a client asked for a snapshot", reply, {})
     stop_waiting = node.wait_to_export(lambda: reply.run(_send_snapshot, node, reply))
     reply.when_disconnected(stop_waiting)
 
@@ -155,6 +157,7 @@ def _send_snapshot(node: NodeInterface, reply: Reply) -> None:
 
 def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Reply) -> None:
     """Transfer leadership and respond once the target leads. Only the leader accepts this."""
+    node.log_call("a client asked to transfer leadership", reply, {"to": f"{request.targetID:x}"})
     done = reply.then(lambda _: rpcpb.MoveLeaderResponse())
     node.change_member(MemberOp.MOVE_LEADER, request.targetID, row=None, done=done)
 

@@ -17,6 +17,10 @@ EXPIRY = b"\4"
 GRANTOR = b"\5"
 """Only for lease grants, which make no stamp: an address, a zero byte, and a certificate's name."""
 
+ClientIdentity = tuple[int, bytes, bytes, bytes]
+"""A user's number, and a connection's author, its address and the name that it gives itself."""
+NO_CLIENT: ClientIdentity = (0, b"", b"", b"")
+
 
 def author_of(peer: SocketAddress, common_name: str = "") -> bytes:
     """Returns the author for the name in a verified certificate, or else for an address.

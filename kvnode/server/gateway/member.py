@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from kvnode._core.lease.owners import lease_counts
@@ -220,6 +220,9 @@ class LocalMember:
             format=table.decode_table(stored.member_table).format or self.cluster.format,
             silences=silences,
         )
+
+    def log_call(self, message: str, caller: Caller, details: Mapping[str, object]) -> None:
+        self.request_log.write_now(message, caller.client, details)
 
     def wait_to_export(self, on_place: Callable[[], None]) -> Callable[[], None]:
         return self.exports.wait_for_place(on_place)

@@ -16,11 +16,15 @@ from typing import Any
 import pytest
 
 import kvnode
+from kvnode.base.codes import Kind
 from kvnode.base.errors import RequestError, UnavailableError
+from kvnode.base.wire import protos
 from kvnode.client.credentials import Credentials
 from kvnode.server.log_outputs import TextFormatter
 from tests.faults.disk.disk_faults import why_not
+from tests.support.clients.commands import KVNODE
 from tests.support.clients.http_requests import ask
+from tests.support.clients.users import FLAGS, Server
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import Node
@@ -344,7 +348,7 @@ def test_the_log_says_who_was_refused(tmp_path: Path, door: str, level: str) -> 
         for name in ("ann", "top-secret-name"):
             with (
                 pytest.raises(RequestError),
-                kvnode.Client(url, 20, user=name, password="top-secret?") as client,
+                kvnode.Client(url, 20, user=name, password="top-secret?", name="cart") as client,
             ):
                 client.get("k")
         with kvnode.Client(url, 20, user="ann", password="top-secret") as client:
@@ -364,7 +368,7 @@ def test_the_log_says_who_was_refused(tmp_path: Path, door: str, level: str) -> 
         assert log.lines(REFUSED, user="ann", key=key, code="PERMISSION_DENIED")
     assert log.lines(REFUSED, user="ann", key="many", code="TOO_MANY_OPS")
     assert log.lines(REFUSED, user="ann", method="/etcdserverpb.Auth/UserAdd")
-    assert log.lines(REFUSED, user="ann", code="AUTH_FAILED")
+    assert log.lines(REFUSED, user="ann", code="AUTH_FAILED", client_name="cart")
     assert log.lines(REFUSED, reason="no such user")
     assert log.lines(REFUSED, code="USER_EMPTY", method="/etcdserverpb.KV/DeleteRange")
     assert all("key" in line for line in log.lines(REFUSED, method=PUT))  # no second, plain line
@@ -404,3 +408,31 @@ def test_metrics_cover_the_native_port_and_the_size_limit(tmp_path: Path) -> Non
         assert metric(node, 'kvnode_limits_reached_total{limit="request_size"}') == 2
     assert len(log.lines(REFUSED, code="REQUEST_TOO_LARGE")) == 2
     assert "raise --max-request-bytes" in log.path.read_text()
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("door", ["grpc", "native"])
+def test_the_log_says_who_asked_for_maintenance(tmp_path: Path, door: str) -> None:
+    node = Node(tmp_path / "data", *FLAGS)
+    log = Log(node)
+    with node:
+        url = node.endpoint if door == "native" else f"http://{node.address}"
+        Server(node.port).start_auth()
+        ask(node.port, "POST", "/v3/maintenance/snapshot", b"{}")  # a stranger gets no such line
+        save = "snapshot", "save", str(tmp_path / "saved"), f"--endpoints={url}", "--user=root:pw"
+        subprocess.run([*KVNODE, *save], check=True, timeout=60)
+        with kvnode.Client(url, 60, user="root", password="pw", name="night job") as root:
+            root.defragment()
+            leader = root.status().leader
+            root.move_leader(leader)
+            for rate in (5, 0):
+                limit = protos.LimitRequest.encode(user="a\n", rate=rate, duration_ms=90_000)
+                root.call(Kind.LOAD_LIMIT, limit)
+    lines = [
+        log.wait("a client asked for a snapshot"),
+        log.wait("a client asked for a defragmentation", client_name="night job"),
+        log.wait("a client asked to transfer leadership", to=f"{leader:x}"),
+        log.wait("a client asked to set a rate limit", limited_user="a\\n", rate=5, seconds=90),
+        log.wait("a client asked to lift a rate limit", limited_user="a\\n"),
+    ]
+    assert all(line["user"] == "root" and line["remote"].startswith("127.0.0.1:") for line in lines)

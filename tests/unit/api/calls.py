@@ -16,8 +16,7 @@ class Call:
         self.on_half_close: Callable[[], None] = lambda: None
         self.on_gone: Callable[[], None] = lambda: None
         self.on_writable: Callable[[], None] = lambda: None
-        self.user = 0
-        self.author = b""
+        self.client = 0, b"", b"", b""
         self.peer = None
         self.sent: list[bytes] = []
         self.status: int | None = None

@@ -10,6 +10,7 @@ from kvnode.api.node import Done, HashOfKeys, MemberFacts
 from kvnode.api.routes import NATIVE_HANDLERS, attach, serve_native
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc, Kind
+from kvnode.base.connections.authors import NO_CLIENT
 from kvnode.config.validation import complete
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import POOL, health_pb2, kvnodepb_pb2, reflection_pb2, reflection_v1alpha_pb2
@@ -120,6 +121,9 @@ class FakeNode:
 
     def survey(self, request: object, caller: object, done: Done) -> None:
         done(*self.outcome)
+
+    def log_call(self, message: str, caller: object, details: object) -> None:
+        pass
 
     def defragment(self, done: Done) -> None:
         done(*self.outcome)
@@ -297,7 +301,9 @@ def test_invalid_member_urls_are_refused(node, router, urls):
 def native_call(node, kind, request):
     answers = []
     body = request if isinstance(request, bytes) else request.SerializeToString()
-    serve_native(node, kind, body, lambda code, body: answers.append((code, body)), 0, lambda: None)
+    serve_native(
+        node, kind, body, lambda code, body: answers.append((code, body)), NO_CLIENT, lambda: None
+    )
     assert len(answers) == 1
     return answers[0]
 

@@ -135,10 +135,12 @@ class Authenticator(StoredUsers):
         password = password[:BYTES_MAX]
         found = self.user(name)
         peer = caller.peer()
+        *_, client_name = caller.client
 
         def fail(code: Code) -> None:
             metrics.LOGINS_REFUSED.add()
-            self.request_log.on_failed_login(code, found.number if found else USER_NOBODY, peer)
+            number = found.number if found else USER_NOBODY
+            self.request_log.on_failed_login(code, number, peer, client_name)
             refuse(code)
 
         def checked(matches: bool) -> None:

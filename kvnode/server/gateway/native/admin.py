@@ -18,6 +18,7 @@ from kvnode._core.shared.metrics import native_path
 from kvnode._core.shared.work import QUEUE_SHARE, count_python_call, work_done
 from kvnode.api.routes import NATIVE_HANDLERS, serve_native
 from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
+from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.native.hello import HelloExchange, guard_connection, peer_of
@@ -27,7 +28,6 @@ from kvnode.server.gateway.native.waiting_requests import (
     WaitingRequests,
 )
 from kvnode.server.gateway.requests.lease_service import FRAME_OF
-from kvnode.server.gateway.requests.log_fields import ClientIdentity
 from kvnode.server.gateway.requests.slow_log import SlowLog
 
 TURN_REQUESTS = 64  # per connection
@@ -106,7 +106,7 @@ class NativeAdmin:
     ) -> None:
         """Execute a request other than a key-value request, if its user is allowed to."""
         count_python_call(len(body))
-        user, author, _ = client
+        user, *_ = client
         known = REQUESTS.get(kind)
         need = NEEDS[known.rpc] if known is not None and known.rpc else Need.NOTHING
         request = object()  # a client may give several requests the same id
@@ -130,7 +130,7 @@ class NativeAdmin:
                 self.leases.submit(kind, body, respond, user, is_wanted)
             elif kind in NATIVE_HANDLERS:
                 peer = partial(peer_of, self.conns, conn, generation)
-                reply = serve_native(self.member, kind, body, respond, user, peer, author)
+                reply = serve_native(self.member, kind, body, respond, client, peer)
                 if kind in WAITING_KINDS and reply.open:
                     self.charges.add((conn, generation), request, len(body), reply.on_disconnected)
             elif kind == Kind.SESSION_CLOSE:

@@ -90,7 +90,8 @@ class HelloExchange(Caller):
         except DecodeError:
             self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
             return
-        self.conns.on_hello(self.conn, self.generation, self.peer(), hello.client_name.encode())
+        name = hello.client_name.encode()
+        self.client = self.conns.on_hello(self.conn, self.generation, self.peer(), name)
         if not hello.version_min <= VERSION <= hello.version_max:
             self.reject(
                 Code.MALFORMED,

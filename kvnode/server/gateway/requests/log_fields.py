@@ -12,13 +12,11 @@ from typing import Any, NamedTuple
 
 from kvnode._core.gateway.slow_requests import outline
 from kvnode.base.codes import USER_OLD, Kind
-from kvnode.base.connections.authors import CERTIFICATE
+from kvnode.base.connections.authors import CERTIFICATE, ClientIdentity
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 
-ClientIdentity = tuple[int, bytes, bytes]
-"""The user's number, the connection's author (base/connections/authors), and its address."""
 LogFields = dict[str, object]
 
 _MESSAGES: dict[int, Any] = {
@@ -38,13 +36,14 @@ _LEVELS_MAX = 140  # of messages; the deepest valid transaction has fewer
 
 def client_fields(client: ClientIdentity, name_of: Callable[[int], str]) -> LogFields:
     """Names a client. `name_of` returns the name of a user's number."""
-    user, author, address = client
+    user, author, address, client_name = client
     name = name_of(user & ~USER_OLD).encode() if user else b""
     is_certificate = author.startswith(CERTIFICATE)
     texts = {
         "user": name,
         "certificate": author[1:] if is_certificate else b"",
         "remote": address or (b"" if is_certificate else author[1:]),
+        "client-name": client_name,
     }
     return {field: log_text(text) for field, text in texts.items() if text}
 

@@ -1,4 +1,4 @@
-"""Logs who was refused and, at debug level, every request.
+"""Logs who was refused, who asked for maintenance and, at debug level, every request.
 
 A refusal is an error that the operator may have to act on: credentials, permissions, the quota or a
 limit. An answer such as "lease not found" is none. Requests of all protocols arrive through
@@ -15,14 +15,13 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from kvnode._core.shared.metrics import native_path
 from kvnode.base.codes import Code, Kind
-from kvnode.base.connections.authors import author_of
+from kvnode.base.connections.authors import ClientIdentity, author_of
 from kvnode.base.connections.source_address import SocketAddress, address_of
 from kvnode.server.gateway.requests.log_fields import (
-    ClientIdentity,
     LogFields,
     client_fields,
     key_fields,
@@ -70,7 +69,7 @@ class RequestLog:
         self._name_of = name_of
         self._lines: list[tuple[int, LogFields, ClientIdentity, LogFields]] = []
         self._missed: Counter[int] = Counter()  # by level
-        self._refusals: Counter[ClientIdentity] = Counter()  # the lines of this period
+        self._refusals: Counter[tuple[int, bytes, bytes]] = Counter()  # this period's lines
         self._refusals_left = REFUSALS_MAX
         self._debug_lines_left = DEBUG_LINES_MAX
         self._flushes = 0
@@ -88,8 +87,8 @@ class RequestLog:
         return True
 
     def _claim_refusal(self, client: ClientIdentity) -> bool:
-        user, author, address = client
-        source = user, author, address.rpartition(b":")[0]  # a new port makes no new client
+        user, author, address, _ = client
+        source = user, author, address.rpartition(b":")[0]  # a new port or name makes no new client
         lines = self._refusals[source]
         reserved = REFUSALS_MAX // 2 if lines else 0
         if lines >= CLIENT_REFUSALS_MAX or self._refusals_left <= reserved:
@@ -119,13 +118,21 @@ class RequestLog:
         if self.claim(outcome, client):
             self._add(path, outcome, client, took_us, {})
 
-    def on_failed_login(self, code: Code, user: int, peer: SocketAddress) -> None:
+    def on_failed_login(
+        self, code: Code, user: int, peer: SocketAddress, client_name: bytes
+    ) -> None:
         """`user` is 0 for an unknown name. That is not logged: it may be a misplaced password."""
-        client = user, author_of(peer), address_of(peer).encode()
+        client = user, author_of(peer), address_of(peer).encode(), client_name
         if self._claim_refusal(client):
             head: LogFields = {"method": Kind.AUTHENTICATE.request.rpc, "code": code.name}
             details: LogFields = {} if user else {"reason": "no such user"}
             self._lines.append((logging.WARNING, head, client, details))
+
+    def write_now(
+        self, message: str, client: ClientIdentity, details: Mapping[str, object]
+    ) -> None:
+        """Writes a line that no flood may hide. Use it only for calls that need the role root."""
+        log.info(message, extra={"fields": {**client_fields(client, self._name_of), **details}})
 
     def _add(
         self, path: str, outcome: str, client: ClientIdentity, took_us: int, details: LogFields

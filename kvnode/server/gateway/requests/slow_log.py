@@ -27,9 +27,9 @@ from kvnode._core.gateway.slow_requests import SlowRequests
 from kvnode._core.http2.connection import Http2
 from kvnode._core.shared.counters import APPLIED, COMMIT, SOLE, SharedCounters
 from kvnode.base.codes import REQUESTS, Code, Grpc
+from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.requests.log_fields import (
-    ClientIdentity,
     LogFields,
     client_fields,
     key_fields,

@@ -9,6 +9,7 @@ from kvnode._core.shared.counters import HASHING
 from kvnode._core.state.machine import Machine
 from kvnode.api.routes import NativeReply
 from kvnode.base.codes import Code
+from kvnode.base.connections.authors import NO_CLIENT
 from kvnode.server.gateway.maintenance.hash_queue import HashQueue
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Put, PutBatch
@@ -25,7 +26,7 @@ def test_hashes_wait_and_leave_with_their_callers() -> None:
     view = Mock(snapshot=lambda: reader, number=3)
     hashes, done = HashQueue(view, Mock()), Mock()
     view.counters.set.assert_called_with(HASHING + 3, 0)
-    callers = [NativeReply(Mock(), 0, Mock(), b"") for _ in range(102)]
+    callers = [NativeReply(Mock(), NO_CLIENT, Mock()) for _ in range(102)]
     for caller in callers:
         hashes.add(0 if caller is callers[0] else 2, False, caller, done)
     hashes.turn()

@@ -20,8 +20,11 @@ from tests.oracle.requests import sub
 
 
 def claims(log: RequestLog, host: int, times: int, code: Code = Code.PERMISSION_DENIED) -> int:
-    """Returns how many of a client's requests get a line. Each comes from a new port."""
-    return sum(log.claim(code.name, (1, b"", b"%d:%d" % (host, port))) for port in range(times))
+    """Returns how many of a client's requests get a line. Each has a new port and name."""
+    return sum(
+        log.claim(code.name, (1, b"", b"%d:%d" % (host, port), b"%d" % port))
+        for port in range(times)
+    )
 
 
 def test_noisy_clients_hide_nobody(caplog: pytest.LogCaptureFixture) -> None:

@@ -44,7 +44,7 @@ def server() -> Server:
 def test_only_calls_over_the_threshold_are_recorded(server: Server) -> None:
     server.run(UNARY, 300_000)
     server.run(UNARY, 300_001, 14)
-    assert server.http2.take_slow() == ([(UNARY, 300_001, 14, (0, b"", b""))], 1)
+    assert server.http2.take_slow() == ([(UNARY, 300_001, 14, (0, b"", b"", b""))], 1)
     assert server.http2.take_slow() == ([], 0)
 
 
