@@ -218,7 +218,7 @@ class NodeInterface(Protocol):
     def log_call(self, message: str, caller: Caller, details: Mapping[str, object]) -> None:
         """Write a line with the caller's user and address. `details` must be safe to print."""
 
-    def defragment(self, done: Done) -> None:
+    def defragment(self, caller: Caller, done: Done) -> None:
         """Rebuild the database and call done(code, detail) once the new database is in use."""
 
     def wait_to_export(self, on_place: Callable[[], None]) -> Callable[[], None]:

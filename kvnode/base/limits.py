@@ -118,6 +118,9 @@ RATE_LIMIT_DAYS_MAX = 365
 RATE_LIMIT_REQUEST_BYTES = 4 * KIB  # what a request takes in that queue, besides its message
 RATE_LIMIT_UNIT_BYTES = 16 * KIB  # this much data counts as one more request
 RATE_LIMIT_UNIT_WORK = 1000  # and so does this much work (_core/shared/work)
+# These calls cause work in the background, where no request counts it.
+COMPACTION_WORK = 100_000
+DEFRAG_WORK_PER_SECOND = 1_000_000
 FAILED_LOGIN_REQUESTS = 10  # a failed login counts as this many requests
 
 # The pipeline and the client

@@ -15,6 +15,7 @@ import pytest
 from kvnode import AsyncClient, Client, version
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
+from kvnode.base.limits import DEFRAG_WORK_PER_SECOND
 from kvnode.base.wire import protos
 from kvnode.base.wire.protocol import Opcode
 from kvnode.client.credentials import Credentials
@@ -167,6 +168,20 @@ def test_a_small_write_waits_only_for_the_writes_of_its_native_connection(node: 
             run(node.endpoint, f"limit lift address {HOST}")
             assert writer.answer(2).code == Code.OK
             assert [kv.value for kv in client.range("k").kvs] == [b"2"]
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "native"])
+def test_maintenance_counts_in_the_row_of_its_client(node: Node, protocol: str) -> None:
+    url = grpc_url(node) if protocol == "grpc" else node.endpoint
+    with Client(url, 60) as client:
+        client.publish({f"k{number}": "" for number in range(20_000)})
+    Server(node.port).start_auth()
+    for kind, work in (Kind.HASH_KV, 20_000), (Kind.DEFRAG, DEFRAG_WORK_PER_SECOND):
+        with Client(url, 60, user="root", password="pw", name=kind.name) as root:
+            root.call(kind, b"")
+            (row,) = [row for row in fetch_load(root).clients if row.name == kind.name and row.user]
+        assert (row.user, row.address, row.connections) == ("root", HOST, 1)
+        assert row.work > work / 20
 
 
 def test_wrong_passwords_for_root_are_slowed_and_root_is_not(node: Node) -> None:

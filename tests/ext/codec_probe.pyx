@@ -461,18 +461,19 @@ def check_batch(bytes data not None):
 
 
 def build_results(groups):
-    """Encodes dicts {slot, incarnation, state, code, results: [(code, kind, body)]}. A refused
-    group has `count` instead of `results`."""
+    """Encodes dicts {slot, incarnation, state, code, results: [(code, kind, work, body)]}. A
+    refused group has `count` instead of `results`."""
     cdef kv_buf b = empty_buf()
     for d in groups:
         if d["state"] == env.STATE_REFUSED:
             env.res_refuse_group(&b, d["slot"], d["incarnation"], d["count"], d["code"])
             continue
         at = env.res_open_group(&b, d["slot"], d["incarnation"], d["state"], 0)
-        for code, kind, body in d["results"]:
+        for code, kind, work, body in d["results"]:
             open_at = env.res_open(&b, at, kind)
             kv_put_bytes(&b, <const char *>body, len(body))
             env.res_close(&b, at, open_at, code)
+            env.res_set_work(&b, open_at, work)
     return take_bytes(&b)
 
 
@@ -488,7 +489,7 @@ def parse_results(bytes data not None):
         results = []
         env.res_results(&g, &items, &left)
         while is_item(env.res_next(&items, &left, &q), "result"):
-            results.append((q.code, q.kind, bytes_of(q.body)))
+            results.append((q.code, q.kind, q.work, bytes_of(q.body)))
         rest = {"count": g.count} if g.state == env.STATE_REFUSED else {"results": results}
         out.append(
             {"slot": g.slot, "incarnation": g.incarnation, "state": g.state, "code": g.code, **rest}

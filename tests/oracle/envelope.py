@@ -95,7 +95,10 @@ def build_results(groups: list[dict[str, Any]]) -> bytes:
     for g in groups:
         refused = g["state"] == 2
         results = [] if refused else g["results"]
-        body = b"".join(RESULT.pack(code, kind, 0, len(b)) + b for code, kind, b in results)
+        body = b"".join(
+            RESULT.pack(code, kind, min(work // 256, 0xFFFF), len(b)) + b
+            for code, kind, work, b in results
+        )
         count = g["count"] if refused else len(results)
         out += RESULT_GROUP.pack(
             g["slot"], count, g["incarnation"], len(body), g["state"], g.get("code", 0), 0
@@ -119,9 +122,8 @@ def parse_results(data: bytes) -> list[dict[str, Any]]:
         else:
             group["results"] = []
             for _ in range(count):
-                result_code, kind, zero, length = body.unpack(RESULT)
-                need(zero == 0, "result")
-                group["results"].append((result_code, kind, body.take(length)))
+                result_code, kind, steps, length = body.unpack(RESULT)
+                group["results"].append((result_code, kind, 256 * steps, body.take(length)))
         body.end()
         out.append(group)
     return out

@@ -419,7 +419,7 @@ def decode_results(data: bytes) -> list[GroupResult]:
         end = at + size
         results = []
         for _ in range(count if state != 2 else 0):
-            rcode, kind, _zero, length = struct.unpack_from("<BBHI", data, at)
+            rcode, kind, _work, length = struct.unpack_from("<BBHI", data, at)
             at += 8
             results.append((rcode, kind, bytes(data[at : at + length])))
             at += length

@@ -73,6 +73,7 @@ cdef struct ResultGroup:
 cdef struct RequestResult:
     uint8_t code
     uint8_t kind
+    uint32_t work  # of the applier, in the units of shared/work
     kv_slice body
 
 # --- batches ------------------------------------------------------------------------------------
@@ -111,6 +112,7 @@ cdef size_t res_open_group(
 # To add a result, call res_open, append the body, and pass the returned offset to res_close.
 cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil
 cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) noexcept nogil
+cdef void res_set_work(kv_buf *buf, size_t open_at, uint64_t work) noexcept nogil
 # Writes a refused group. It has no results, and `code` applies to all its `count` requests.
 cdef void res_refuse_group(
     kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count, uint8_t code

@@ -41,7 +41,10 @@ Results (applier to gateway), groups one after the other, 24 bytes and the resul
     20 u8  state         0 executed now, 1 repeated, 2 refused whole
     21 u8  code          for state 2
     22 u16 zero
-    24 results, each { u8 code, u8 kind, u16 zero, u32 length } and the encoded response
+    24 results, each { u8 code, u8 kind, u16 work, u32 length } and the encoded response
+
+`work` is what the request has cost this applier, in steps of 256 units (shared/work), rounded down.
+It differs between members, so it is no part of an outcome. A repeated result has none.
 
 A batch of one group with one request, kind PUT, body 0a 01 61 (session 7, sequence 1, lowest 1,
 member 9, incarnation 3, slot 5):
@@ -64,7 +67,7 @@ are validated by request_checks.inspect_request.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.stdint cimport UINT32_MAX, uint16_t
+from libc.stdint cimport UINT16_MAX, UINT32_MAX, uint16_t
 from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_buf_free, kv_get_bytes, kv_put_bytes, kv_rd_init, kv_rd_left
@@ -72,6 +75,9 @@ from kvnode._core.bytes.slices cimport empty_buf, slice_of, take_bytes
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_UNKNOWN_FLAGS
 
 from kvnode.base.errors import DecodeError
+
+cdef enum:
+    RESULT_WORK_STEP = 256
 
 cdef packed struct BatchHeader:
     uint8_t format, zero1
@@ -85,7 +91,7 @@ cdef packed struct RequestHeader:
 
 cdef packed struct ResultHeader:
     uint8_t code, kind
-    uint16_t zero
+    uint16_t work_steps
     uint32_t body_bytes
 
 cdef packed struct ResultGroupHeader:
@@ -265,7 +271,7 @@ cdef size_t res_open_group(
 
 
 cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil:
-    cdef ResultHeader header = ResultHeader(code=CODE_OK, kind=kind, zero=0, body_bytes=0)
+    cdef ResultHeader header = ResultHeader(code=CODE_OK, kind=kind, work_steps=0, body_bytes=0)
     return append(buf, &header, RES_REQUEST_BYTES)
 
 
@@ -277,6 +283,12 @@ cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, uint8_t code) 
         group = <ResultGroupHeader *>(buf.p + group_at)
         group.count += 1
         group.size = buf.n - group_at - RES_GROUP_BYTES
+
+
+cdef void res_set_work(kv_buf *buf, size_t open_at, uint64_t work) noexcept nogil:
+    if not buf.err:
+        result = <ResultHeader *>(buf.p + open_at)
+        result.work_steps = min(work // RESULT_WORK_STEP, <uint64_t>UINT16_MAX)
 
 
 cdef void res_refuse_group(
@@ -323,8 +335,9 @@ cdef int res_next(kv_rd *reader, uint32_t *left, RequestResult *result) noexcept
     if left[0] == 0:
         return ENV_END if kv_rd_left(reader) == 0 else ENV_BAD
     cdef const ResultHeader *header = <const ResultHeader *>kv_get_bytes(reader, RES_REQUEST_BYTES)
-    if header == NULL or header.zero:
+    if header == NULL:
         return ENV_BAD
+    result.work = header.work_steps * RESULT_WORK_STEP
     result.code = header.code
     result.kind = header.kind
     left[0] -= 1

@@ -126,6 +126,7 @@ from kvnode._core.watch.watch_hub cimport WatchHub
 from kvnode._core.shared.refusals import report_dropped_response
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import (
+    COMPACTION_WORK,
     GRPC_OVERHEAD_BYTES,
     OPEN_SCANS_MAX,
     PROPOSAL_BYTES_SOFT,
@@ -159,6 +160,16 @@ cdef size_t summary_bytes(const uint8_t *p, size_t n) noexcept nogil:
     if size + 2 <= n and p[size] == TAG_TXN_RESPONSE_SUCCEEDED and p[size + 1] == 1:
         size += 2
     return size
+
+
+cdef int count_applier_work(
+    MemoryAccounts accounts, const RequestHandle *ref, const RequestResult *result
+) except -1:
+    """Adds a write's work to its client's load. It takes nothing from the gateway's turn."""
+    cdef uint64_t work = result.work
+    if result.kind == KIND_COMPACT and result.code == CODE_OK:
+        work += <uint64_t> COMPACTION_WORK
+    return accounts.load.add_work(&accounts.of(ref).client, ref.user, work) if work else 0
 
 
 cdef void count_failed(GroupSlot *slot, const RequestGroup *group) noexcept nogil:
@@ -832,6 +843,7 @@ cdef class Proposer:
             if code == CODE_TOO_MUCH_WORK and result.kind == KIND_TXN:
                 if self.format < FORMAT_FREE_PASSES:
                     result.body = slice_of(UPGRADE_ADVICE)
+            count_applier_work(self.accounts, &refs[i], &result)
             self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
             i += 1
             if not slot.counted_as_failed:

@@ -7,6 +7,7 @@ def kind_of_rpc(path: str) -> int: ...
 
 class Row:
     totals: Final[dict[str, int]]
+    def add_work(self, work: int) -> None: ...
 
 @final
 class LoadMeter:

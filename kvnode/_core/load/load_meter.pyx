@@ -50,6 +50,9 @@ cdef class Row:
 
     cdef readonly Totals totals  # Python sees a dict
 
+    def add_work(self, uint64_t work) -> None:
+        self.totals.work += work
+
 
 cdef class LoadMeter:
     """The meter of one gateway. It reports and limits nobody until `attach`."""

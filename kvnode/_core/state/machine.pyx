@@ -79,6 +79,7 @@ from kvnode._core.codec.envelope cimport (
     res_open,
     res_open_group,
     res_refuse_group,
+    res_set_work,
 )
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
@@ -111,6 +112,7 @@ from kvnode._core.shared.request_meters cimport (
     meter_freed,
     meter_request,
 )
+from kvnode._core.shared.work cimport work_done
 from kvnode._core.state.freeing cimport RECORD_BYTES, free_slice, freeing_pending
 from kvnode._core.state.hash_samples cimport samples_add, samples_by_index
 from kvnode._core.state.outboxes cimport (
@@ -259,6 +261,7 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
     cdef size_t outcome_at
     cdef size_t at = 0
     cdef size_t open_at = 0
+    cdef uint64_t work_before = 0
     cdef uint32_t left
     cdef uint32_t user = 0 if group.user == USER_NODE else group.user
     cdef kv_slice outcome
@@ -275,6 +278,7 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
         if out != NULL:
             open_at = res_open(out, at, request.kind)
             executor.writer.out_max = outbox_limit(&machine.outboxes, out)
+            work_before = work_done()
         outcome_at = machine.outcome.n
         if machine.responding and (is_audited(request.kind) or request.kind == KIND_LEASE_PURGE):
             code = execute_audited(machine, group, &request, user, internal, out)
@@ -284,12 +288,15 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
             meter_request(request.kind, code)
             if request.kind == KIND_LEASE_GRANT and code == CODE_OK:
                 LEASE_TTL.observe(granted_ttl(&executor.leases))
-        if out != NULL and out.n > executor.writer.out_max:
+        if out == NULL:
+            continue
+        if out.n > executor.writer.out_max:
             out.n = open_at  # respond as to a retry
             outcome = kv_slice(machine.outcome.p + outcome_at, machine.outcome.n - outcome_at)
             put_results(executor.head, outcome, out, at)
-        elif out != NULL:
+        else:
             res_close(out, at, open_at, <uint8_t>code)
+        res_set_work(out, open_at, work_done() - work_before)
 
 
 cdef int execute_once(

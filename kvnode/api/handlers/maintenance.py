@@ -87,7 +87,7 @@ def defragment(node: NodeInterface, request: Message, reply: Reply, native: bool
         reply.settle(code, detail if code else response.SerializeToString())
 
     node.log_call("a client asked for a defragmentation", reply, {})
-    node.defragment(done)
+    node.defragment(reply, done)
 
 
 def _header_of(node: NodeInterface, result: HashOfKeys) -> rpcpb.ResponseHeader:

@@ -91,16 +91,22 @@ class LocalMember:
         self.users = Authenticator(
             paths.admission, view, cluster, paths.own, turns, config, limits, self.request_log
         )
-        tables = LoadTables(
+        self.load = LoadTables(
             paths.accounts,
             limits,
             name_of=self.users.name_of,
             count_watches=watches.calls.census,
             clock=turns.loop.time,
         )
-        turns.every(LOAD_PERIOD_SECONDS, tables.start_period)
+        turns.every(LOAD_PERIOD_SECONDS, self.load.start_period)
         self.surveys = Surveys(
-            self, context.number, config.gateways, turns, tables, consensus.send, self._count_leases
+            self,
+            context.number,
+            config.gateways,
+            turns,
+            self.load,
+            consensus.send,
+            self._count_leases,
         )
         self.founders = [table.Member(*founder) for founder in context.founders]
         self.exports = SnapshotExports(view, self.founders, turns)
@@ -236,7 +242,7 @@ class LocalMember:
         if self.counters.get(QUARANTINE):
             done(Code.QUARANTINED, None)
         else:
-            self.hashes.add(revision, whole, caller, done)
+            self.hashes.add(revision, whole, caller, done, self.load.work_counter(caller))
 
     # --- requests to the node's other processes -------------------------------------------------
 
@@ -262,8 +268,8 @@ class LocalMember:
     ) -> None:
         self.surveys.ask(request, caller, done)
 
-    def defragment(self, done: Done) -> None:
-        self.admin.defragment(done)
+    def defragment(self, caller: Caller, done: Done) -> None:
+        self.admin.defragment(done, self.load.work_counter(caller))
 
     def change_member(
         self,

@@ -125,7 +125,7 @@ class FakeNode:
     def log_call(self, message: str, caller: object, details: object) -> None:
         pass
 
-    def defragment(self, done: Done) -> None:
+    def defragment(self, caller: object, done: Done) -> None:
         done(*self.outcome)
 
     def wait_to_export(self, on_place):
@@ -388,7 +388,7 @@ def test_a_handler_that_fails_ends_its_call(node, router, caplog):
 
 def test_a_response_after_a_disconnect_is_dropped(node, router):
     waiting = []
-    node.defragment = waiting.append
+    node.defragment = lambda caller, done: waiting.append(done)
     call = router.open(M + "Defragment")
     call.on_message(b"")
     call.on_gone()

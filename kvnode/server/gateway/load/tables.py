@@ -13,11 +13,15 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from heapq import nlargest
 from typing import TypeVar
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.load.load_meter import Row
+from kvnode.api.node import Caller
+from kvnode.base.codes import USER_OLD
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
 from kvnode.base.limits import LOAD_CLIENTS_MAX, LOAD_NAMES_MAX, LOAD_ROWS_PER_COLUMN
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -70,6 +74,7 @@ class LoadTables:
     ) -> None:
         self.accounts = accounts
         self.limits = limits
+        self.name_of = name_of
         self.count_watches = count_watches
         self.clock = clock
         self.current = _Period(clock(), samples=[])
@@ -84,6 +89,20 @@ class LoadTables:
 
     def _row_of(self, label: Label) -> Row:
         return self.current.row_of(label)
+
+    def work_counter(self, caller: Caller) -> Callable[[int], None]:
+        """Return how to charge units of work to a caller. It still works after the caller left."""
+        number, author, _, name = caller.client
+        common_name = author[1:] if author.startswith(CERTIFICATE) else b""
+        user = (number and self.name_of(number & ~USER_OLD).encode()) or common_name
+        address = author_of(caller.peer()).removeprefix(ADDRESS)
+        return partial(self._add_work, (user, address, name))
+
+    def _add_work(self, label: Label, work: int) -> None:
+        user, address, _ = label
+        self._row_of(label).add_work(work)
+        if limit := self.limits.limit_of(user, address):
+            limit.charge(work=work)
 
     def report(self, depth: int) -> kvnodepb.GatewayLoad:
         """Return the load of both periods. A prefix has at most `depth` folders."""

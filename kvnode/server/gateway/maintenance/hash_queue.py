@@ -9,12 +9,14 @@ Any number may wait, because each is charged to its connection, and leaves with 
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import NamedTuple
 
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import HASHING
+from kvnode._core.shared.work import work_done
 from kvnode.api.node import Caller, HashDone, HashOfKeys
 from kvnode.base.codes import Code
 from kvnode.base.system.clock import monotonic_us
@@ -28,6 +30,7 @@ class _QueuedHash(NamedTuple):
     revision: int
     whole: bool
     done: HashDone
+    count_work: Callable[[int], None]
     added_us: int
 
 
@@ -45,9 +48,16 @@ class HashQueue:
     def _publish_revision(self) -> None:
         self.view.counters.set(HASHING + self.view.number, self.job.lowest if self.job else 0)
 
-    def add(self, revision: int, whole: bool, caller: Caller, done: HashDone) -> None:
+    def add(
+        self,
+        revision: int,
+        whole: bool,
+        caller: Caller,
+        done: HashDone,
+        count_work: Callable[[int], None],
+    ) -> None:
         """Hash the keys at `revision` (0: the latest). `whole` includes the other trees."""
-        self.queue[caller] = _QueuedHash(revision, whole, done, monotonic_us())
+        self.queue[caller] = _QueuedHash(revision, whole, done, count_work, monotonic_us())
         caller.when_disconnected(lambda: self._cancel(caller))
         self.wants_turn = True
         self.turns.soon()
@@ -70,14 +80,17 @@ class HashQueue:
 
     def turn(self) -> None:
         """Compute one slice of the first request. The queue must not be empty."""
-        revision, whole, done, added_us = next(iter(self.queue.values()))
+        revision, whole, done, count_work, added_us = next(iter(self.queue.values()))
         reader = self.view.snapshot()
         first_slice = self.job is None
         if self.job is None or self.reader is not reader:  # a new generation has a new reader
             self.job = HistoryHash(reader, revision, whole)
             self.reader = reader
         job = self.job
-        if job.step(HASH_WORK):
+        work_before = work_done()
+        is_complete = job.step(HASH_WORK)
+        count_work(work_done() - work_before)
+        if is_complete:
             self.job = self.reader = None
             if job.code == Code.OK:
                 histogram = metrics.HASH_TIME if whole else metrics.HASH_KV_TIME

@@ -8,12 +8,14 @@ still have been executed in that case.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared.counters import APPLIED
 from kvnode.api.node import ChangeDone, Done
 from kvnode.base.codes import Code
+from kvnode.base.limits import DEFRAG_WORK_PER_SECOND
 from kvnode.net.frames import DEADLINE, ChangeMember, Defrag, Defragged, Frame, MemberChanged
 from kvnode.net.members import Member, MemberOp
 from kvnode.server.gateway.cluster_view import ClusterView
@@ -63,10 +65,17 @@ class AdminRequests:
     def on_consensus_down(self) -> None:
         self.changes.finish_all(Code.UNAVAILABLE, b"")
 
-    def defragment(self, done: Done) -> None:
+    def defragment(self, done: Done, count_work: Callable[[int], None]) -> None:
         token = self.defrags.add(done)
         if not self.applier.send(Frame.DEFRAG, Defrag(token).encode()):
             self.defrags.finish(token, Code.UNAVAILABLE, b"")
+        self._count_defrag(token, count_work)
+
+    def _count_defrag(self, token: int, count_work: Callable[[int], None]) -> None:
+        """Charge each second in advance, so that a long defragmentation shows while it runs."""
+        if token in self.defrags:
+            count_work(DEFRAG_WORK_PER_SECOND)
+            self.turns.loop.call_later(1, self._count_defrag, token, count_work)
 
     def on_defragmented(self, payload: bytes) -> None:
         """Handle a DEFRAGGED frame from the applier."""

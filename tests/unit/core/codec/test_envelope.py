@@ -32,12 +32,18 @@ GOLDEN = bytes.fromhex(
     "01000000 03000000 0a0161"
 )
 RESULTS = [
-    {"slot": 5, "incarnation": 3, "state": 0, "code": 0, "results": [(0, 1, b"\x0a\x00")]},
-    {"slot": 6, "incarnation": 3, "state": 1, "code": 0, "results": [(26, 4, b""), (0, 2, b"xyz")]},
+    {"slot": 5, "incarnation": 3, "state": 0, "code": 0, "results": [(0, 1, 768, b"\x0a\x00")]},
+    {
+        "slot": 6,
+        "incarnation": 3,
+        "state": 1,
+        "code": 0,
+        "results": [(26, 4, 0, b""), (0, 2, 0, b"xyz")],
+    },
     {"slot": 7, "incarnation": 3, "state": 2, "code": 25, "count": 300},
 ]
 GOLDEN_RESULTS = bytes.fromhex(
-    "05000000 01000000 0300000000000000 0a000000 00 00 0000  00 01 0000 02000000 0a00"
+    "05000000 01000000 0300000000000000 0a000000 00 00 0000  00 01 0300 02000000 0a00"
     "06000000 02000000 0300000000000000 13000000 01 00 0000  1a 04 0000 00000000"
     "00 02 0000 03000000 78797a"
     "07000000 2c010000 0300000000000000 00000000 02 19 0000"
@@ -75,6 +81,12 @@ def test_the_preamble_shows_the_golden_batch():
     text = Path(kvnode._core.codec.__file__).with_name("envelope.pyx").read_text()
     example = text.split("slot 5):")[1].split("Invariants")[0]
     assert bytes.fromhex(re.sub(r"\s", "", example)) == GOLDEN
+
+
+@pytest.mark.parametrize(("work", "sent"), [(255, 0), (256, 256), (1 << 24, (1 << 24) - 256)])
+def test_the_work_of_a_result_is_rounded_down_and_never_wraps(work: int, sent: int):
+    data = codec_probe.build_results([RESULTS[0] | {"results": [(0, 1, work, b"")]}])
+    assert codec_probe.parse_results(data)[0]["results"] == [(0, 1, sent, b"")]
 
 
 def test_golden_results():

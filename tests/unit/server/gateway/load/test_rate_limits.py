@@ -11,7 +11,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.base.codes import Code, Grpc, Kind
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.source_address import maybe_host
-from kvnode.base.limits import KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
+from kvnode.base.limits import COMPACTION_WORK, KIB, RATE_LIMIT_REQUEST_BYTES, RATE_LIMITS_MAX
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
@@ -23,6 +23,10 @@ ADDRESS = Target(address=HOST.encode())
 GET = pb.RangeRequest(key=b"k")
 PUT = pb.PutRequest(key=b"k")
 WATCH = pb.WatchRequest(create_request={"key": b"k"})
+KEY = {"key": b"k"}
+RANGE = {"key": b"k", "range_end": b"l"}
+DELETE_KEY = {"request_delete_range": KEY}
+ALL_EXIST = pb.Compare(key=b"k", range_end=b"l", result="GREATER", version=0)
 OTHER_HOST = "10.0.0.2"
 
 
@@ -82,6 +86,39 @@ def test_large_responses_and_long_scans_count(keys: int, size: int) -> None:
     assert after.status == 0
 
 
+@pytest.mark.parametrize(
+    ("kind", "write", "work_min"),
+    [
+        (Kind.TXN, pb.TxnRequest(compare=[ALL_EXIST], success=[{"request_put": KEY}]), 5000),
+        (Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=b"k", range_end=b"l"), 5000),
+        (Kind.COMPACT, pb.CompactionRequest(revision=2), COMPACTION_WORK),
+    ],
+)
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_the_appliers_work_counts_for_its_client(
+    kind: Kind, write: Message, work_min: int, gives_up: bool
+) -> None:
+    member = limited()
+    puts = [pb.PutRequest(key=b"k%d" % n) for n in range(6000)]
+    member.ask(Kind.PUBLISH, kvnodepb.PublishRequest(puts=puts), host=OTHER_HOST)
+    member.wait()
+    call = member.ask(kind, write, name="costly")
+    member.ask(Kind.PUT, PUT, host=OTHER_HOST, name="in the same group")
+    if gives_up:
+        call.made.cancel()
+    after = member.ask(Kind.RANGE, GET)
+    member.wait(5)
+    work = {row.name: row.work for row in member.report().clients}
+    assert work["costly"] >= work_min and work["in the same group"] < 1000
+    assert after.status is None
+
+
+def test_a_refused_compaction_is_cheap() -> None:
+    member = MeteredMember()
+    member.ask(Kind.COMPACT, pb.CompactionRequest(revision=9))
+    assert member.report().clients[0].work < 1000
+
+
 def in_debt(places: int = 100) -> tuple[MeteredMember, ClientCall]:
     """Returns a member where HOST owes 11 s, and a read that waits for that."""
     member = limited(places)
@@ -90,11 +127,6 @@ def in_debt(places: int = 100) -> tuple[MeteredMember, ClientCall]:
     member.ask(Kind.RANGE, pb.RangeRequest(key=b"large"))
     member.wait()
     return member, member.ask(Kind.RANGE, GET)
-
-
-KEY = {"key": b"k"}
-RANGE = {"key": b"k", "range_end": b"l"}
-DELETE_KEY = {"request_delete_range": KEY}
 
 
 @pytest.mark.parametrize(
