@@ -45,8 +45,11 @@ def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -
 
 
 def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
-    """Add a user. A user without a password can authenticate only with a certificate."""
-    if request.options.no_password:
+    """Add a user. With `no_password`, it can authenticate only with a certificate.
+
+    A hash without a password is stored as it is. etcd would store that of the empty password.
+    """
+    if request.options.no_password or (request.hashedPassword and not request.password):
         request.ClearField("password")
         propose(Kind.USER_ADD, node, request, reply)
     else:

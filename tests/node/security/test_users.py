@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import bcrypt
 import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
@@ -77,6 +78,23 @@ def test_json(server: AuthNode) -> None:
     other = {"key": b64encode(b"x").decode()}
     assert post(server, "/v3/kv/range", other, answer["token"])[0] == 403
     assert post(server, "/v3/kv/range", key, "x")[0] == 401
+
+
+@pytest.mark.parametrize("password", ["", "plain"])
+def test_a_new_user_has_its_password_or_else_its_hash(server: AuthNode, password: str) -> None:
+    name = f"hash and {password}"
+    hashed = b64encode(bcrypt.hashpw(b"hashed", bcrypt.gensalt(4))).decode()
+    request = pb.AuthUserAddRequest(name=name, password=password, hashedPassword=hashed)
+    server.done("Auth/UserAdd", request)
+    for guess in ("", "hashed", "plain", hashed):
+        assert isinstance(server.log_in(name, guess), Message) == (guess == (password or "hashed"))
+
+
+@pytest.mark.parametrize("hashed", ["$2a$04$no base64", "=", "bm8gYmNyeXB0", "JDJhJDA0JHg="])
+def test_a_malformed_hash_lets_nobody_in(server: AuthNode, hashed: str) -> None:
+    server.call("Auth/UserAdd", pb.AuthUserAddRequest(name=hashed, hashedPassword=hashed), "root")
+    for guess in ("", hashed):
+        assert server.log_in(hashed, guess) == STATUS[Code.AUTH_FAILED]
 
 
 def refused(code: Code, client: Client, key: str = "k") -> None:
