@@ -127,6 +127,7 @@ HTTP_STATUS: dict[int, int] = {
 
 _TIMEOUT = re.compile(r"(\d{1,8})([HMSmun])")
 _UNITS = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
+_TOKEN_SUBPROTOCOL = "Bearer"
 _NORMAL_CLOSURE = 1000  # of a WebSocket
 _HEADERS = (JSON, (b"grpc-metadata-content-type", b"application/grpc"))
 _METADATA_PREFIX = b"grpc-metadata-"
@@ -162,6 +163,17 @@ def refusal_json(refused: Refused) -> str:
     return f"{{{','.join(parts)}}}"
 
 
+def subprotocol_token(scope: Scope) -> str:
+    """Return the token in a WebSocket's subprotocols "Bearer, TOKEN", or "".
+
+    A browser can't give a WebSocket the header Authorization.
+    """
+    if scope["type"] != "websocket":
+        return ""
+    first, _, token = asgi.header(scope, b"sec-websocket-protocol").partition(",")
+    return token.strip() if first.strip() == _TOKEN_SUBPROTOCOL else ""
+
+
 def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
     """Return a request's gRPC metadata and its timeout in seconds. Raises Refused."""
     metadata = {"user-agent": asgi.header(scope, b"user-agent")}
@@ -178,6 +190,8 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
                 raise Refused(Grpc.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}")
             amount, unit = found.groups()
             timeout = int(amount) * _UNITS[unit]
+    if token := subprotocol_token(scope):
+        metadata["authorization"] = token
     return metadata, timeout
 
 
@@ -504,7 +518,8 @@ class JsonCall:
         bytes_max = (
             limits.HTTP_STREAM_BYTES_MAX if rpc.server_streams else body_bytes_max(self.site.config)
         )
-        await self.send({"type": "websocket.accept", "bytes_max": bytes_max})
+        chosen = _TOKEN_SUBPROTOCOL if subprotocol_token(self.scope) else None
+        await self.send({"type": "websocket.accept", "bytes_max": bytes_max, "subprotocol": chosen})
         try:
             if rpc.server_streams:
                 await self.relay(parse_stream(rpc.request, self.receive), on_response)

@@ -262,6 +262,8 @@ class WebSocket(asyncio.Protocol):
             raise DisconnectedError
         match message["type"]:
             case "websocket.accept":
+                if subprotocol := message.get("subprotocol"):
+                    self.response.headers["Sec-WebSocket-Protocol"] = subprotocol
                 self.protocol = ServerProtocol(
                     state=State.OPEN, max_size=message["bytes_max"], logger=_silent
                 )

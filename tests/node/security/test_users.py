@@ -15,6 +15,8 @@ import bcrypt
 import pytest
 from google.protobuf import json_format
 from google.protobuf.message import Message
+from websockets.sync.client import connect
+from websockets.typing import Subprotocol
 
 from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.base.errors import RequestError
@@ -95,6 +97,23 @@ def test_a_malformed_hash_lets_nobody_in(server: AuthNode, hashed: str) -> None:
     server.call("Auth/UserAdd", pb.AuthUserAddRequest(name=hashed, hashedPassword=hashed), "root")
     for guess in ("", hashed):
         assert server.log_in(hashed, guess) == STATUS[Code.AUTH_FAILED]
+
+
+@pytest.mark.parametrize(
+    ("offered", "chosen", "text"),
+    [
+        ("Bearer TOKEN", "Bearer", '"created":true}'),
+        ("Bearer wrong", "Bearer", "invalid auth token"),
+        ("chat TOKEN", None, "user name is empty"),
+    ],
+)
+def test_a_websocket_takes_its_token_as_a_subprotocol(
+    server: AuthNode, offered: str, chosen: str | None, text: str
+) -> None:
+    names = [*map(Subprotocol, offered.replace("TOKEN", server.tokens["al"]).split())]
+    with connect(f"ws://{server.node.address}/v3/watch", subprotocols=names, proxy=None) as socket:
+        socket.send('{"create_request": {"key": "aw=="}}')
+        assert socket.subprotocol == chosen and text in str(socket.recv(60))
 
 
 def refused(code: Code, client: Client, key: str = "k") -> None:
