@@ -10,7 +10,8 @@ import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -18,9 +19,11 @@ import pytest
 
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.support.clients.binding import HELLO, HELLO_OK, MESSAGE
+from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import find
-from tests.support.servers.node import ROOT, _is_ready
+from tests.support.servers.node import ROOT, Node, _is_ready
 from tests.support.servers.process import Server, free_ports, move_ports
+from tests.support.waiting import wait_until
 
 CLIENTS_PAGE = ROOT / "docs/guides/set-up-tls.md"
 MEMBERS_PAGE = ROOT / "docs/guides/set-up-peer-tls.md"
@@ -133,3 +136,40 @@ def test_every_command(tmp_path: Path) -> None:
             server.stop()
     assert outputs[1:4] == ["", "OK\ngreeting\nhello\n", "greeting\nhello\n"]
     assert outputs[4].endswith("Authentication Enabled\nOK\ngreeting\nhello, alice\n")
+
+
+@pytest.mark.slow(seconds=10)
+def test_only_the_last_step_of_changing_the_ca_ends_open_connections(tmp_path: Path) -> None:
+    assert "5. Restart each member" in CLIENTS_PAGE.read_text()
+    old, new = Authority(tmp_path, "old"), Authority(tmp_path, "new")
+    own, stolen = new.server(), old.issue("root")
+    trusted = tmp_path / "trusted.crt"
+    trusted.write_bytes(old.root.cert.read_bytes() + new.root.cert.read_bytes())
+    files = f"--cert-file={own.cert}", f"--key-file={own.key}", f"--trusted-ca-file={trusted}"
+    node, (port,) = Node(tmp_path / "data", "--client-cert-auth", *files), free_ports(1)
+    node.argv += ["--listen-client-urls", f"http://{node.address},https://127.0.0.1:{port}"]
+    context = ssl.create_default_context(cafile=new.root.cert)
+    context.load_cert_chain(stolen.cert, stolen.key)
+
+    def connect() -> closing[HTTPSConnection]:
+        return closing(HTTPSConnection("127.0.0.1", port, timeout=60, context=context))
+
+    def can_read(connection: HTTPSConnection) -> bool:
+        try:
+            connection.request("POST", "/v3/kv/range", '{"key": "aw=="}')
+            return b"revision" in connection.getresponse().read()
+        except OSError:
+            return False
+
+    def refuses_new_connections() -> bool:
+        with connect() as connection:
+            return not can_read(connection)
+
+    with connect() as thief:
+        with node:
+            assert can_read(thief)
+            trusted.write_bytes(new.root.cert.read_bytes())
+            wait_until(refuses_new_connections, pause=0.2)
+            assert can_read(thief)
+        with node:
+            assert not can_read(thief) and refuses_new_connections()
