@@ -19,10 +19,10 @@ from kvnode.base.wire.protobuf_wire import MessageType, NamedFields
 from kvnode.client.client import Client
 
 MODEST = {
-    "reads": 10,
-    "writes": 10,
+    "reads": 100,
+    "writes": 100,
     "errors": 1,
-    "bytes": 100_000,
+    "bytes": 1_000_000,
     "work": 10_000,
     "connections": 20,
     "watches": 100,
@@ -30,7 +30,10 @@ MODEST = {
     "leases": 100,
     "waiting": 10,
 }
-"""A value of each column that is no load to speak of. It makes the columns comparable."""
+"""A value of each column that is no load to speak of. It makes the columns comparable.
+
+Those of reads, writes, bytes and work each stand for roughly a millisecond of CPU a second. So many
+cheap requests don't come before a few costly ones."""
 _NO_OWNER = "(others)"
 _PERIOD_MS_MIN = 1000  # a gateway that has just started must not turn one request into a flood
 _CLIENT_RATES = ("reads", "writes", "errors", "bytes_in", "bytes_out", "work")

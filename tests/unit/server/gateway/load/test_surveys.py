@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.api.handlers.load import limit_problem
 from kvnode.base.codes import Code, Kind
+from kvnode.base.limits import COMPACTION_WORK, DEFRAG_WORK_PER_SECOND
 from kvnode.cli.output.load_table import limit_line
 from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, lease_notes, ranked
 from kvnode.net.frames import Frame, Survey
@@ -114,6 +115,25 @@ def test_a_client_that_stands_out_in_any_column_comes_first(noise: dict[str, Any
     noisy = ClientLoad("app", "10.0.1.1", "", **noise)
     assert ranked([*honest, noisy])[0] == noisy
     assert [row.watches for row in grouped(honest, "user")] == [60]
+
+
+@pytest.mark.parametrize(
+    "noise",
+    [
+        {"writes": 5, "work": 5 * 200_000},
+        {"writes": 10, "work": 10 * COMPACTION_WORK},
+        {"work": DEFRAG_WORK_PER_SECOND},
+        {"watches": 3000},
+        {"leases": 3000},
+        {"connections": 600},
+    ],
+)
+def test_a_culprit_comes_before_busy_clients(noise: dict[str, Any]) -> None:
+    reader = ClientLoad("", "10.0.0.1", "", reads=2000, bytes_out=4e5, work=30_000)
+    writer = ClientLoad("", "10.0.0.2", "", writes=1000, bytes_in=2e5, work=20_000)
+    lister = ClientLoad("", "10.0.0.3", "", reads=10, bytes_out=5e6, work=30_000)
+    culprit = ClientLoad("", "10.0.0.4", "", **noise)
+    assert ranked([reader, writer, lister, culprit])[0] == culprit
 
 
 def test_leases_without_an_owner_are_explained() -> None:
