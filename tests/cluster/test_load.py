@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import subprocess
+import termios
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
@@ -182,6 +184,21 @@ def test_maintenance_counts_in_the_row_of_its_client(node: Node, protocol: str) 
             (row,) = [row for row in fetch_load(root).clients if row.name == kind.name and row.user]
         assert (row.user, row.address, row.connections) == ("root", HOST, 1)
         assert row.work > work / 20
+
+
+def test_q_ends_top_and_restores_the_terminal(node: Node) -> None:
+    screen, terminal = os.openpty()
+    settings = termios.tcgetattr(terminal)
+    argv = [*KVNODE, "top", "--endpoints", node.endpoint]
+    with ExitStack() as stack:
+        stack.callback(os.close, screen)
+        stack.callback(os.close, terminal)
+        top = stack.enter_context(subprocess.Popen(argv, stdin=terminal, stdout=terminal))
+        stack.callback(top.kill)
+        wait_until(lambda: termios.tcgetattr(terminal) != settings, "it waits for a key")
+        os.write(screen, b"xq")
+        assert top.wait(60) == 0 and termios.tcgetattr(terminal) == settings
+        assert b"ADDRESS" in os.read(screen, 4096)
 
 
 def test_wrong_passwords_for_root_are_slowed_and_root_is_not(node: Node) -> None:

@@ -6,7 +6,7 @@ import json
 import shutil
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, replace
 from math import ceil
@@ -19,7 +19,8 @@ from kvnode.cli.client_argument import CLIENT_USAGE, named_client
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault
 from kvnode.cli.flags import Args, choice, number, seconds
 from kvnode.cli.global_flags import client_command, connect, output
-from kvnode.cli.output.load_table import client_lines, key_lines, limit_line, problem_lines
+from kvnode.cli.keyboard import wait_for_key
+from kvnode.cli.output.load_table import client_lines, key_lines, limit_line, problem_lines, wrapped
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.client.client import Client
 from kvnode.client.load import ClusterLoad, decode_load, fetch_load, grouped, lease_notes, ranked
@@ -34,10 +35,10 @@ _CLEAR_SCREEN = "\x1b[H\x1b[J"
 
 @client_command(
     "",
-    choice("by", "what a row stands for", ("client", "user", "address", *_KEY_VIEWS), "client"),
-    choice("sort", "the column to sort by; load means any that stands out", _COLUMNS, "load"),
-    number("limit", f"the number of rows (default: {ROWS_DEFAULT}; all in JSON)", None, least=1),
-    number("depth", "the number of folders in a prefix", 2, least=1, most=128),
+    choice("by", "What a row stands for", ("client", "user", "address", *_KEY_VIEWS), "client"),
+    choice("sort", "The column to sort by; load means any that stands out", _COLUMNS, "load"),
+    number("limit", f"The number of rows  [{ROWS_DEFAULT}; all in JSON]", None, least=1),
+    number("depth", "The number of folders in a prefix", 2, least=1, most=128),
 )
 def top(args: Args) -> None:
     """Shows which clients and keys load the cluster.
@@ -49,7 +50,7 @@ def top(args: Args) -> None:
     kvnode top --by prefix --sort bytes
 
     The rates cover the last 5 to 10 seconds on all members. Prefixes and keys come from samples.
-    On a terminal, the table is refreshed until Ctrl-C. With authentication, only root may ask.
+    On a terminal, the table is refreshed until you press q. With authentication, only root may ask.
     """
     wants_json = _wants_json(args)
     if args.by in _KEY_VIEWS and args.sort not in _KEY_COLUMNS:
@@ -64,7 +65,7 @@ def top(args: Args) -> None:
                 _show_live(client, load, args)
             return
         else:
-            write_line("\n".join([*_table(load, args), *map(limit_line, load.limits)]))
+            write_line("\n".join([*_table(load, args), *_wrapped(map(limit_line, load.limits))]))
     for line in problem_lines(load):
         report(line)
 
@@ -81,24 +82,30 @@ def _arranged(load: ClusterLoad, args: Args, rows: int | None) -> ClusterLoad:
 
 
 def _table(load: ClusterLoad, args: Args) -> list[str]:
-    notes = lease_notes(load.clients)
+    width = shutil.get_terminal_size().columns
+    notes = _wrapped(lease_notes(load.clients))
     load = _arranged(load, args, args.limit or ROWS_DEFAULT)
     if args.by in _KEY_VIEWS:
-        return key_lines(load.prefixes if args.by == "prefix" else load.keys, args.by)
+        return key_lines(load.prefixes if args.by == "prefix" else load.keys, args.by, width)
     texts = ["user", "address", "name"] if args.by == "client" else [args.by]
-    return client_lines(load.clients, texts) + notes
+    return client_lines(load.clients, texts, width) + notes
+
+
+def _wrapped(notes: Iterable[str]) -> list[str]:
+    return wrapped(notes, shutil.get_terminal_size().columns)
 
 
 def _show_live(client: Client, load: ClusterLoad, args: Args) -> None:
-    """Redraws the table for ever. During an outage it keeps the last one, and says so."""
+    """Redraws the table until q. During an outage it keeps the last one, and says so."""
     measured_at = time.strftime("%X")
     outage: list[str] = []
     while True:
-        title = f"The load at {measured_at}. Ctrl-C ends this."
-        notes = [*outage, *problem_lines(load), *map(limit_line, load.limits)]
+        title = f"The load per second at {measured_at}. Press q to quit."
+        notes = _wrapped([*outage, *problem_lines(load), *map(limit_line, load.limits)])
         write_line(_CLEAR_SCREEN + "\n".join(_screenful([title, *notes, "", *_table(load, args)])))
         sys.stdout.flush()
-        time.sleep(REFRESH_SECONDS)
+        if wait_for_key(b"q", REFRESH_SECONDS):
+            return
         try:
             load = fetch_load(client, args.depth)
         except UnavailableError as error:
@@ -119,8 +126,8 @@ def _screenful(lines: list[str]) -> Iterator[str]:
 
 @client_command(
     CLIENT_USAGE,
-    number("rate", "requests per second, on each gateway (required)", None, least=1, most=10**9),
-    seconds("for", "how long the limit lasts", 3600.0),
+    number("rate", "Requests per second, on each gateway (required)", None, least=1, most=10**9),
+    seconds("for", "How long the limit lasts", 3600.0),
 )
 def set_limit(args: Args) -> None:
     """Limits a user or an address to a rate, on all members.
