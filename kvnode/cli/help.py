@@ -26,7 +26,7 @@ from kvnode.cli.flags import Command, Flag
 WIDTH = 80
 _NAME_WIDTH_MAX = 24  # a longer name gets a line of its own
 _FIRST_WEEK = {
-    "Run a store": ("serve", "status", "backup"),
+    "Run a store": ("serve", "status", "top", "backup", "bench"),
     "Work with keys": ("put", "get", "ls", "del", "ui"),
     "Publish files, and undo mistakes": ("diff", "import", "history", "revert", "rollback"),
 }
@@ -69,11 +69,11 @@ def _common_flags_first(command: Command, examples: list[str]) -> dict[str, list
 
 def overview() -> str:
     """Returns the text of `kvnode --help`, which fits on a screen of 24 lines."""
-    blocks = ["kvnode: a replicated key-value store for the configuration of other systems."]
+    title = "kvnode: a replicated key-value store for the configuration of other systems."
+    lines = []
     for heading, names in _FIRST_WEEK.items():
-        lines = [f"  {name:10}{COMMANDS[name].summary}" for name in names]
-        blocks.append("\n".join([f"{heading}:", *lines]))
-    return _join([*blocks, _MORE])
+        lines += [f"{heading}:", *(f"  {name:10}{COMMANDS[name].summary}" for name in names)]
+    return _join([title, "\n".join(lines), _MORE])
 
 
 def all_commands() -> str:
@@ -120,9 +120,34 @@ def flag_form(flag: Flag) -> str:
     return f"{', '.join(flag.spellings)} {flag.metavar}".rstrip()
 
 
+def flag_meaning(flag: Flag) -> str:
+    """Returns a flag's help without its default. It adds the choices, unless the help has all."""
+    meaning = flag.help.partition("  [")[0]
+    if set(flag.choices) <= set(re.findall(r"[\w-]+", meaning)):
+        return meaning
+    return f"{meaning}. One of: {', '.join(flag.choices)}"
+
+
+def flag_default(flag: Flag) -> str:
+    """Returns a flag's default as it is typed, or "".
+
+    If the definition has none, the help may end with "  [what happens without the flag]".
+    """
+    if not flag.default:
+        return flag.help.partition("  [")[2].removesuffix("]")
+    if flag.metavar == "DURATION":
+        hours, seconds = divmod(flag.default, 3600)
+        return f"{flag.default:g}s" if seconds else f"{hours:g}h"
+    return "true" if flag.default is True else str(flag.default)
+
+
 def describe(flags: Iterable[Flag]) -> str:
-    """Formats flags in two columns. A flag's help may end with "  [its default]"."""
-    return columns({flag_form(flag): flag.help.replace("  [", " [default: ") for flag in flags})
+    """Formats flags in two columns, with their choices and defaults."""
+    texts = {}
+    for flag in flags:
+        default = flag_default(flag)
+        texts[flag_form(flag)] = flag_meaning(flag) + (default and f" [default: {default}]")
+    return columns(texts)
 
 
 def columns(descriptions: dict[str, str]) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from kvnode.cli.catalog import COMMANDS, by_heading, load_family
 from kvnode.cli.flags import Command, Flag
 from kvnode.cli.global_flags import GLOBAL
-from kvnode.cli.help import flag_form, read_help
+from kvnode.cli.help import flag_default, flag_form, flag_meaning, read_help
 from tests.support.checkers.tables import table
 from tests.support.paths import ROOT
 
@@ -37,8 +37,10 @@ def markdown(text: str) -> str:
 def flag_table(flags: Iterable[Flag]) -> list[str]:
     rows = []
     for flag in flags:
-        meaning, _, default = flag.help.replace("|", "\\|").partition("  [")
-        rows.append([f"`{flag_form(flag)}`", markdown(meaning), markdown(default[:-1])])
+        cells = [
+            markdown(text.replace("|", "\\|")) for text in (flag_meaning(flag), flag_default(flag))
+        ]
+        rows.append([f"`{flag_form(flag)}`", *cells])
     return table("| flag | meaning | default |", rows)
 
 

@@ -29,7 +29,7 @@ _LABEL = r"(?!-)[a-z0-9_-]{1,63}(?<!-)"
 _HOST_NAME = re.compile(rf"(?=.{{1,253}}$)(\*\.)?({_LABEL}\.)*(?![0-9]+$){_LABEL}")
 _EXAMPLE = "`kvnode cert create --members n1=10.0.0.1,n1=n1.example.org,n2=10.0.0.2 --users root`"
 
-_FOLDER = Flag("certs-dir", "The folder of the certificates  [certs]", "certs", metavar="DIR")
+_FOLDER = Flag("certs-dir", "The folder of the certificates", "certs", metavar="DIR")
 _VALID_FOR = seconds(
     "valid-for",
     f"How long a member's or a user's certificate lasts, at most {CA_VALID_DAYS}d  "

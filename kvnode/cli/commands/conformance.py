@@ -16,7 +16,7 @@ from kvnode.cli.output.stdio import write_line
         "case", "Run only these cases or groups, separated by commas", metavar="NAMES", repeats=True
     ),
     switch("list", "List the cases instead of running them"),
-    seconds("timeout", "How long to wait for each step of the binding  [30s]", default=30.0),
+    seconds("timeout", "How long to wait for each step of the binding", default=30.0),
     switch("trace", "Print every frame and every line of the adapter"),
 )
 def conformance(args: Args) -> int:

@@ -47,7 +47,7 @@ _FLAGS = (
     switch("follow", "Keep --data-dir current beside a running etcd member, until the move"),
     Flag("snapshot", "Where --follow begins: the same file on all machines", metavar="FILE"),
     Flag("stop-command", "Executable file that stops this etcd member for good", metavar="FILE"),
-    seconds("compare-every", "How often --follow compares with etcd  [1h]", 3600.0),
+    seconds("compare-every", "How often --follow compares with etcd", 3600.0),
     size("quota-backend-bytes", "The quota of kvnode  [etcd's; 2GiB for etcd 3.5]", 0, least=-1),
     switch("status", "Show the rehearsal's report, and which store has to serve"),
     switch("finish", "Fence etcd, replace it on all machines, and wait until kvnode serves"),

@@ -155,7 +155,7 @@ def _load(arguments: list[str]) -> LoadedConfig:
     ),
     Flag(
         "data-dir",
-        "Directory for the members' data  [dev.kvnode]",
+        "Directory for the members' data",
         default="dev.kvnode",
         metavar="DIR",
     ),

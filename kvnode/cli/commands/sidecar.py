@@ -65,7 +65,7 @@ def _mode(text: str) -> int:
     switch("follow", "Keep running, and render again after each change"),
     Flag("check", "Shell command that must accept the new contents, in {file}", metavar="CHECK"),
     Flag("reload", "Shell command to run after a file has changed", metavar="CMD"),
-    seconds("timeout", "Kill a check or a reload after this long  [30s]", default=30.0),
+    seconds("timeout", "Kill a check or a reload after this long", default=30.0),
     seconds(
         "settle", "Wait until the changes have paused this long  [0s]", default=0.0, allow_zero=True
     ),
@@ -335,15 +335,13 @@ def _become(command: list[str], variables: dict[bytes, bytes]) -> NoReturn:
         default=None,
         metavar="CHECK",
     ),
-    seconds("every", "Pause between checks  [2s]", default=2.0),
-    seconds("timeout", "A check that takes longer has failed  [5s]", default=5.0),
-    number(
-        "ttl", "Seconds for which the entry outlives a killed process  [10]", default=10, least=1
-    ),
+    seconds("every", "Pause between checks", default=2.0),
+    seconds("timeout", "A check that takes longer has failed", default=5.0),
+    number("ttl", "Seconds for which the entry outlives a killed process", default=10, least=1),
     Flag("dns", "Also write a record with this name for CoreDNS", metavar="NAME"),
     Flag(
         "dns-path",
-        "The path in CoreDNS's etcd plugin  [/skydns]",
+        "The path in CoreDNS's etcd plugin",
         default="/skydns",
         metavar="PREFIX",
     ),

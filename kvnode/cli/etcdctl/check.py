@@ -68,11 +68,11 @@ def _flags(name: str) -> tuple[Flag, ...]:
     return (
         Flag(
             "load",
-            "s (small), m (medium), l (large) or xl (xLarge)  [s]",
+            "s (small), m (medium), l (large) or xl (xLarge)",
             default="s",
             choices=[*PERF],
         ),
-        Flag("prefix", f"Key prefix  [/etcdctl-check-{name}/]", default=f"/etcdctl-check-{name}/"),
+        Flag("prefix", "Key prefix", default=f"/etcdctl-check-{name}/"),
         switch("auto-compact", "Compact the history afterwards"),
         switch("auto-defrag", "Defragment the storage afterwards"),
     )

@@ -32,7 +32,7 @@ _STREAMED = frozenset({"key", "range_end", "limit", "revision", "serializable", 
 CONSISTENCY = Flag(
     "consistency",
     "l (linearizable) asks a quorum, and is never out of date; s (serializable) reads only this "
-    "member's copy  [l]",
+    "member's copy",
     default="l",
     metavar="WORD",
     choices=("l", "s"),

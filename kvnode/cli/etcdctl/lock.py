@@ -19,9 +19,7 @@ from kvnode.client.client import Client
 _LOST = "its key was deleted, or its lease was not renewed in time; another program may hold it now"
 
 
-@client_command(
-    "NAME [-- COMMAND...]", number("ttl", "TTL of the lock in seconds  [10]", default=10)
-)
+@client_command("NAME [-- COMMAND...]", number("ttl", "TTL of the lock in seconds", default=10))
 def lock(args: Args) -> None:
     """Acquires a named lock, and holds it while COMMAND runs or until Ctrl-C.
 

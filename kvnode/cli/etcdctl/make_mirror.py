@@ -31,9 +31,7 @@ _PROBE_LEASE_SECONDS = 60
     "DESTINATION",
     Flag("prefix", "Copy only the keys with this prefix"),
     number("rev", "Skip the initial copy, and copy changes from this revision on"),
-    number(
-        "max-txn-ops", "Maximum changes per transaction  [128]", default=128, least=1, most=1 << 31
-    ),
+    number("max-txn-ops", "Maximum changes per transaction", default=128, least=1, most=1 << 31),
     Flag("dest-prefix", "Replace --prefix with this at the destination"),
     switch("no-dest-prefix", "Remove --prefix at the destination"),
     Flag("dest-user", "NAME[:PASSWORD] for the destination"),

@@ -48,15 +48,15 @@ FOUNDING_CONFIGMAP = Flag(
 )
 
 
-def restore_flags(bump: int | None, bump_text: str) -> tuple[Flag, ...]:
-    """Returns the flags of a restore, with this default for --bump-revision."""
+def restore_flags(bump: int | None, bump_text: str = "") -> tuple[Flag, ...]:
+    """Returns the flags of a restore, with this default for --bump-revision, or a text for it."""
     return (
         *MEMBER_FLAGS,
         FOUNDING_CONFIGMAP,
         number(
             "bump-revision",
             "Raise the revision by this much and drop the history, so that watchers "
-            f"notice the restore (0 = do neither)  [{bump_text}]",
+            "notice the restore (0 = do neither)" + (bump_text and f"  [{bump_text}]"),
             default=bump,
             least=0,
         ),
@@ -136,7 +136,7 @@ def status(args: Args) -> None:
 
 @command(
     "FILE",
-    *restore_flags(REVISION_BUMP, str(REVISION_BUMP)),
+    *restore_flags(REVISION_BUMP),
     when("at", "Restore the state at this revision  [the newest]"),
     switch("skip-hash-check", "Accept a copy of member/snap/db, which has no checksum"),
     switch("mark-compacted", "Implied by --bump-revision; accepted as in etcdutl", default=None),

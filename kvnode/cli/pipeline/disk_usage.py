@@ -26,15 +26,11 @@ if TYPE_CHECKING:
     "",
     PREFIX,
     Flag("snapshot", "Read this snapshot instead of a running store", default=None, metavar="FILE"),
-    number(
-        "depth", "List folders down to so many levels below the prefix  [2]", default=2, least=0
-    ),
-    number(
-        "limit", "List only so many of the largest folders (0 = all)  [20]", default=20, least=0
-    ),
+    number("depth", "List folders down to so many levels below the prefix", default=2, least=0),
+    number("limit", "List only so many of the largest folders (0 = all)", default=20, least=0),
     number(
         "top",
-        "List so many of the largest and the most often written keys  [10]",
+        "List so many of the largest and the most often written keys",
         default=10,
         least=0,
     ),

@@ -27,7 +27,7 @@ from kvnode.cli.pipeline.resources import open_cluster_or_archive
     switch("keep-names", "For env, keep the spelling of names, as in TF_VAR_region"),
     Flag(
         "output o",
-        "File to write, or a new folder for --format files  [-]",
+        "File to write, or a new folder for --format files",
         default="-",
         metavar="PATH",
     ),

@@ -116,7 +116,7 @@ FILE_FLAGS = (
     Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),
     size(
         "max-record-bytes",
-        f"Maximum size of a key plus its value  [{REQUEST_BYTES_DEFAULT}]",
+        "Maximum size of a key plus its value",
         default=REQUEST_BYTES_DEFAULT,
         least=1,
         most=REQUEST_BYTES_CEILING,

@@ -12,7 +12,7 @@ import pytest
 from kvnode.cli import main
 from kvnode.cli.catalog import COMMANDS, load_family
 from kvnode.cli.commands.node import NodeCommand
-from kvnode.cli.help import read_help
+from kvnode.cli.help import describe, flag_default, read_help
 from kvnode.config.loader import load_config
 from tests.support.clients.commands import Run
 
@@ -22,7 +22,18 @@ ALL = {name: command for top in COMMANDS for name, command in load_family(top).i
 def test_the_overview_fits_on_one_screen_with_the_prompt(bare: Run) -> None:
     text = bare("--help").out.decode()
     assert len(text.splitlines()) < 24 and max(map(len, text.splitlines())) <= 80
-    assert "kvnode help --all" in text
+    assert "kvnode help --all" in text and "\n  top " in text and "\n  bench " in text
+
+
+def test_each_flag_shows_the_choices_and_the_default_of_its_definition() -> None:
+    for command in ALL.values():
+        for flag in (*command.flags, *command.shared):
+            text = " ".join(describe([flag]).split())
+            assert set(flag.choices) <= set(re.split(r"[ ,:;()]", text)), text
+            if flag.default:
+                assert text.endswith(f"[default: {flag_default(flag)}]")
+                assert flag.parse(flag_default(flag)) == flag.default
+                assert "  [" not in flag.help, "the help repeats the default"
 
 
 @pytest.mark.parametrize(
