@@ -22,12 +22,12 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, chdir, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from bench.noisy.noises import NOISES
+from bench.noisy.noises import NOISES, STEPS_BESIDE_BUSY
 from bench.noisy.scenario import (
     MEASURED_SECONDS,
     PROGRAMS,
@@ -45,10 +45,10 @@ Reply = tuple[int, str]
 """An exit status, and the text to print."""
 
 
-def shuffled_kinds() -> Iterator[str]:
+def shuffled_kinds(kinds: Collection[str]) -> Iterator[str]:
     """Yields every kind of noise before it repeats one."""
     while True:
-        yield from random.sample(list(NOISES), len(NOISES))
+        yield from random.sample(list(kinds), len(kinds))
 
 
 class Drill:
@@ -58,20 +58,22 @@ class Drill:
         self._scenario = scenario
         self._running = running
         self._env = folder / "env"
-        self._kinds = shuffled_kinds()
+        self._kinds = shuffled_kinds(NOISES)
+        self._busy_kinds = shuffled_kinds(STEPS_BESIDE_BUSY)
         self._round: Round | None = None
 
-    def answer(self, command: str, users: str | None, kind: str | None) -> Reply:
+    def answer(self, command: str, users: str | None, kind: str | None, busy: bool) -> Reply:
         if command == "round":
-            return self._next_round(users or random.choice(USERS), kind or next(self._kinds))
+            kind = kind or next(self._busy_kinds if busy else self._kinds)
+            return self._next_round(users or random.choice(USERS), kind, busy)
         if command == "reveal":
             return self._reveal()
         return 0, f"The members are at {self._scenario.urls}. Begin with `round`."
 
-    def _next_round(self, users: str, kind: str) -> Reply:
+    def _next_round(self, users: str, kind: str, busy: bool) -> Reply:
         self._running.close()
         self._scenario.wait_until_quiet()
-        drawn = self._scenario.round(users, kind, random.choice(PROGRAMS))
+        drawn = self._scenario.round(users, kind, random.choice(PROGRAMS), busy)
         self._round = self._running.enter_context(drawn)
         variables = self._scenario.environment(users)
         exports = (f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
@@ -124,7 +126,7 @@ def serve(folder: Path) -> None:
 
 def maybe_ask(args: argparse.Namespace) -> Reply | None:
     """Passes a command to the drill. Returns None if the drill does not run, or fails."""
-    request = {"command": args.command, "users": args.users, "kind": args.kind}
+    request = {"command": args.command, "users": args.users, "kind": args.kind, "busy": args.busy}
     with socket.socket(socket.AF_UNIX) as connection, suppress(OSError, ValueError):
         with chdir(args.folder):
             connection.connect(SOCKET)
@@ -159,9 +161,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     add("command", choices=["start", "round", "reveal", "stop"])
     add("--users", choices=USERS, help="as whom a round's clients log in (default: random)")
     add("--kind", choices=NOISES, metavar="KIND", help="a round's noise (default: random)")
+    add("--busy", action="store_true", help="three honest clients are busy in this round")
     add("--folder", type=Path, default=ROOT / "build/noisy", help="for the drill's files")
     add("--serve", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args(argv)
+    if args.busy and args.kind not in (None, *STEPS_BESIDE_BUSY):
+        parser.error(f"with --busy, --kind must be one of {', '.join(STEPS_BESIDE_BUSY)}")
     args.folder = args.folder.resolve()
     if args.serve:
         serve(args.folder)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from threading import Lock
 from typing import NamedTuple
 
 from kvnode import Client, Watch, put, version
@@ -18,11 +19,13 @@ from kvnode.proto import rpc_pb2
 PREFIX = "/shop/"
 CATALOG = PREFIX + "catalog/"
 ORDERS = PREFIX + "orders/"
+LEDGER = PREFIX + "ledger/"
 FLAG = PREFIX + "flags/checkout"
 KEYS = {
     FLAG: b"on",
     **{f"{CATALOG}{number:03}": bytes(2 * KIB) for number in range(250)},
     **{f"{ORDERS}{number:05}": b"paid" for number in range(20_000)},
+    **{f"{LEDGER}{number:06}": b"" for number in range(200_000)},
 }
 LEAKED_WATCHES_MAX = 2000
 LEAKED_LEASE_SECONDS = 60
@@ -37,6 +40,7 @@ class Connections:
     stranger: Client
     connect: Callable[[], Client]
     watches: deque[Watch] = field(default_factory=deque)
+    compacting: Lock = field(default_factory=Lock)
 
     @cached_property
     def catalog_revision(self) -> int:
@@ -102,11 +106,30 @@ def replay_catalog(own: Connections) -> None:
         next(iter(watch))
 
 
+def compare_ledger(own: Connections) -> None:
+    """The transaction is small, but every member's applier visits 200,000 keys."""
+    own.client.txn(version(LEDGER, prefix=True) > 0, then=[put(PREFIX + "jobs/audit", "done")])
+
+
+def compact(own: Connections) -> None:
+    with own.compacting:  # a compaction that is overtaken would show as an error
+        own.client.compact(own.client.put(PREFIX + "jobs/cleanup", "done").revision)
+
+
+def defragment(own: Connections) -> None:
+    own.client.defragment()
+
+
+def write_stock(own: Connections) -> None:
+    own.client.put_batch([(f"{PREFIX}stock/{number}", bytes(100)) for number in range(100)])
+
+
 class Noise(NamedTuple):
     """A step, and how often a second the noisy client takes it while nothing slows it."""
 
     step: Callable[[Connections], None]
     rate: float
+    needs_root: bool = False
 
 
 NOISES = {
@@ -121,4 +144,18 @@ NOISES = {
     "scans": Noise(scan_orders, 5),
     "failing-conditions": Noise(spin_on_condition, 50),
     "ended-lease": Noise(use_ended_lease, 50),
+    "wide-compares": Noise(compare_ledger, 2),
+    "compactions": Noise(compact, 4, needs_root=True),
+    "defragmentations": Noise(defragment, 1, needs_root=True),
 }
+BUSY_WORK = Noise(read_hot_key, 200), Noise(write_stock, 5), Noise(list_catalog, 4)
+"""What three honest programs do as well in a busy round."""
+STEPS_BESIDE_BUSY = {
+    "wide-compares": 10,
+    "compactions": 20,
+    "defragmentations": 4,
+    "leaked-watches": 800,
+    "leaked-leases": 800,
+}
+"""The noises of busy rounds, and their steps before the operator is called. The others are no
+heavier than BUSY_WORK."""

@@ -8,6 +8,7 @@ the noisy one makes its noise as well. So neither its name nor its keys give it 
 from __future__ import annotations
 
 import os
+import random
 import subprocess
 import sys
 import time
@@ -19,7 +20,7 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import NamedTuple
 
-from bench.noisy.noises import FLAG, KEYS, NOISES, PREFIX, Connections
+from bench.noisy.noises import BUSY_WORK, FLAG, KEYS, NOISES, PREFIX, STEPS_BESIDE_BUSY, Connections
 from kvnode import Client
 from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
@@ -68,6 +69,9 @@ class Habit:
             except KvnodeError as error:
                 self.errors.append(str(error))
             due = max(due + interval, time.monotonic() - 1)  # it makes up for one second at most
+
+    def step_count(self) -> int:
+        return len(self._done_at)
 
     def pace(self) -> float:
         """Returns the share of its rate that it has reached lately. A step under way counts."""
@@ -136,16 +140,22 @@ class Scenario:
         return subprocess.check_output(command, env=variables, text=True, timeout=SECONDS_MAX)
 
     @contextmanager
-    def round(self, users: str, kind: str, noisy_name: str) -> Iterator[Round]:
+    def round(self, users: str, kind: str, noisy_name: str, busy: bool = False) -> Iterator[Round]:
         """Runs the programs. The arguments are from USERS, NOISES and PROGRAMS.
 
         It first waits until all keep their pace, so that a slow machine does not pass for a limit.
+        With `busy`, three honest programs also do BUSY_WORK, as far as the machine allows.
         """
         self._rounds += 1
         ended = Event()
+        step, rate, needs_root = NOISES[kind]
         with ExitStack() as stack:
             stack.callback(self._reset)
             if users != "none":
+                if needs_root:
+                    stack.enter_context(
+                        self._as_root(noisy_name if users == "own" else SHARED_USER)
+                    )
                 with self._root() as root:
                     root.auth_enable()
             programs = {
@@ -153,11 +163,26 @@ class Scenario:
             }
             stack.callback(self._lift_limits)
             noisy = programs.pop(noisy_name)
-            step, rate = NOISES[kind]
+            if busy:
+                chosen = random.sample(list(programs.values()), len(BUSY_WORK))
+                for program, work in zip(chosen, BUSY_WORK, strict=True):
+                    Habit(partial(work.step, program.connections), work.rate, ended, NOISE_THREADS)
             noise = Habit(partial(step, noisy.connections), rate, ended, NOISE_THREADS)
             current = Round(kind, noise, noisy, list(programs.values()))
             wait_until(current.is_at_full_pace, "all programs keep their pace", pause=0.1)
+            if busy:
+                wait_until(lambda: noise.step_count() >= STEPS_BESIDE_BUSY[kind], pause=0.1)
             yield current
+
+    @contextmanager
+    def _as_root(self, user: str) -> Iterator[None]:
+        with self._root() as root:
+            root.user_grant_role(user, "root")
+        try:
+            yield
+        finally:
+            with self._root() as root:
+                root.user_revoke_role(user, "root")
 
     @contextmanager
     def _program(self, name: str, users: str, ended: Event) -> Iterator[Program]:

@@ -6,12 +6,12 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from itertools import product
+from itertools import cycle, product
 from pathlib import Path
 
 import pytest
 
-from bench.noisy.noises import NOISES
+from bench.noisy.noises import NOISES, STEPS_BESIDE_BUSY
 from bench.noisy.scenario import PROGRAMS, USERS, Scenario, running_scenario
 from tests.cluster.recovery.runbook import BLOCKS
 from tests.support.paths import ROOT
@@ -47,6 +47,17 @@ def test_the_guide(scenario: Scenario, kind: str, users: str) -> None:
         wait_until(is_named, "the noisy client comes first", pause=1)
         scenario.run(LIMIT.replace(EXAMPLE_ADDRESS, current.noisy.address), users)
         wait_until(current.is_solved, "only the noisy client is slowed", pause=0.1)
+
+
+@pytest.mark.slow(seconds=40)
+@pytest.mark.parametrize(("kind", "users"), list(zip(STEPS_BESIDE_BUSY, cycle(USERS))))
+def test_the_culprit_comes_first_beside_busy_clients(
+    scenario: Scenario, kind: str, users: str
+) -> None:
+    with scenario.round(users, kind, PROGRAMS[len(kind)], busy=True) as current:
+        wait_until(
+            lambda: first_address(scenario.run(FIND, users)) == current.noisy.address, pause=1
+        )
 
 
 @pytest.mark.slow(seconds=60)
