@@ -61,6 +61,7 @@ class NativeRequest:
         "id",
         "in_doubt",
         "is_long",
+        "is_overdue",
         "kind",
         "patience",
         "pongs",
@@ -90,6 +91,7 @@ class NativeRequest:
         self.patience = 1  # a factor for its time limits, doubled whenever it misses one
         self.repeats = repeats  # it is safe to resend after an unanswered attempt
         self.is_long = is_long  # its member may take any time, so its response is never late
+        self.is_overdue = False  # it is long, and has passed its first deadline
 
 
 class OpenRequests:
@@ -154,6 +156,8 @@ class OpenRequests:
             for request in batch:
                 if request.sequence:
                     request.repeats = True
+                if request.is_overdue:
+                    request.is_long = False  # or a member without a quorum would keep it for ever
                 request.pongs = 0
                 request.attempts += 1
                 self.sent[request.id] = request
@@ -279,6 +283,7 @@ class OpenRequests:
         for request in self.sent.values():
             if request.is_long and request.deadline <= now:
                 request.deadline = now + LONG_REQUEST_SECONDS
+                request.is_overdue = True
         later = (request.deadline for request in requests if request.deadline > now)
         self.next_deadline = min(later, default=NEVER)
         return [request for request in requests if request.deadline <= now]

@@ -24,6 +24,7 @@ from kvnode.client.credentials import Credentials, Login
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.link import ConnectionLost
 from kvnode.client.links.native_link import NativeLink
+from kvnode.client.links.native_requests import NativeRequest, OpenRequests
 from kvnode.client.operations.single_write import SingleWrite
 from kvnode.client.recipes.lock import AsyncLock
 from kvnode.client.recipes.transaction import AsyncTransaction, Conflict
@@ -188,3 +189,18 @@ def test_a_lock_whose_key_is_refused_or_in_doubt_is_not_held(
     with patch.object(lock, "_enqueue", side_effect=attempts), pytest.raises(error) as raised:
         asyncio.run(lock._compete(None))
     assert cause in (raised.value, raised.value.__cause__) and not lock.held
+
+
+@pytest.mark.parametrize(("refused_at", "ends"), [(5.9, False), (8.0, True)])
+def test_a_long_call_that_is_refused_after_its_deadline_ends(refused_at: float, ends: bool) -> None:
+    """A member without a quorum holds each attempt for seconds, and answers all heartbeats."""
+    requests = OpenRequests(uses_session=False)
+    requests.on_credit(1000)
+    request = NativeRequest(Kind.COMPACT, b"", Mock(done=bool), 6.0, repeats=True, is_long=True)
+    requests.add(request)
+    requests.send_queued(Mock())
+    assert not requests.advance_deadlines(refused_at)
+    assert list(requests.complete([(request.id, Code.TIMEOUT, 0, b"")]))
+    requests.retry(request, Code.TIMEOUT)
+    requests.send_queued(Mock())
+    assert requests.advance_deadlines(refused_at + 1) == ([request] if ends else [])
