@@ -72,7 +72,7 @@ from kvnode.server.bootstrap.damage import has_other_voters
 from kvnode.server.loop import Loop
 from kvnode.server.process import EXIT_FATAL, EXIT_NO_SPACE, ProcessContext, set_up_child
 from kvnode.state.debt import PAYBACK
-from kvnode.state.quota import stored_max
+from kvnode.state.quota import is_well_below_quota, stored_max
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import DiskFullError
 
@@ -121,7 +121,9 @@ class Applier:
         self.server = io.listen()
         loop.add_source(self.server, self.on_gateways)
         self.consensus = ConsensusLink(loop, io.connect, self.on_connect, self.on_consensus)
-        reads = LongReadTracker(self.counters, loop, config.gateways, self.room_bytes)
+        reads = LongReadTracker(
+            self.counters, loop, config.gateways, self.room_bytes, self.needs_space
+        )
         self.freeing = FreeingJob(state, loop, reads, config.compaction_batch_limit, self.announce)
         self.defrag = Defragmenter(
             state,
@@ -232,6 +234,13 @@ class Applier:
     def room_bytes(self) -> int:
         """Returns how much of the quota is left, or 0 if there is no quota."""
         return max(0, self.config.quota_backend_bytes - self.state.machine.used_bytes())
+
+    def needs_space(self) -> bool:
+        """Returns whether a disk is full, or the store is too large for NOSPACE to be cleared."""
+        if self.counters.get(SHORTAGE) or self.counters.get(LOG_SHORTAGE):
+            return True
+        used_bytes = self.state.machine.used_bytes()
+        return not is_well_below_quota(used_bytes, self.config.quota_backend_bytes)
 
     def publish_window(self) -> None:
         """Tells the gateways how many bytes of writes they may have open."""

@@ -37,6 +37,7 @@ class LongReadTracker:
     gateway_count: int
     room_bytes: Callable[[], int]
     """Returns how much of the quota is left."""
+    needs_space: Callable[[], bool]
     revision: int = 0  # the lowest one at the last poll, or 0 without a read
     until: float = 0.0  # when freeing stops waiting for that read
     room_bytes_min: float = 0
@@ -46,7 +47,8 @@ class LongReadTracker:
 
         A read is ignored after READING_SECONDS_MAX, or once writes have taken half of the room that
         the quota had left. It then fails as compacted, so that writes don't fail with NOSPACE.
-        A hash has no time limit. It waits for no client, and would only start again.
+        A hash has no time limit. It waits for no client, and would only start again. But while
+        the node `needs_space`, writes may be refused until freeing goes on.
         """
         hashing = self._lowest_in(HASHING)
         lowest = min(filter(None, (self._lowest_in(READING), hashing)), default=0)
@@ -57,7 +59,9 @@ class LongReadTracker:
         elif lowest and self.room_bytes() < self.room_bytes_min:
             self.room_bytes_min = math.inf  # the room that freeing now makes must not stop it
             return None
-        return (lowest if self.loop.now <= self.until else hashing) or None
+        if self.loop.now <= self.until:
+            return lowest or None
+        return hashing if hashing and not self.needs_space() else None
 
     def _lowest_in(self, first_slot: int) -> int:
         revisions = map(self.counters.get, range(first_slot, first_slot + self.gateway_count))

@@ -12,7 +12,7 @@ from kvnode.server.applier.freeing_job import LongReadTracker
 
 def long_reads(readings: dict[int, int], room_bytes: Callable[[], int] = int) -> LongReadTracker:
     counters = SimpleNamespace(get=lambda slot: readings.get(slot - READING, 0))
-    return LongReadTracker(counters, SimpleNamespace(now=100.0), 3, room_bytes)  # type: ignore[arg-type]
+    return LongReadTracker(counters, SimpleNamespace(now=100.0), 3, room_bytes, bool)  # type: ignore[arg-type]
 
 
 def test_lowest_revision_across_gateways_is_used() -> None:

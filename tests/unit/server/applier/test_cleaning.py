@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock, patch
 
 import pytest
 
+from kvnode._core.shared.counters import HASHING, LOG_SHORTAGE, SHORTAGE
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
+from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.net.frames import Frame, Install
 from kvnode.server.applier import defrag
 from kvnode.storage.disk.files import DiskFullError
@@ -146,3 +149,29 @@ def test_a_repeated_install_is_confirmed_and_keeps_the_later_entries(busy: Busy)
     send.assert_called_once_with(Frame.INSTALLED, Install(1, 1).encode())
     busy.turn()
     assert busy.machine.applied_index == 2
+
+
+@pytest.mark.parametrize(
+    ("quota_part", "shortages", "waits"),
+    [
+        (0, {}, True),
+        (2, {}, True),
+        (1, {}, False),
+        (2, {SHORTAGE: 1}, False),
+        (0, {LOG_SHORTAGE: 1}, False),
+    ],
+)
+def test_a_long_hash_does_not_keep_a_store_full(
+    busy: Busy, quota_part: int, shortages: dict[int, int], waits: bool
+) -> None:
+    """A full store refuses writes, so they never take half of its room."""
+    applier = busy.applier
+    busy.write(puts())
+    busy.write(puts())
+    quota = quota_part * busy.machine.used_bytes()
+    applier.config = replace(applier.config, quota_backend_bytes=quota)
+    counters = {HASHING: 1, **shortages}
+    with patch.object(applier.counters, "get", lambda slot: counters.get(slot, 0)):
+        assert applier.freeing.reads.poll() == 1
+        busy.loop.now += READING_SECONDS_MAX + 1
+        assert applier.freeing.reads.poll() == (1 if waits else None)
