@@ -1,7 +1,8 @@
 """Computes Hash and HashKV, one slice per turn. Caller: server/gateway/member.
 
 Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash,
-unless the quota runs short. If freeing overtakes a hash, the hash restarts.
+unless the quota runs short. If freeing overtakes a hash, the hash restarts. After
+ATTEMPTS_MAX it fails as compacted, because its caller may have no timeout.
 
 Any number may wait, because each is charged to its connection, and leaves with it.
 """
@@ -24,6 +25,7 @@ from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.turns import TurnScheduler
 
 HASH_WORK = 5_000  # in units of 100 ns, so half of the millisecond that a slice may take
+ATTEMPTS_MAX = 10
 
 
 class _QueuedHash(NamedTuple):
@@ -32,6 +34,7 @@ class _QueuedHash(NamedTuple):
     done: HashDone
     count_work: Callable[[int], None]
     added_us: int
+    attempt: int = 1
 
 
 class HashQueue:
@@ -80,7 +83,8 @@ class HashQueue:
 
     def turn(self) -> None:
         """Compute one slice of the first request. The queue must not be empty."""
-        revision, whole, done, count_work, added_us = next(iter(self.queue.values()))
+        caller, request = next(iter(self.queue.items()))
+        revision, whole, done, count_work, added_us, attempt = request
         reader = self.view.snapshot()
         first_slice = self.job is None
         if self.job is None or self.reader is not reader:  # a new generation has a new reader
@@ -96,7 +100,9 @@ class HashQueue:
                 histogram = metrics.HASH_TIME if whole else metrics.HASH_KV_TIME
                 histogram.observe((monotonic_us() - added_us) * 1000)
             was_overtaken = job.code == Code.COMPACTED and not first_slice
-            if not was_overtaken:
+            if was_overtaken and attempt < ATTEMPTS_MAX:
+                self.queue[caller] = request._replace(attempt=attempt + 1)
+            else:
                 self.queue.popitem(last=False)
                 self.wants_turn = bool(self.queue)
                 revisions = job.revision, job.compact_revision, job.current_revision

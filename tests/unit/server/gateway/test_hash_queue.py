@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
+
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import HASHING
 from kvnode._core.state.machine import Machine
@@ -12,7 +14,7 @@ from kvnode.base.codes import Code
 from kvnode.base.connections.authors import NO_CLIENT
 from kvnode.server.gateway.maintenance.hash_queue import HashQueue
 from tests.ext.memory_store import MemStore
-from tests.oracle.requests import Put, PutBatch
+from tests.oracle.requests import Compact, Put, PutBatch
 from tests.support.in_memory.state_machine import run
 
 
@@ -41,3 +43,27 @@ def test_hashes_wait_and_leave_with_their_callers() -> None:
     view.counters.set.assert_called_with(HASHING + 3, 0)
     results = [call.args for call in done.call_args_list]
     assert [(code, result.revision) for code, result in results] == [(Code.OK, 2)] * 100
+
+
+@pytest.mark.parametrize(("compactions", "code"), [(9, Code.OK), (10, Code.COMPACTED)])
+def test_a_hash_that_freeing_keeps_overtaking_ends(compactions: int, code: Code) -> None:
+    store = MemStore()
+    machine = Machine(store, 1, 1)
+    run(machine, PutBatch(tuple(Put(b"%d" % n, bytes(500)) for n in range(5000))))
+    reader = RangeReader(store)
+    reader.refresh()
+    hashes, done = HashQueue(Mock(snapshot=lambda: reader, number=0), Mock()), Mock()
+    hashes.add(0, False, NativeReply(Mock(), NO_CLIENT, Mock()), done, count_work=Mock())
+    for _ in range(compactions):
+        hashes.turn()
+        reader.close()
+        run(machine, Put(b"0"))
+        run(machine, Compact(machine.revision))
+        while machine.free_some(1000):
+            pass
+        reader.refresh()
+        hashes.turn()
+    while hashes.wants_turn:
+        hashes.turn()
+    reader.close()
+    assert [call.args[0] for call in done.call_args_list] == [code]
