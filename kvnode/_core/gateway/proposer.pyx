@@ -331,8 +331,10 @@ cdef class Proposer:
         cdef bint may_pass = not returns_values and not self.accounts.of(ref).is_ordered
         cdef Queue queue = PLAIN_WRITES if may_pass else VALUE_WRITES
         cdef bint is_first = self.accounts.of(ref).waiting[<int> queue].empty()
-        cdef bint may_start = is_first and not needs_estimate
         cdef double deadline = self.deadlines.current()
+        cdef bint may_start = (
+            is_first and not needs_estimate and self.fits_window(self.accounts.of(ref), n, deadline)
+        )
         if may_start and self.add_write(ref[0], kind, place, p, n, scans, deadline, returns_values):
             return CODE_OK
         cdef WaitingRequest *waiting = self.accounts.add_waiting(ref, queue, kind, p, n)
@@ -381,9 +383,6 @@ cdef class Proposer:
         if scans and (self.scans_wait or self.open_scans + scans > self.scans_max):
             self.scans_wait = True
             return False
-        if not self.fits_window(client, n, deadline):
-            self.held_clients += 1
-            return False
         if not self.accounts.start_write(&ref, reads=returns_values):
             return False
         self.use_deadline(deadline)
@@ -411,14 +410,17 @@ cdef class Proposer:
         return True
 
     cdef bint fits_window(self, const Account *client, size_t n, double deadline) noexcept:
-        """Returns whether invariant 11 lets a write of `n` bytes start."""
+        """Returns whether invariant 11 lets a write of `n` bytes start. Counts it if not."""
         cdef uint64_t window = 0 if self.counters is None else self.counters.load(WRITE_WINDOW)
         cdef uint64_t unsealed = self.own_body.n + (self.batch.n if self.batch_groups else 0)
         if self.open_bytes + unsealed < window:
             if is_its_turn(client, window, self.window_sharers, self.held_clients != 0):
                 return True
         cdef double seconds_left = deadline - self.deadlines.running_at
-        return window == 0 or passes_window(self.accounts, client, n, seconds_left)
+        if window == 0 or passes_window(self.accounts, client, n, seconds_left):
+            return True
+        self.held_clients += 1
+        return False
 
     def release_waiting(self) -> bool:
         """Starts the waiting requests of clients that have space again. Call it after each turn.
@@ -501,6 +503,11 @@ cdef class Proposer:
         cdef uint64_t started = work_clock()
         # An expired write also goes into a proposal, which then ends without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
+        # Results extend a deadline without end. But newer writes pass a held one, whose caller may
+        # have given up. So the window extends it only once (docs/concepts/failed-writes.md).
+        cdef double hold_until = min(deadline, waiting.deadline + self.deadlines.timeout)
+        if not self.fits_window(self.accounts.of(&waiting.ref), n, hold_until):
+            return False
         if not self.add_write(
             waiting.ref,
             waiting.kind,

@@ -95,6 +95,22 @@ def test_no_write_is_held_until_its_deadline(
     assert (member.front.held_clients > 0) == is_held
 
 
+@pytest.mark.parametrize(("seconds", "is_held"), [(10, True), (12, False)])
+def test_newer_writes_pass_a_load_for_less_than_15_seconds(
+    member: OneMember, seconds: int, is_held: bool
+) -> None:
+    """A native caller may have given up at once, and written the same keys again."""
+    deadlines = member.front.deadlines
+    deadlines.set_timeout(7)
+    send(Pair(member.http2), Put(b"k", VALUE), 20)
+    for _ in range(seconds):
+        member.loop.now += 1
+        deadlines.tick()
+        deadlines.on_result(member.loop.now)
+        member.front.release_waiting()
+    assert (member.front.held_clients > 0) == is_held
+
+
 def test_held_writes_do_not_fill_the_gateway(counters: SharedCounters) -> None:
     budget = GatewayBudget(total=4 << 20)
     accounts = MemoryAccounts(budget)
