@@ -145,7 +145,7 @@ def test_an_installation_with_pip_changes_to_the_archive_and_back(tmp_path: Path
         # Neither a forgotten step nor a wrong version may change the link.
         with pytest.raises(AssertionError, match="cannot overwrite directory"):
             guests.run(1, f"V={__version__}; {SWITCH}")
-        guests.run(1, LEAVE_PIP)
+        guests.run(1, f"V={__version__}; {LEAVE_PIP}")
         guests.run(1, f"V=typo; {SWITCH} test ! -L /opt/kvnode")
 
         for version in (__version__, "old", "pip"):
