@@ -159,3 +159,8 @@ def test_the_components_are_the_locked_ones_and_have_licences(folder: Path) -> N
     assert not list(components.gaps(folder, packages))
     found = "".join(components.gaps(folder, packages | {"new": {}, "pyzmq": {"components": []}}))
     assert "new has no licence" in found and "libsodium" in found
+
+
+def test_libuuid_has_its_own_licence(folder: Path) -> None:
+    """conda-forge's package has only the GPL, which is for other parts of util-linux."""
+    assert any("Theodore Ts'o" in file.read_text() for file in folder.glob("licenses/libuuid/*"))
