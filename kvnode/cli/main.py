@@ -240,7 +240,7 @@ def _pick(word: str, names: Collection[str], group: str = "") -> str:
 
 
 def _fail(what: str, hint: str, status: int) -> int:
-    report(f"Error: {what}", hint)
+    report(f"Error: {what}", hint, is_error=True)
     return status
 
 

@@ -24,6 +24,7 @@ from datetime import UTC, datetime
 from logging.handlers import WatchedFileHandler
 from typing import TextIO
 
+from kvnode.base.system.journal import is_journal, with_priority
 from kvnode.config.node_config import Config, LogRotation
 
 DAY_SECONDS = 86400
@@ -72,11 +73,11 @@ class LogFile(WatchedFileHandler):
 
 
 class JournalStream(logging.StreamHandler[TextIO]):
-    """Starts each line with its priority, such as <4>. systemd's journal takes that off again."""
+    """Starts each line with its priority for systemd's journal."""
 
     def format(self, record: logging.LogRecord) -> str:
-        prefix = f"<{JOURNAL_PRIORITIES.get(record.levelno, syslog.LOG_INFO)}>"
-        return prefix + super().format(record).replace("\n", f"\n{prefix}")
+        priority = JOURNAL_PRIORITIES.get(record.levelno, syslog.LOG_INFO)
+        return with_priority(super().format(record), priority)
 
 
 class JsonFormatter(logging.Formatter):
@@ -114,12 +115,7 @@ class TextFormatter(logging.Formatter):
 
 
 def _stream_handler(stream: TextIO) -> logging.Handler:
-    # A process also inherits the variable if its output was redirected.
-    with contextlib.suppress(OSError):
-        status = os.fstat(stream.fileno())
-        if os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}":
-            return JournalStream(stream)
-    return logging.StreamHandler(stream)
+    return JournalStream(stream) if is_journal(stream) else logging.StreamHandler(stream)
 
 
 def log_handler(output: str, rotation: LogRotation | None = None) -> logging.Handler:

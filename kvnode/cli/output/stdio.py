@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Iterable
 
+from kvnode.base.system.journal import print_error
 from kvnode.base.text.log_text import hide_passwords
 
 
@@ -14,10 +15,14 @@ def write_line(line: str | bytes) -> None:
     sys.stdout.buffer.write(os.fsencode(line) + b"\n")
 
 
-def report(text: str, hint: str = "") -> None:
+def report(text: str, hint: str = "", is_error: bool = False) -> None:
     """Prints a message and an optional hint to standard error, after all pending output."""
     sys.stdout.flush()
-    sys.stderr.write(hide_passwords(f"{text}\nHint: {hint}\n" if hint else f"{text}\n"))
+    message = hide_passwords(f"{text}\nHint: {hint}" if hint else text)
+    if is_error:
+        print_error(message)
+    else:
+        sys.stderr.write(f"{message}\n")
 
 
 def is_terminal() -> bool:

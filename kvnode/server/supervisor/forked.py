@@ -21,6 +21,7 @@ import traceback
 from collections.abc import Callable
 from typing import NoReturn
 
+from kvnode.base.system.journal import print_error
 from kvnode.base.system.system_calls import PR_SET_PDEATHSIG, call, pidfd_open, pidfd_send_signal
 
 HANDLED = (signal.SIGTERM, signal.SIGINT)
@@ -95,7 +96,7 @@ def _run_child(parent: int, main: Callable[[], None], release: Callable[[], None
         elif isinstance(end.code, int):
             status = end.code
     except BaseException:
-        traceback.print_exc()
+        print_error(traceback.format_exc().rstrip())
     finally:
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()

@@ -53,6 +53,7 @@ from kvnode.base import failpoint, typed_modules
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, DiskError
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system import open_files
+from kvnode.base.system.journal import print_error
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.loader import without_secrets
 from kvnode.config.node_config import Config
@@ -541,15 +542,15 @@ def run(
     wait: blocks until the node may open its data directory.
     """
     if not __debug__:
-        print("kvnode: assertions protect your data: do not run python with -O", file=sys.stderr)
+        print_error("kvnode: assertions protect your data: do not run python with -O")
         return 2
     if problem := typed_modules.build_problem():
-        print(f"kvnode: {problem}", file=sys.stderr)
+        print_error(f"kvnode: {problem}")
         return 2
     try:
         set_up_log(config)
     except OSError as error:
-        print(f"kvnode: --log-outputs {error.filename}: {error.strerror}", file=sys.stderr)
+        print_error(f"kvnode: --log-outputs {error.filename}: {error.strerror}")
         return 2
     try:
         check_system(config.memtable_bytes)

@@ -6,6 +6,7 @@ import json
 import logging
 import multiprocessing
 import os
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.config.loader import load_config
 from kvnode.config.node_config import Config, LogRotation
 from kvnode.server.log_outputs import LogFile, log_handler, set_up_log
+from tests.support.servers.node import CLI
 
 
 @pytest.fixture(autouse=True)
@@ -54,6 +56,19 @@ def test_only_the_journal_gets_priorities(
     root.critical("two\nlines")
     plain, prefixed = (text.splitlines() for text in capfd.readouterr())
     assert prefixed == [f"<{level}>{line}" for level, line in zip("764322", plain, strict=True)]
+
+
+@pytest.mark.parametrize("flag", ["--heartbeat-interval", "--log-outputs"])
+def test_an_error_before_the_log_exists_has_its_priority_in_the_journal(
+    flag: str, tmp_path: Path
+) -> None:
+    journal = tmp_path / "journal"
+    with journal.open("w") as stream:
+        variables = {"JOURNAL_STREAM": f"{journal.stat().st_dev}:{journal.stat().st_ino}"}
+        words = *CLI, "serve", f"{flag}=/dev/null/wrong"
+        subprocess.run(words, env=os.environ | variables, cwd=tmp_path, stderr=stream, timeout=60)
+    assert "/dev/null/wrong" in journal.read_text()
+    assert all(line.startswith("<3>") for line in journal.read_text().splitlines())
 
 
 def test_files_are_appended_to(tmp_path: Path, root: logging.Logger) -> None:

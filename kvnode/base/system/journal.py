@@ -1,0 +1,30 @@
+"""Gives lines a priority in systemd's journal. Without one, they count as `info`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import TextIO
+
+ERROR_PRIORITY = 3
+
+
+def is_journal(stream: TextIO) -> bool:
+    try:
+        status = os.fstat(stream.fileno())
+    except OSError:
+        return False
+    # A process also inherits the variable if its output was redirected.
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+
+
+def with_priority(text: str, priority: int) -> str:
+    """Starts each line with a priority of syslog, such as <4>. The journal takes that off again."""
+    return "\n".join(f"<{priority}>{line}" for line in text.split("\n"))
+
+
+def print_error(text: str) -> None:
+    """Prints an error that is no record of the log to standard error."""
+    if is_journal(sys.stderr):
+        text = with_priority(text, ERROR_PRIORITY)
+    sys.stderr.write(f"{text}\n")
