@@ -17,7 +17,7 @@ from kvnode.cli.message_flag import MESSAGE_LOST
 from kvnode.cli.output.progress_bar import ProgressBar
 from kvnode.cli.output.stdio import discard_output, report, report_warnings, write_line
 from kvnode.cli.pipeline.comment import comment_lines
-from kvnode.cli.pipeline.plan_text import SIGNS, kept_text, last_change_text, plan_text
+from kvnode.cli.pipeline.plan_text import SIGNS, last_change_text, other_keys_text, plan_text
 from kvnode.cli.pipeline.value_diff import ShownKeys, value_lines
 from kvnode.client.results import KeyValue, Stamp
 from kvnode.pipeline import (
@@ -376,6 +376,6 @@ def _kept_field(kept: int | None) -> dict[str, int]:
     return {"kept": kept} if kept else {}
 
 
-def _counts_text(summary: Summary, kept: int | None = None) -> str:
-    others = kept_text(kept) if kept else f"{summary.deleted:,} deleted"
-    return f"{summary.added:,} added, {summary.changed:,} changed, {others}"
+def _counts_text(summary: Summary, kept: int | None = 0) -> str:
+    others = other_keys_text(f"{summary.deleted:,} deleted", kept)
+    return f"{summary.added:,} added, {summary.changed:,} changed{others}"

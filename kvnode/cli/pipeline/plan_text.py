@@ -13,16 +13,23 @@ def last_change_text(stamp: Stamp | None) -> str:
     return f"  (last changed {stamp_text.by_text(stamp)})" if stamp else ""
 
 
-def kept_text(kept: int) -> str:
-    """Stands in place of "0 to delete", which would hide that a removed setting stays."""
-    return f"{kept:,} other {'key' if kept == 1 else 'keys'} kept (no --prune)"
+def other_keys_text(deleted: str, kept: int | None) -> str:
+    """Returns the count of the keys that the source lacks, after a comma, or "" if it is unknown.
+
+    A text `deleted` such as "0 to delete" would hide that a removed setting stays.
+    """
+    if kept is None:
+        return ""
+    if not kept:
+        return f", {deleted}"
+    return f", {kept:,} other {'key' if kept == 1 else 'keys'} kept (no --prune)"
 
 
 def plan_text(plan: Plan) -> str:
     """Returns the counts of a plan, as one line."""
     summary = plan.summary
-    others = kept_text(plan.kept) if plan.kept else f"{summary.deleted:,} to delete"
+    others = other_keys_text(f"{summary.deleted:,} to delete", plan.kept)
     return (
-        f"{summary.added:,} to add, {summary.changed:,} to change, {others}, "
+        f"{summary.added:,} to add, {summary.changed:,} to change{others}, "
         f"{plan.unchanged:,} unchanged; compared at revision {plan.revision}"
     )

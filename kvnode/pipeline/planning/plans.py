@@ -108,8 +108,8 @@ def plan(
     )
     _warn_of_doubled_prefix(contents, prefix)
     made = Plan(client, contents, target, revision, progress)
-    is_new_prefix = made.summary.added == made.summary.total > 0 and not (
-        made.unchanged or made.kept
+    is_new_prefix = (
+        made.summary.added == made.summary.total > 0 and made.unchanged == made.kept == 0
     )
     if is_new_prefix and not isinstance(source, Store) and (hint := prefix_hint(client, prefix)):
         made.warnings.append(f"all keys under {printable(prefix)} are new, but {hint}")
@@ -262,8 +262,8 @@ class Plan:
     source_revision: the revision that was read, if the source is a store. Otherwise 0.
     summary: how many keys would be added, changed and deleted.
     unchanged: how many keys of the source would not be written.
-    kept: without prune, how many other keys the prefix has. None with prune, for a revert or an
-        archive, and without permission to count them.
+    kept: without prune, how many other keys the prefix has. 0 with prune and for a revert. None
+        for an archive, and without permission to count them.
     leased: how many keys were left out of the source because they have a lease.
     skipped: the invalid records that were left out.
     warnings: remarks on input that was accepted.
@@ -465,7 +465,7 @@ class Plan:
 
     def _count_kept(self) -> int | None:
         if self._target.prune or self._comparison_type is Reversal:
-            return None
+            return 0
         stored = maybe_count(self._client, self.prefix, self.revision)
         return None if stored is None else stored - self.unchanged - self.summary.changed
 

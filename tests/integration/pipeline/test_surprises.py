@@ -31,8 +31,9 @@ def test_a_removed_setting_is_counted(store: StoreUnderTest) -> None:
 @pytest.mark.usefixtures("with_users")
 def test_no_count_without_permission(store: StoreUnderTest) -> None:
     Path("a.yml").write_text("a: {x: 1}")
-    printed = store.run("import a.yml --prefix / --user writer:secret")
-    assert "1 added" in printed and "kept" not in printed
+    source = "a.yml --prefix / --user writer:secret"
+    assert "1 to add, 0 to change, 0 unchanged" in store.run(f"diff {source}", 1)
+    assert "1 added, 0 changed, 0 unchanged" in store.run(f"import {source}")
 
 
 @on_one_store
