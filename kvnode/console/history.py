@@ -56,6 +56,7 @@ class HistoryRoutes:
             prefix=path if folder else b"",
             key=b"" if folder else path,
             limit=limit + 1,
+            warn=False,
             progress=progress,
         )
         return {
@@ -71,7 +72,7 @@ class HistoryRoutes:
     def diff(self, path: Key, old: int, new: int, progress: Progress) -> Json:
         """Returns the keys of a folder that differ between two revisions."""
         difference = pipeline.compare_revisions(
-            self._client, prefix=path, old=old, new=new, progress=progress
+            self._client, prefix=path, old=old, new=new, warn=False, progress=progress
         )
         return _summary(difference)
 
@@ -102,7 +103,12 @@ class HistoryRoutes:
     def usage(self, path: Key, progress: Progress) -> Json:
         """Returns what fills a folder: its subfolders, and its largest and busiest keys."""
         found = pipeline.usage(
-            self._client, prefix=path, depth=1, limit=CONSOLE_PAGE_ENTRIES, progress=progress
+            self._client,
+            prefix=path,
+            depth=1,
+            limit=CONSOLE_PAGE_ENTRIES,
+            warn=False,
+            progress=progress,
         )
         return {
             "revision": found.revision,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from contextlib import suppress
 
 from kvnode.base.errors import RequestError
@@ -17,6 +18,12 @@ def maybe_count(store: Client | RecordedPast, prefix: bytes, revision: int = 0) 
         with suppress(RequestError):
             return store.range(*prefix_range(prefix), revision=revision, count_only=True).count
     return None
+
+
+def warn_if_no_keys(store: Client, prefix: bytes) -> None:
+    """Warns the caller of an empty report. A mistyped prefix would look like an unchanged one."""
+    if prefix and maybe_count(store, prefix) == 0:
+        warnings.warn(no_keys_text(store, prefix), stacklevel=3)
 
 
 def no_keys_text(store: Client | RecordedPast, prefix: bytes) -> str:

@@ -61,7 +61,7 @@ def du(args: Args) -> None:
             found = _snapshot_usage(args.snapshot, display, options)
         else:
             with connect(args, timeout=CALL_SECONDS) as client, _prefix_hint():
-                found = pipeline.usage(client, progress=display.progress, **options)
+                found = pipeline.usage(client, warn=False, progress=display.progress, **options)
         display.usage(found)
 
 

@@ -139,6 +139,8 @@ class Display(ProgressBar):
             report(f"Note: {count:,} left out because the time or the author is unknown")
         for gap in history.gaps:
             report(f"{'Warning' if gap.start and gap.end else 'Note'}: {gap.text}")
+        if not history.revisions:
+            report(f"Note: {if_empty}")
         if self._as_json:
             _write_json_history(history, revisions, shown)
             return
@@ -154,18 +156,16 @@ class Display(ProgressBar):
             )
         if history.compacted:
             report(f"Note: the history before revision {history.compacted} has been compacted")
-        if not history.revisions:
-            report(f"Note: {if_empty}")
 
     def blame(self, keys: Iterator[KeyValue], if_empty: str) -> None:
         """Prints each key with the stamp of its last change, or else the note `if_empty`."""
         block = [*islice(keys, _ALIGNED_KEYS)]  # an error comes before any output
-        if self._as_json:
-            _write_json_rows(head={}, name="keys", rows=map(_blame_fields, chain(block, keys)))
-            return
         if not block:
             self.remove_bar()
             report(f"Note: {if_empty}")
+        if self._as_json:
+            _write_json_rows(head={}, name="keys", rows=map(_blame_fields, chain(block, keys)))
+            return
         while block:
             names = [printable(one.key) for one in block]
             width = min(max(map(len, names)), _ALIGNED_WIDTH_MAX)

@@ -76,6 +76,7 @@ def history(args: Args) -> None:
             since=args.since,
             until=args.until,
             author=args.author,
+            warn=False,
             progress=display.progress,
         )
         filtered = args.since or args.until or args.author is not None
@@ -122,6 +123,7 @@ def blame(args: Args) -> None:
             key=os.fsencode(key),
             exclude=exclude_patterns(args),
             revision=args.at,
+            warn=False,
             progress=display.progress,
         )
         display.blame(keys, if_empty=f"no key matches{_scope_hint(key, args.prefix)}")

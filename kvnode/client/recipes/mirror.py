@@ -172,10 +172,10 @@ class MirrorView(Mapping[Data, bytes]):
         if faults := tree_faults(pairs, folder, exact_fault if exact else text_fault):
             raise ValueError("\n".join(["these keys can't be nested", *faults]))
         if not pairs:
-            warnings.warn(f"there are no keys under {folder!r}", stacklevel=2)
+            warnings.warn(f"there are no keys under {folder!r}", stacklevel=3)  # past `public`
         elif not exact and looks_exact(value for _, value in pairs):
             warnings.warn(
-                "all values are JSON; after an exact import, pass exact=True", stacklevel=2
+                "all values are JSON; after an exact import, pass exact=True", stacklevel=3
             )
         return nest(pairs, folder, lists, exact)
 

@@ -28,6 +28,7 @@ from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.prefix_counts import warn_if_no_keys
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.store_reader import StoreReader
 
@@ -77,6 +78,7 @@ def usage(
     depth: int = 2,
     limit: int | None = 20,
     top: int = 10,
+    warn: bool = True,
     progress: Progress = no_progress,
 ) -> Usage:
     """Returns what fills a prefix. It reads all its values and history, and writes nothing.
@@ -84,11 +86,14 @@ def usage(
     depth: list the folders down to so many levels below the prefix.
     limit: list only so many of the largest folders. 0 and None list all.
     top: list so many of the largest keys, and of the most often written ones.
+    warn: give a UserWarning if the prefix has no keys.
     progress: as for `plan`.
 
     Errors: the client's errors. It needs read permission on the prefix.
     """
     prefix = as_folder(prefix)
+    if warn:
+        warn_if_no_keys(client, prefix)
 
     def measure(read: Callable[..., Iterator[list[KeyValue]]], compacted: int) -> Usage:
         revision = client.range(prefix or b"\0", count_only=True).revision

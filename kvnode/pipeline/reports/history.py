@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -20,6 +19,7 @@ from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, cha
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
+from kvnode.pipeline.prefix_counts import warn_if_no_keys
 from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOrTime
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.kinds import Store, read_store
@@ -99,6 +99,7 @@ def history(
     since: When = 0,
     until: When = 0,
     author: str | None = None,
+    warn: bool = True,
     progress: Progress = no_progress,
 ) -> History:
     """Returns the revisions that changed a prefix. It needs read permission on the prefix.
@@ -109,6 +110,7 @@ def history(
     since, until: the first and the last revision or time to list. 0 sets no bound. If `compacted`
         is set in the result, the period begins before the oldest history.
     author: list only the revisions of this user, certificate or address, or of "lease expiry".
+    warn: give a UserWarning if nothing is found, and the cluster has no key under the prefix.
     exclude, progress: as for `plan`.
 
     Errors: PipelineError if the period is reversed or all compacted, and the client's errors.
@@ -125,6 +127,8 @@ def history(
         return History(found.revisions, compacted=0, unknown=found.unknown, gaps=gaps)
     first, last = _find_period(client, since, until)
     compacted = _read_backward(client, span, first, last, found, progress)
+    if warn and not found.revisions:
+        warn_if_no_keys(client, as_folder(prefix))
     return History(found.revisions, compacted, found.unknown)
 
 
@@ -168,12 +172,13 @@ def blame(
     exclude: Data | Iterable[Data] = (),
     key: Data = "",
     revision: When = 0,
+    warn: bool = True,
     progress: Progress = no_progress,
 ) -> Iterator[KeyValue]:
     """Yields the keys of a prefix in order, each with the `stamp` of its last change but no value.
 
     revision: the revision or the time to read, or 0 for the current one.
-    key, exclude, progress: as for `history`.
+    key, exclude, warn, progress: as for `history`.
 
     Errors: PipelineError if the revision is compacted or does not exist, and the client's errors.
     """
@@ -183,25 +188,33 @@ def blame(
         yield from (stored for stored in page if stored.key not in exclusions)
         done += len(page)
         progress("reading", done, None)
+    if warn and not done:
+        warn_if_no_keys(client, as_folder(prefix))
 
 
 def compare_revisions(
-    client: Client, *, prefix: Data = "", old: When, new: When, progress: Progress = no_progress
+    client: Client,
+    *,
+    prefix: Data = "",
+    old: When,
+    new: When,
+    warn: bool = True,
+    progress: Progress = no_progress,
 ) -> Summary:
     """Returns how the keys of a prefix differ between two revisions or times, except leased keys.
 
-    It gives a UserWarning if the prefix has no keys at either of them.
+    warn, progress: as for `history`.
+
     Errors: PipelineError if a revision is compacted or does not exist, and the client's errors.
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, ()), prune=True, skip_existing=False)
     collector = Collector(prefix, progress)
     read_store(Store(client, revision=new), target.exclusions, collector)
-    contents = collector.finish()
-    summary = Comparison(contents.records, target, StoreReader(client, old), progress).summary
-    if not summary:  # a mistyped prefix would look like one without a change
-        for text in contents.warnings:
-            warnings.warn(text, stacklevel=2)
+    records = collector.finish().records
+    summary = Comparison(records, target, StoreReader(client, old), progress).summary
+    if warn and not (summary or records.item_count):
+        warn_if_no_keys(client, prefix)
     return summary
 
 

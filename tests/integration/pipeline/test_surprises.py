@@ -37,6 +37,7 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
 
 
 @on_one_store
+@pytest.mark.filterwarnings("error::UserWarning")
 @pytest.mark.parametrize(
     ("command", "wrong", "right", "expected"),
     [
@@ -63,6 +64,8 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
         ("rollback --prefix /p --at {before} --dry-run --exclude", "x", "secret", "x matches no"),
         ("history --prefix", "/typo", "/p", "no revision was found"),
         ("blame --prefix", "/typo", "/p", "no key matches"),
+        ("history -w json --prefix", "/typo", "/p", "no revision was found"),
+        ("blame -w json --prefix", "/typo", "/p", "no key matches"),
         ("du --prefix", "/typo", "/p", "there are no keys under /typo/"),
         ("render --prefix /list", "folder.j2 -", "good.j2 -", "no keys under '/list/typo/'"),
         ("render --prefix /list", "whole.j2 -", "good.j2 -", "gives its default"),
@@ -97,11 +100,28 @@ def test_the_python_functions(store: StoreUnderTest) -> None:
     with pytest.raises(pipeline.PipelineError, match="--allow PATH"):
         pipeline.export(client, "a.env", prefix="/p/d", allow="LD_*")
     assert pipeline.export(client, "a.env", prefix="/p/d", allow="PATH").keys == 1
-    with pytest.warns(UserWarning, match="no keys under /typo/"):
-        pipeline.compare_revisions(client, prefix="/typo", old=1, new=store.revision)
     assert pipeline.plan(client, {}, prefix="/p").warnings == ["the source has no keys"]
     assert pipeline.history(client, prefix="/p", limit=0).revisions
     assert pipeline.usage(client, prefix="/p", limit=0).folders
+
+
+@on_one_store
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_report_on_a_mistyped_prefix(store: StoreUnderTest) -> None:
+    client = store.client
+    store.put({"/p/a": "1", "/other": "1"})
+    now = store.revision
+    for report in (
+        lambda **options: pipeline.history(client, since=now, **options),
+        lambda **options: list(pipeline.blame(client, **options)),
+        lambda **options: pipeline.usage(client, **options),
+        lambda **options: pipeline.compare_revisions(client, old=now, new=now, **options),
+    ):
+        with pytest.warns(UserWarning, match="under p/, but /p/ has 1") as caught:
+            report(prefix="p")
+        assert [warning.filename for warning in caught] == [__file__]
+        report(prefix="p", warn=False)
+        report(prefix="/p")
 
 
 @on_one_store

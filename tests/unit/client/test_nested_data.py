@@ -27,8 +27,9 @@ def test_the_spellings_of_yaml() -> None:
 
 
 def test_a_forgotten_exact() -> None:
-    with pytest.warns(UserWarning, match="pass exact=True"):
+    with pytest.warns(UserWarning, match="pass exact=True") as caught:
         filled_mirror("", {"a": '"b"', "c": "1"}).nested()
+    assert caught[0].filename == __file__
 
 
 def test_the_prefix_is_a_folder() -> None:
