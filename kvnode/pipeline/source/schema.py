@@ -44,19 +44,30 @@ def load_schema(schema: Schema, coverage: SchemaCoverage) -> Any:
         raise PipelineError(f"the schema is not valid at {error.json_path!a}") from None
     checks = kind.VALIDATORS | {"uniqueItems": _unique_items}
     observed = {keyword: coverage.observed(keyword, check) for keyword, check in checks.items()}
+
+    class FormatChecker(jsonschema.FormatChecker):
+        def check(self, instance: object, format: str) -> None:
+            coverage.note_format(format)
+            super().check(instance, format)
+
     return jsonschema.validators.extend(kind, observed)(
-        _without_dialect(rules, rules.get("$schema", kind.META_SCHEMA["$schema"])),
+        _without_dialect(rules, rules.get("$schema", kind.META_SCHEMA["$schema"]), coverage),
         registry=Registry(),  # an empty registry retrieves nothing
-        format_checker=jsonschema.FormatChecker(CHECKED_FORMATS),
+        format_checker=FormatChecker(CHECKED_FORMATS),
     )
 
 
-def _without_dialect(rules: Any, dialect: str) -> Any:
+def _without_dialect(rules: Any, dialect: str, coverage: SchemaCoverage) -> Any:
     """A part with $schema would switch back to the library's own functions for its keywords."""
+    if isinstance(rules, list):
+        return [_without_dialect(rule, dialect, coverage) for rule in rules]
     if not isinstance(rules, Mapping):
         return rules
+    if isinstance(rules.get("$schema"), str) and rules["$schema"] != dialect:
+        coverage.note_other_dialect()
+        return rules
     return {
-        name: rule if name == "const" else _without_dialect(rule, dialect)
+        name: rule if name in ("const", "enum") else _without_dialect(rule, dialect, coverage)
         for name, rule in rules.items()
         if (name, rule) != ("$schema", dialect)
     }

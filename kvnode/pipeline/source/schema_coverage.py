@@ -14,6 +14,7 @@ from kvnode.pipeline.formats.tree import Map
 CHECKED_FORMATS = "date", "email", "ipv4", "ipv6", "uuid"
 """These need no optional package, so that a verdict is the same on every machine."""
 _NAMES_MAX = 3
+_FOR_OTHER_NAMES = "additionalProperties", "patternProperties", "allOf", "$ref"
 
 _Check = Callable[[Any, Any, Any, Any], Any]
 """Takes a validator, a keyword's argument, a value and the schema around the keyword."""
@@ -30,26 +31,32 @@ class SchemaCoverage:
         """Returns the function of a keyword, changed so that it records its use."""
 
         def observe(validator: Any, argument: Any, value: Any, schema: Any) -> Any:
-            # With `required` or `additionalProperties: false`, the wrong map would be an error.
-            checks_names = keyword in ("required", "const", "enum") and bool(argument)
-            self._has_matched |= not isinstance(value, dict) or checks_names or argument is False
-            if keyword == "format" and isinstance(value, str) and argument not in CHECKED_FORMATS:
-                self._ignored_formats.add(str(argument))
+            self._has_matched |= _is_match(keyword, argument, value)
             return check(validator, argument, value, schema)
 
-        return observe
+        def observe_names(validator: Any, argument: Any, value: Any, schema: Any) -> Any:
+            had_matched = self._has_matched  # the inner keywords get names, and not values
+            errors = list(check(validator, argument, value, schema))
+            self._has_matched = had_matched
+            return errors
+
+        return observe_names if keyword == "propertyNames" else observe
+
+    def note_other_dialect(self) -> None:
+        """A part with its own $schema can't be observed, so it may have matched."""
+        self._has_matched = True
+
+    def note_format(self, format: str) -> None:
+        """Records that a value should have this format."""
+        if format not in CHECKED_FORMATS:
+            self._ignored_formats.add(format)
 
     def warnings(self, rules: dict[str, Any], root: Map) -> Iterator[str]:
         """Yields what the schema with these top-level rules has left unchecked in a source."""
         described = rules.get("properties", {})
         absent = [name for name in described if name not in root.entries]
         others = [name for name in root.entries if name not in described]
-        has_more_rules = rules.keys() & {
-            "additionalProperties",
-            "patternProperties",
-            "allOf",
-            "$ref",
-        }
+        has_more_rules = any(rules.get(keyword, True) is not True for keyword in _FOR_OTHER_NAMES)
         if root.entries and not self._has_matched:
             yield (
                 f"the schema matched no value, so nothing was checked. The source's top level has "
@@ -65,6 +72,15 @@ class SchemaCoverage:
                 f"the schema's `format` is ignored for {_first(sorted(self._ignored_formats))}; "
                 f"only {', '.join(CHECKED_FORMATS)} are checked, so use `pattern`"
             )
+
+
+def _is_match(keyword: str, argument: Any, value: Any) -> bool:
+    """Returns whether a keyword has reached a value, or would refuse the wrong map."""
+    if not isinstance(value, dict):
+        return True
+    if keyword == "required":  # below `if` or `not`, a missing name is no error
+        return any(name in value for name in argument)
+    return keyword in ("const", "enum") or argument is False
 
 
 def _first(names: list[str]) -> str:

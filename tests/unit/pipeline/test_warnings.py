@@ -125,6 +125,7 @@ def test_ordinary_input_gets_no_warning() -> None:
 
 PORT = {"type": "object", "properties": {"port": {"type": "integer"}}}
 DIALECT = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
+OLD_DIALECT = {"$schema": "http://json-schema.org/draft-07/schema#"}
 
 
 @pytest.mark.parametrize(
@@ -138,6 +139,12 @@ DIALECT = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
         ({"properties": {"db": PORT}}, None),
         ({"properties": {"db": PORT | DIALECT}}, None),
         ({"required": ["web"]}, None),
+        ({"allOf": [PORT, {"if": {"required": ["tls"]}, "then": False}]}, "matched no value"),
+        ({"allOf": [PORT], "not": {"required": ["old"]}}, "matched no value"),
+        ({"allOf": [PORT], "propertyNames": {"pattern": "^[a-z]+$"}}, "matched no value"),
+        ({"properties": {"db": PORT, "wbe": PORT}, "additionalProperties": True}, "wbe matched"),
+        ({"properties": {"db": {"allOf": [PORT | DIALECT]}}}, None),
+        ({"properties": {"db": PORT | OLD_DIALECT}}, None),
     ],
 )
 def test_a_schema_that_matches_nothing(schema: dict, expected: str | None) -> None:
@@ -153,6 +160,14 @@ def test_a_format_is_checked_or_named() -> None:
         validate({"ip": "10.0.0"}, schema=schema)
     [warning] = validate({"url": "?"}, schema=schema).warnings
     assert "`format` is ignored for uri" in warning
+
+
+@pytest.mark.parametrize("dialect", [{}, OLD_DIALECT])
+def test_the_format_of_a_number_is_named(dialect: dict) -> None:
+    Path("a.yml").write_text("port: 99999999999")
+    schema = {"properties": {"port": {"format": "int32"} | dialect}}
+    [warning] = validate("a.yml", schema=schema).warnings
+    assert "`format` is ignored for int32" in warning
 
 
 PROFILES = {"app.yml": "a: 1", "app-prod.yml": "a: 2"}
