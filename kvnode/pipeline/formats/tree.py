@@ -22,7 +22,8 @@ _WORDS = YAML_WORDS | {"": "null"}
 _INT_DIGITS_MAX = 399
 _DECIMAL = re.compile(r"(?:\+|(-))?(?=\.?[0-9])(0|[1-9][0-9]*|)(\.[0-9]*)?([eE][-+]?[0-9]+)?")
 _DISPUTED = re.compile(
-    r"yes|no|on|off|[-+]?(\.inf|\.nan|0b[01_]+|0x[0-9a-f_]+|[0-9][0-9_]*(:[0-5]?[0-9])*)",
+    r"yes|no|on|off|[-+]?(\.inf|\.nan|0b[01_]+|0o[0-7_]+|0x[0-9a-f_]+"
+    r"|[0-9][0-9_]*(:[0-5]?[0-9])*(\.[0-9_]*(e[-+]?[0-9]+)?)?)",
     re.IGNORECASE,
 )
 _OTHER_BASE = re.compile(r"0x[0-9a-fA-F]{1,256}|0o[0-7]{1,256}")

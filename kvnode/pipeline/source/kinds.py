@@ -20,7 +20,11 @@ from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files
-from kvnode.pipeline.source.mistakes import order_warnings, schema_file_warnings
+from kvnode.pipeline.source.mistakes import (
+    order_warnings,
+    round_trip_warnings,
+    schema_file_warnings,
+)
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.source.schema_coverage import SchemaCoverage
 from kvnode.pipeline.source.unfinished_values import unfinished_value_warnings
@@ -76,6 +80,7 @@ def read_source(
     contents.warnings.extend(unfinished_value_warnings(out, allow_encrypted))
     contents.warnings.extend(collision_warnings(out))
     contents.warnings.extend(order_warnings(out))
+    contents.warnings.extend(round_trip_warnings(out))
     if isinstance(schema, str | os.PathLike):
         contents.warnings.extend(schema_file_warnings(schema, out))
     if not (contents.records.item_count or contents.problems or isinstance(source, Store)):

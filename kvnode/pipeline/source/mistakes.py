@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
+from kvnode.client.recipes.nested_data import exact_fault, tree_faults
 from kvnode.pipeline.errors import one_line
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, ignore_matcher
@@ -96,3 +97,12 @@ def order_warnings(out: Collector) -> list[str]:
             text = f"{base} overrides {profile}, because it is read later; name the files in order"
             return [one_line(text)]
     return []
+
+
+def round_trip_warnings(out: Collector) -> list[str]:
+    """Finds a key of an exact import that no tree can hold, as from `{}` in a.yml beside a/."""
+    if not (out.exact and out.contents.settings_files):
+        return []
+    pairs = ((record.key, record.value) for record in out.contents.records)
+    faults = tree_faults(pairs, out.prefix, exact_fault)
+    return [f"an exact export will refuse {faults[0]}"] if faults else []

@@ -16,7 +16,7 @@ from kvnode.client.recipes.nested_data import LIST_FORMS
 from kvnode.pipeline import Files, validate
 from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.source.collector import SourceContents
-from tests.support.files.pipeline_sources import pairs, read
+from tests.support.files.pipeline_sources import pairs, read, write_files
 from tests.unit.client.filled_mirror import filled_mirror
 
 TRAPS = "", "0", "1", "00", "/", "/p/a", "~", "~1", "<<", "=", "False", "no", "1e3", "[]", "{}", '"'
@@ -53,7 +53,10 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
         assert pairs(imported(exported, format)) == pairs(stored)
 
 
-@pytest.mark.parametrize("value", ["yes", "[{a: Off}]", "0644", "1_000", "-.inf", "!!binary aGk="])
+@pytest.mark.parametrize(
+    "value",
+    ["yes", "[{a: Off}]", "0644", "1_000", "01.5", "1_0.5e3", "-0o7", "-.inf", "!!binary aGk="],
+)
 def test_a_lost_type_gets_a_warning(tmp_path: Path, value: str) -> None:
     path = tmp_path / "a.yml"
     path.write_text(f"on: '{value}'\nb: {value}")
@@ -67,3 +70,18 @@ def test_a_lost_type_gets_a_warning(tmp_path: Path, value: str) -> None:
 def test_keys_that_are_not_exact(contents: dict[str, str]) -> None:
     with pytest.raises(ValueError, match="an exact"):
         filled_mirror("", contents).nested(exact=True)
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [
+        ({"role.yml": "{}", "role/web.yml": "a: 1"}, "role has a value"),
+        ({"role.yml": "web: 1", "role/web.yml": "a: 1"}, "role/web has a value"),
+        ({"a.yml": "{a: " * 101 + "1" + "}" * 101}, "nested deeper"),
+        ({"a.yml": "a: 1", "b.jsonl": '{"key": "b", "value": "text"}'}, "must be JSON"),
+    ],
+)
+def test_a_source_that_will_not_come_back(tmp_path: Path, files: dict, expected: str) -> None:
+    write_files(tmp_path, files)
+    [warning] = validate(Files(tmp_path, exact=True)).warnings
+    assert warning.startswith("an exact export will refuse") and expected in warning
