@@ -19,6 +19,7 @@ from typing import Any
 
 from kvnode.base.errors import CallerError
 from kvnode.base.extras import need
+from kvnode.client.recipes.nested_data import looks_exact
 from kvnode.client.results import KeyValue
 from kvnode.sidecar.conversions import CONVERSIONS, REQUIRED, UnfitValueError
 
@@ -148,6 +149,10 @@ class _KeyFunctions:
         """Returns the names of the folders directly below a folder, in order."""
         return sorted({name.partition("/")[0] for name in self.keys(folder) if "/" in name})
 
+    def looks_exact(self) -> bool:
+        """Returns whether the keys seem to come from an exact import."""
+        return looks_exact(self._values.values())
+
     def _value(self, key: bytes) -> Any:
         return self._jinja.note(key, _text(self._values[key]))
 
@@ -193,7 +198,7 @@ class Template:
             self._jinja.forget()
 
     def _warn(self, prefix: bytes, keys: _KeyFunctions) -> None:
-        """Logs the names that matched nothing, unless the last rendering has done so."""
+        """Logs likely mistakes, unless the last rendering has done so."""
         warnings = [
             f"key({_text(key)!r}) gives its default; leave the prefix out of the name"
             for key in sorted(keys.whole_keys)
@@ -205,6 +210,8 @@ class Template:
             for folder in sorted(keys.empty_folders - {prefix})
             if self._files.mentions(_text(folder.removeprefix(prefix)[:-1]))
         ]
+        if not self._files.mentions("fromjson") and keys.looks_exact():
+            warnings.append("all values are JSON, so texts keep their quotes; add `| fromjson`")
         for text in warnings:
             if text not in self._warnings:
                 logging.getLogger("kvnode").warning("%s: %s", self.path, text)

@@ -299,7 +299,10 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     if not args.keep_names:
         report_warnings(name_change_warnings(prefixes, (key for key, _ in pairs)))
     if looks_exact(from_keys.values()):
-        report("Warning: all values are JSON, as after an exact import, so texts keep their quotes")
+        report(
+            "Warning: all values are JSON, as after an exact import, so texts keep their quotes",
+            "`kvnode export --exact --format env` writes the variables without them",
+        )
     return variables
 
 

@@ -211,3 +211,13 @@ def test_the_limits_of_a_folder(monkeypatch: pytest.MonkeyPatch, limit: str, mos
     template("{% include 'part' %}")
     with pytest.raises(CallerError, match="their own folder"):
         template("{% include v %}")
+
+
+def test_the_quotes_of_an_exact_import(caplog: pytest.LogCaptureFixture) -> None:
+    assert render(template("{{ v | fromjson }}"), '"db"') == "db"
+    made = template("{{ v }}")
+    assert render(made, "db") == "db" and render(made, "80") == "80" and not caplog.messages
+    for _ in range(2):
+        assert render(made, '"db"') == '"db"'
+    [warning] = caplog.messages
+    assert "keep their quotes" in warning
