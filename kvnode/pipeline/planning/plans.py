@@ -183,11 +183,12 @@ def plan_rollback(
         exclude=exclude,
         progress=progress,
     )
-    if made.is_empty:
-        made.warnings.append(
-            f"there is no key under {printable(made.prefix)} to roll back; "
-            "a rollback works on a folder, and not on one key"
-        )
+    if made.is_empty:  # this replaces the warning about the empty source
+        hint = prefix_hint(client, made.prefix)
+        made.warnings[:] = [
+            f"there is no key under {printable(made.prefix)} to roll back"
+            + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
+        ]
     return made
 
 
@@ -302,10 +303,8 @@ class Plan:
             *self._comparison.warnings(),
             *empty_file_warnings(contents, self._comparison),
         ]
-        # A prune may protect a folder that is still empty. That matters only if keys are at risk.
-        prunes_for_files = target.prune and not contents.revision
-        if not review and (self.summary.deleted if prunes_for_files else self.summary.total):
-            self.warnings += target.exclusions.warnings()
+        if self.summary and not review:
+            self.warnings += self._exclusion_warnings()
 
     def __repr__(self) -> str:
         return f"<Plan for {printable(self.prefix)} at revision {self.revision}: {self.summary}>"
@@ -462,6 +461,15 @@ class Plan:
             kind = UnknownOutcomeError if result.unknown else PartialWriteError
             reason = reason_of(writer.uncertain_error or error)
             raise kind(f"{outcome}: {reason}", result) from error
+
+    def _exclusion_warnings(self) -> list[str]:
+        unmatched = self._target.exclusions.warnings()
+        if not unmatched or self.source_revision or self._comparison_type is Reversal:
+            return unmatched
+        if not self._target.prune:  # the prefix's other keys were not read
+            return ["--exclude has no effect without --prune; to leave out files, use --ignore"]
+        # A prune may protect a folder that is still empty. That matters only if keys are at risk.
+        return unmatched if self.summary.deleted else []
 
     def _count_kept(self) -> int | None:
         if self._target.prune or self._comparison_type is Reversal:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import BinaryIO
 
-from kvnode.client.recipes.nested_data import looks_exact
+from kvnode.client.recipes.nested_data import LIST_FORMS, is_numbered, looks_exact
 from kvnode.pipeline.errors import place
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.keys import printable
@@ -43,13 +44,22 @@ def shape_warnings(
         return
     if not exact and looks_exact(record.value for record in records):
         yield "all values are JSON, so texts keep their quotes; after an exact import, add --exact"
-    if format in ("yaml", "json"):
-        for record in records:
-            names = record.key.removeprefix(prefix).split(b"/")[1:]
-            is_padded = b"00" in names or b"000" in names
-            if (is_padded and lists != "padded") or (b"0" in names and lists == "json"):
-                yield (
-                    f"{printable(record.key)} is exported in a map; if it belongs to a list, give "
-                    "the same --lists as at the import"
-                )
-                return
+    if format in ("yaml", "json") and (folder := _missed_list(records, prefix, lists)):
+        yield (
+            f"{printable(prefix + folder)} is exported as a map; if it is a list, give the same "
+            "--lists as at the import"
+        )
+
+
+def _missed_list(records: Spool[Record], prefix: bytes, lists: str) -> bytes:
+    """Returns a folder that another value of `lists` would make a list, or b""."""
+    names_by_folder: dict[bytes, set[str]] = defaultdict(set)
+    for record in records:
+        folder, *names = record.key.removeprefix(prefix).split(b"/")
+        for name in names:
+            names_by_folder[folder].add(name.decode())
+            folder += b"/" + name
+    for folder, found in names_by_folder.items():
+        if any(is_numbered(found, form) for form in LIST_FORMS) and not is_numbered(found, lists):
+            return folder
+    return b""

@@ -53,7 +53,7 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
         ("export --prefix /list --format yaml", "", "--lists numbered", "the same --lists"),
         ("export --prefix /env --format env", "", "--keep-names", "becomes 'TF_VAR_A'"),
         ("import a.yml --dry-run --prefix", "p", "/new", "are new, but /p/ has 2"),
-        ("import a.yml --prefix /new --dry-run", "--exclude a.yml", "", "and not files"),
+        ("import a.yml --prefix /new --dry-run", "--exclude a.yml", "", "without --prune"),
         ("import a.yml --prefix /p --prune --dry-run --exclude", "x", "secret", "x matches no"),
         ("import a.yml --prefix /p --show-values", "", "--dry-run", "only with --dry-run"),
         ("import --prefix /q --source-endpoints {url} --source-prefix", "/x", "/p", "under /x/"),
@@ -88,6 +88,16 @@ def test_a_mistake_gets_a_remark(
     assert expected in store.run(f"{command} {wrong}".format(**words))
     printed = store.run(f"{command} {right}".format(**words))
     assert not any(text in printed for text in (expected, "Warning", "Note"))
+
+
+@on_one_store
+def test_no_false_or_doubled_remarks(store: StoreUnderTest) -> None:
+    store.put({"/p/status/0": "ok", "/p/status/404": "missing"})
+    assert "Warning" not in store.run("export --prefix /p --format yaml")
+    Path("a.yml").write_text("a: 1")
+    assert "matches no key" not in store.run("import a.yml --prefix /p --exclude status")
+    printed = store.run(f"rollback --prefix p --at {store.revision}", 1)
+    assert printed.count("Warning") == 1 and "but /p/ has 3" in printed
 
 
 @on_one_store
