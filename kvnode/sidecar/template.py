@@ -151,7 +151,7 @@ class _KeyFunctions:
 
     def looks_exact(self) -> bool:
         """Returns whether the keys seem to come from an exact import."""
-        return looks_exact(self._values.values())
+        return looks_exact(self._values.items())
 
     def _value(self, key: bytes) -> Any:
         return self._jinja.note(key, _text(self._values[key]))

@@ -298,7 +298,7 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
     check_size(args.positional, variables)
     if not args.keep_names:
         report_warnings(name_change_warnings(prefixes, (key for key, _ in pairs)))
-    if looks_exact(from_keys.values()):
+    if looks_exact(from_keys.items()):
         report(
             "Warning: all values are JSON, as after an exact import, so texts keep their quotes",
             "`kvnode export --exact --format env` writes the variables without them",

@@ -173,7 +173,7 @@ class MirrorView(Mapping[Data, bytes]):
             raise ValueError("\n".join(["these keys can't be nested", *faults]))
         if not pairs:
             warnings.warn(f"there are no keys under {folder!r}", stacklevel=3)  # past `public`
-        elif not exact and looks_exact(value for _, value in pairs):
+        elif not exact and looks_exact(pairs):
             warnings.warn(
                 "all values are JSON; after an exact import, pass exact=True", stacklevel=3
             )

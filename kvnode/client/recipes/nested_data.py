@@ -83,14 +83,14 @@ def exact_fault(name: bytes, value: bytes) -> str:
     return text_fault(name, value)
 
 
-def looks_exact(values: Iterable[bytes]) -> bool:
-    """Returns whether all values are JSON, and some are text in quotes."""
-    has_text = False
-    for value in values:
+def looks_exact(pairs: Pairs) -> bool:
+    """Returns whether all values are JSON, and there is a text in quotes or an escaped name."""
+    has_sign = False
+    for key, value in pairs:
         if exact_fault(b"", value):
             return False
-        has_text |= value.startswith(b'"')
-    return has_text
+        has_sign |= value.startswith(b'"') or unescape_name(key) != key
+    return has_sign
 
 
 def tree_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> list[str]:

@@ -26,9 +26,10 @@ def test_the_spellings_of_yaml() -> None:
     assert filled_mirror("", {"a": "no", "b": "off"}).nested() == {"a": "no", "b": "off"}
 
 
-def test_a_forgotten_exact() -> None:
+@pytest.mark.parametrize("contents", [{"a": '"b"', "c": "1"}, {"a~1b": "1"}])
+def test_a_forgotten_exact(contents: dict[str, str]) -> None:
     with pytest.warns(UserWarning, match="pass exact=True") as caught:
-        filled_mirror("", {"a": '"b"', "c": "1"}).nested()
+        filled_mirror("", contents).nested()
     assert caught[0].filename == __file__
 
 
