@@ -20,7 +20,7 @@ CODE = re.compile(
     `[^`]+`                                 # already marked as code
     | (?<!\w)'[^' ]+'                       # 'team/**'
     | (?<![\w-])(--[a-z][a-z0-9-]*|-w\ \w+)  # --prefix, -w json
-    | \$?\b[A-Z]+_[A-Z_*]+                  # KVNODE_*
+    | \$?\b[A-Z]+_[\w*]+                    # KVNODE_*
     | \b[a-z0-9]+://([\w:/.]*[\w/])?        # s3://bucket
     | \{[^}]*\}                             # {file}
 """,
