@@ -45,7 +45,7 @@ def load_schema(schema: Schema, coverage: SchemaCoverage) -> Any:
     checks = kind.VALIDATORS | {"uniqueItems": _unique_items}
     observed = {keyword: coverage.observed(keyword, check) for keyword, check in checks.items()}
 
-    class FormatChecker(jsonschema.FormatChecker):
+    class FormatChecker(jsonschema.FormatChecker):  # type: ignore[misc]
         def check(self, instance: object, format: str) -> None:
             coverage.note_format(format)
             super().check(instance, format)
