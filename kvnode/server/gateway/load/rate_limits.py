@@ -7,8 +7,8 @@ that unlimited clients need. All other requests wait for both.
 
 Invariants:
   1. The requests of a limit start in the order of their arrival, whatever their connection. But a
-     small write overtakes those that wait for the debt, except the writes of its own *pipeline*,
-     which is a native connection.
+     small write overtakes those that wait for the debt, and takes turns with those that don't. It
+     never overtakes a write of its own *pipeline*, which is a native connection.
   2. A request whose client has given up is not charged.
   3. When a limit ends, all its requests start.
   4. A write never starts after its deadline. It is refused then, and its client may send it again.
@@ -40,6 +40,7 @@ log = logging.getLogger("gateway")
 BURST_SECONDS = 0.1  # an idle client saves up the rate of this long
 CHECK_SECONDS = 0.1  # between two searches for requests that were given up or have expired
 PAUSE_SECONDS_MIN = 0.002
+SMALL_WRITES_RESERVE = 1 / 8  # they may take this much of the queue's size, even if it is full
 LOGIN_PAUSE_SECONDS_MIN = 0.1  # meanwhile, the other members learn whose the new token is
 LOGIN_PAUSE_SECONDS_MAX = 0.5  # a keep-alive may wait for the login, and a lease may have only 2 s
 
@@ -127,6 +128,7 @@ class RateLimit:
         self.on_end = on_end
         self.small_writes = _Queue()
         self.others = _Queue()
+        self.last_served = self.others
         self.arrival_numbers = count()
         self.refused = 0
         self.checked_at = 0.0
@@ -181,13 +183,10 @@ class RateLimit:
         """Call `resume` in the request's turn, if it `is_wanted` then.
 
         A write has `refuse`, which is called instead if its deadline comes first.
-        Return False if the queues are full. A request of any size fits into empty ones, and one
-        small write always fits.
+        Return False if the queues are full.
         """
         queue = self._queue_for(is_small_write, pipeline)
-        room = self.queue_bytes_max - self.small_writes.memory_bytes - self.others.memory_bytes
-        is_first = not (queue.requests or self.small_writes.requests)
-        if not is_first and size + limits.RATE_LIMIT_REQUEST_BYTES > room and not must_fit:
+        if not (must_fit or self._has_room(queue, size)):
             self.refused += 1
             report_refused_call("the queue of its rate limit is full: see `kvnode top`")
             return False
@@ -217,6 +216,14 @@ class RateLimit:
         follows_write = pipeline and pipeline in self.others.count_by_pipeline
         return self.small_writes if is_small_write and not follows_write else self.others
 
+    def _has_room(self, queue: _Queue, size: int) -> bool:
+        """A request of any size fits into empty queues."""
+        reserve = SMALL_WRITES_RESERVE * self.queue_bytes_max
+        if queue is self.small_writes and queue.memory_bytes < reserve:
+            return True
+        used = self.small_writes.memory_bytes + self.others.memory_bytes
+        return not used or used + size + limits.RATE_LIMIT_REQUEST_BYTES <= self.queue_bytes_max
+
     def _busy_queues(self) -> list[_Queue]:
         return [queue for queue in (self.small_writes, self.others) if queue.requests]
 
@@ -224,14 +231,17 @@ class RateLimit:
         return max(self.count_until, self.debt_until) if queue is self.others else self.count_until
 
     def _maybe_next_queue(self, now: float) -> _Queue | None:
-        """Return the queue with the oldest request that may start."""
+        """Return the queue whose first request may start now (invariant 1)."""
         due = [queue for queue in self._busy_queues() if self._due_at(queue) <= now]
+        if self.small_writes in due and self.last_served is self.others:
+            return self.small_writes
         return min(due, key=lambda queue: queue.requests[0].arrival_number, default=None)
 
     def _moved_on(self, until: float, requests: float) -> float:
         return max(until, self.loop.time() - BURST_SECONDS) + requests / self.rate
 
     def _charge_start(self, queue: _Queue, items: int, size: int) -> None:
+        self.last_served = queue
         self.count_until = self._moved_on(self.count_until, 1)
         if queue is self.others:  # steady small writes would keep the debt from ever being paid
             self.charge(items, size)

@@ -169,6 +169,23 @@ def test_a_small_write_finds_room_beside_a_full_queue() -> None:
     assert statuses(calls) == [Grpc.UNAVAILABLE, 0, Grpc.UNAVAILABLE]
 
 
+def test_small_writes_keep_a_share_of_a_queue_that_reads_have_filled() -> None:
+    member, _ = in_debt(places=32)
+    reads = [member.ask(Kind.RANGE, GET) for _ in range(32)]
+    puts = [member.ask(Kind.PUT, PUT) for _ in range(5)]
+    member.wait(5)
+    assert statuses([reads[-1], *puts]) == [Grpc.UNAVAILABLE, 0, 0, 0, 0, Grpc.UNAVAILABLE]
+
+
+def test_small_writes_take_turns_with_earlier_cheap_reads() -> None:
+    member = limited()
+    member.ask(Kind.PUT, PUT)
+    reads = [member.ask(Kind.RANGE, GET) for _ in range(50)]
+    puts = [member.ask(Kind.PUT, PUT) for _ in range(5)]
+    member.wait(6.5)
+    assert (statuses(reads).count(0), statuses(puts).count(0)) == (3, 3)
+
+
 def test_small_writes_keep_the_rate_and_starve_no_read() -> None:
     member, read = in_debt()
     puts = [member.ask(Kind.PUT, PUT) for _ in range(50)]
