@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from threading import Event, Thread
 from typing import NamedTuple
@@ -41,6 +42,7 @@ PASSWORD = "drill"
 HONEST_RATES = 0.5, 1, 1, 2, 0.5
 """The steps a second of the programs, in turn. A step is a get and a put."""
 NOISE_THREADS = 4
+PUBLISHED_KEYS_MAX = 20_000  # in one request
 MEASURED_SECONDS = 4
 FULL_PACE = 0.75
 SLOWED_PACE = 0.5
@@ -117,7 +119,9 @@ class Scenario:
         self.urls = ",".join(f"http://{node.address}" for node in cluster.nodes)
         self._rounds = 0
         with self._root() as root:
-            root.publish(KEYS)
+            items = iter(KEYS.items())
+            while part := dict(islice(items, PUBLISHED_KEYS_MAX)):
+                root.publish(part)
             root.role_add("shop")
             root.role_grant_permission("shop", "READWRITE", PREFIX, prefix=True)
             for user in ("root", SHARED_USER, *PROGRAMS):
