@@ -32,6 +32,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
+from itertools import pairwise
 from typing import Any
 
 from google.protobuf.message import Message
@@ -170,8 +171,8 @@ def subprotocol_token(scope: Scope) -> str:
     """
     if scope["type"] != "websocket":
         return ""
-    first, _, token = asgi.header(scope, b"sec-websocket-protocol").partition(",")
-    return token.strip() if first.strip() == _TOKEN_SUBPROTOCOL else ""
+    offered = map(str.strip, asgi.header(scope, b"sec-websocket-protocol").split(","))
+    return next((token for name, token in pairwise(offered) if name == _TOKEN_SUBPROTOCOL), "")
 
 
 def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:

@@ -103,6 +103,7 @@ def test_a_malformed_hash_lets_nobody_in(server: AuthNode, hashed: str) -> None:
     ("offered", "chosen", "text"),
     [
         ("Bearer TOKEN", "Bearer", '"created":true}'),
+        ("chat Bearer TOKEN", "Bearer", '"created":true}'),
         ("Bearer wrong", "Bearer", "invalid auth token"),
         ("chat TOKEN", None, "user name is empty"),
     ],
