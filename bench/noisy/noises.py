@@ -121,7 +121,7 @@ def defragment(own: Connections) -> None:
 
 
 def write_stock(own: Connections) -> None:
-    own.client.put_batch([(f"{PREFIX}stock/{number}", bytes(100)) for number in range(100)])
+    own.client.publish({f"{PREFIX}stock/{number}": bytes(100) for number in range(100)})
 
 
 class Noise(NamedTuple):

@@ -170,6 +170,7 @@ class Scenario:
             if busy:
                 chosen = random.sample(list(programs.values()), len(BUSY_WORK))
                 for program, work in zip(chosen, BUSY_WORK, strict=True):
+                    work.step(program.connections)  # raises what the habit would only record
                     Habit(partial(work.step, program.connections), work.rate, ended, NOISE_THREADS)
             noise = Habit(partial(step, noisy.connections), rate, ended, NOISE_THREADS)
             current = Round(kind, noise, noisy, list(programs.values()))

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from bench.noisy.noises import NOISES, STEPS_BESIDE_BUSY
-from bench.noisy.scenario import PROGRAMS, USERS, Scenario, running_scenario
+from bench.noisy.scenario import PROGRAMS, USERS, Round, Scenario, running_scenario
 from tests.cluster.recovery.runbook import BLOCKS
 from tests.support.paths import ROOT
 from tests.support.waiting import SECONDS_MAX, wait_until
@@ -32,21 +32,24 @@ def first_address(text: str) -> str:
     return re.findall(r"127\.0\.\d+\.\d+", text)[0]
 
 
+def follow_the_guide(scenario: Scenario, current: Round, users: str) -> None:
+    def is_named() -> bool:
+        table = scenario.run(FIND, users)
+        print(table)
+        return first_address(table) == current.noisy.address
+
+    # The last round stays in the table for a few seconds.
+    wait_until(is_named, "the noisy client comes first", pause=1)
+    scenario.run(LIMIT.replace(EXAMPLE_ADDRESS, current.noisy.address), users)
+    wait_until(current.is_solved, "only the noisy client is slowed", pause=0.1)
+
+
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(("kind", "users"), ROUNDS)
 def test_the_guide(scenario: Scenario, kind: str, users: str) -> None:
     name = PROGRAMS[2 * ROUNDS.index((kind, users)) % 20]  # so each kind meets both protocols
     with scenario.round(users, kind, name) as current:
-
-        def is_named() -> bool:
-            table = scenario.run(FIND, users)
-            print(table)
-            return first_address(table) == current.noisy.address
-
-        # The last round stays in the table for a few seconds.
-        wait_until(is_named, "the noisy client comes first", pause=1)
-        scenario.run(LIMIT.replace(EXAMPLE_ADDRESS, current.noisy.address), users)
-        wait_until(current.is_solved, "only the noisy client is slowed", pause=0.1)
+        follow_the_guide(scenario, current, users)
 
 
 @pytest.mark.slow(seconds=40)
@@ -55,9 +58,7 @@ def test_the_culprit_comes_first_beside_busy_clients(
     scenario: Scenario, kind: str, users: str
 ) -> None:
     with scenario.round(users, kind, PROGRAMS[len(kind)], busy=True) as current:
-        wait_until(
-            lambda: first_address(scenario.run(FIND, users)) == current.noisy.address, pause=1
-        )
+        follow_the_guide(scenario, current, users)
 
 
 @pytest.mark.slow(seconds=60)
