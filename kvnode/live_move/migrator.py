@@ -202,6 +202,8 @@ class Migrator:
         has_work = False
         if self._record.stage != Stage.REFUSED:
             has_work = self._follow_log()
+        if self._record.stage == Stage.REFUSED:
+            self._log.read_rest()
         # Before the end of the log, an attempt may look open although it is long over.
         if self._log.tail.at_end or self._record.stage == Stage.REFUSED:
             self._take(self._next_step())
@@ -312,8 +314,7 @@ class Migrator:
             case Step.CHECK:
                 self._check()
             case Step.JOIN:
-                _stop_etcd(self._options, self._say)
-                self._store(Stage.SWITCHED, self._record.why_refused, log_checksum(self._setup))
+                self._join()
             case Step.END if self._record.stage == Stage.REFUSED:
                 raise CallerError(
                     f"kvnode does not serve, because {self._record.why_refused}. To go on, see "
@@ -357,6 +358,13 @@ class Migrator:
     def _resume(self) -> None:
         self._store(Stage.FOLLOWING)
         self._say(f"Aborted: {self._log.attempt.why_aborted}")
+
+    def _join(self) -> None:
+        _stop_etcd(self._options, self._say)
+        checksum = log_checksum(self._setup)
+        self._log.read_rest()
+        if self._next_step() is Step.JOIN:
+            self._store(Stage.SWITCHED, self._record.why_refused, checksum)
 
     def _check(self) -> None:
         if self._log.attempt.informed != self._setup.member_ids and self._waited() < INFORM_SECONDS:

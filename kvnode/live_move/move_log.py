@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 from queue import SimpleQueue
 from threading import Thread
 
@@ -54,6 +55,13 @@ class MoveLog:
             messages += [message for _, message in self.read(is_stopped) if message]
             if self.tail.at_end:
                 return messages
+
+    def read_rest(self) -> None:
+        """Reads to the end. A gap or damage counts as harm, because it may hide a lifted fence."""
+        try:
+            self.read_all()
+        except (LogGapError, CorruptionError) as error:
+            self.attempt = replace(self.attempt, harm=str(error))
 
     def read_harm(self, fence: int, is_stopped: bool) -> str:
         """Reads to the end, and returns why kvnode must not start at this fence, or "".

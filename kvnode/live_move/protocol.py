@@ -210,7 +210,7 @@ class Step(Enum):
     ACCEPT = auto()  # store GO
     REFUSE = auto()  # store REFUSED, and leave etcd running
     CHECK = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
-    JOIN = auto()  # stop etcd, then store SWITCHED
+    JOIN = auto()  # stop etcd, then store SWITCHED unless it has committed a harmful entry
     END = auto()
 
 
@@ -225,7 +225,8 @@ def verdict(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -> 
     if own.stage is Stage.FOLLOWING:
         return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
     if 2 * _count(own, evidence, Stage.SWITCHED) > len(attempt.members):
-        return Verdict.KVNODE
+        # Without that majority, etcd commits nothing. So harm means that one of them has come back.
+        return Verdict.UNDECIDED if attempt.harm else Verdict.KVNODE
     is_aborted = attempt.has_aborted(own.fence) or any(
         other.stage is Stage.FOLLOWING and other.fence >= own.fence for other in evidence
     )

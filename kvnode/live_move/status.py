@@ -159,5 +159,8 @@ def _advice(found: Verdict, record: Record, attempt: Attempt, path: str) -> str:
         case Verdict.KVNODE, _:
             return "the move is decided. The migrator completes it, even without etcd's quorum."
     if harm := record.why_refused or attempt.harm:
-        return f"{harm}. Let all migrators run until they end. Then {ask_others}."
+        return (
+            f"{harm}. Let all migrators run until they end. Then {ask_others}. If that tells no "
+            "more, see docs/reference/live-move.md#after-a-failure."
+        )
     return f"this member's log has no decision. First {ask_others}. If that tells no more, {abort}."

@@ -165,3 +165,25 @@ def test_kvnode_never_serves_once_etcd_is_back_in_service(tmp_path: Path) -> Non
         assert first.node.wait_end() == 2
         first.start_node()
         assert first.node.wait_end() == 2
+
+
+def test_old_evidence_gives_kvnode_no_quorum_that_lacks_writes(tmp_path: Path) -> None:
+    with MovingCluster(tmp_path) as cluster:
+        first, second, late = cluster.machines
+        cluster.follow()
+        cluster.decide()
+        late.migrator.kill()
+        late.stop_file.unlink()
+        second.node.kill()
+        cluster.tend_until(lambda: first.is_released() and second.is_released())
+        cluster.share_evidence()
+
+        second.etcd.begin()
+        wait_until(lambda: run(["migrate", "--unfence", "--yes", "--endpoints", late.url]) == 0)
+        cluster.wait_for_writes()
+        late.migrator.restart()
+        cluster.tend_until(lambda: not late.migrator.running())
+        wait_until(lambda: late.etcd.running() or first.node.ready_seconds)
+        cluster.stop_writer()
+        cluster.check_writes(cluster.etcd if late.etcd.running() else cluster.kvnode)
+        assert late.status().verdict == "undecided"

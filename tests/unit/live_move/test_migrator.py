@@ -280,7 +280,46 @@ def test_after_harm_only_a_majority_allows_the_switch(
     with pytest.raises(CallerError, match="kvnode does not serve"):
         rig.run()
     rig.hear(3, Stage.SWITCHED, fence)
-    assert rig.run() == ("switched", "kvnode")
+    if commits:  # One of those two has helped with that, so its etcd has come back.
+        with pytest.raises(CallerError, match="kvnode does not serve"):
+            rig.run()
+        assert not (tmp_path / "stopped").exists()
+    else:
+        assert rig.run() == ("switched", "kvnode")
+
+
+@pytest.mark.parametrize("stage", [Stage.READY, Stage.GO, Stage.REFUSED])
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_old_evidence_does_not_stop_an_etcd_that_serves_again(
+    rig: Rig, tmp_path: Path, stage: Stage, is_purged: bool
+) -> None:
+    fence = rig.vote().fence
+    rig.directory.write(Record(stage, fence))
+    rig.hear(2, Stage.SWITCHED, fence)
+    rig.hear(3, Stage.SWITCHED, fence)
+    if is_purged:
+        rig.index += 2
+    else:
+        rig.log(Go(fence), Lift(ALARM))
+    rig.log(PUT)
+    assert read_status(rig.directory).verdict == "undecided"
+    with pytest.raises(CallerError, match="kvnode does not serve"):
+        rig.run()
+        rig.run()
+    assert not (tmp_path / "stopped").exists()
+
+
+def test_a_lift_during_the_stop_outweighs_the_evidence(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fence = rig.vote().fence
+    rig.log(Go(fence))
+    rig.directory.write(Record(Stage.REFUSED, fence, "harm"))
+    rig.hear(2, Stage.SWITCHED, fence)
+    rig.hear(3, Stage.SWITCHED, fence)
+    monkeypatch.setattr(migrator, "_stop_etcd", lambda *_: rig.log(Lift(ALARM), PUT))
+    with pytest.raises(CallerError, match="kvnode does not serve"):
+        rig.run()
 
 
 def test_evidence_replaces_a_missed_decision(rig: Rig) -> None:
