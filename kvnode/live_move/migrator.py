@@ -269,6 +269,7 @@ class Migrator:
     def _answer(self, call: RollCall) -> None:
         self._comparer.request(call.since)
         outcome = self._rehearsal.last_outcome
+        self._rehearsal.save()  # The node's quota is compared with the stored size.
         node_obstacle = self._node_question.maybe_obstacle(call.since)
         has_compared = outcome.since >= call.since and node_obstacle is not None
         obstacle = self._obstacle() or node_obstacle or ""

@@ -1,8 +1,8 @@
 """Asks the waiting node whether it could take etcd's place now.
 
 A certificate or a firewall can change during a week of waiting, and a process can freeze. So the
-node repeats its checks for each connection to its Unix socket. It then sends two lines, its version
-and its first problem, and closes. A node without a problem sends "0.3.0\\n\\n".
+node repeats its checks for each connection to its Unix socket. It then sends three lines, and
+closes: its version, its first problem, and its quota. For example: "0.3.0\\n\\n2147483648\\n".
 
 Invariant: only a complete answer counts as ready.
 """
@@ -18,8 +18,10 @@ from threading import Thread
 
 from kvnode import __version__
 from kvnode.base.files.safe_paths import closing_fd, open_file
-from kvnode.live_move.directory import MoveDirectory
+from kvnode.base.text.sizes import format_size
+from kvnode.live_move.directory import MoveDirectory, Progress
 from kvnode.server.process import short_path
+from kvnode.state.quota import is_well_below_quota
 
 SOCKET = "socket"
 ANSWER_SECONDS = 30.0
@@ -28,9 +30,9 @@ _PROBLEM_CHARACTERS_MAX = 1000
 _ANSWER_BYTES_MAX = 8192
 
 
-def encode_answer(problem: str) -> bytes:
+def encode_answer(problem: str, quota_bytes: int) -> bytes:
     line = " ".join(problem.split())[:_PROBLEM_CHARACTERS_MAX]
-    return f"{__version__}\n{line}\n".encode(errors="replace")
+    return f"{__version__}\n{line}\n{quota_bytes}\n".encode(errors="replace")
 
 
 def absent_node(directory: MoveDirectory) -> str:
@@ -55,12 +57,25 @@ def ask_node(directory: MoveDirectory) -> str:
         ):
             sock.settimeout(ANSWER_SECONDS)
             sock.connect(short_path(fd))
-            version, problem, _ = answer.read(_ANSWER_BYTES_MAX).decode().split("\n")
+            version, problem, quota, _ = answer.read(_ANSWER_BYTES_MAX).decode().split("\n")
+        quota_bytes = int(quota)
     except (OSError, ValueError):
         return "the waiting node does not answer. Read its log, and restart it"
     if version != __version__:
         return f"the waiting node is kvnode {version}, but this is {__version__}"
+    problem = problem or _small_quota(quota_bytes, directory.read(Progress))
     return problem and f"the waiting node is not ready: {problem}"
+
+
+def _small_quota(quota_bytes: int, progress: Progress) -> str:
+    """The rehearsal has checked only the migrator's quota, and the node may have another."""
+    is_rehearsed = 0 < progress.quota_bytes <= quota_bytes
+    if is_rehearsed or is_well_below_quota(progress.peak_bytes, quota_bytes):
+        return ""
+    return (
+        f"its quota is {format_size(quota_bytes)}, and the data took up to "
+        f"{format_size(progress.peak_bytes)}: restart it with a larger --quota-backend-bytes"
+    )
 
 
 class NodeQuestion:

@@ -71,7 +71,7 @@ def wait_for_switch(config: Config, manager: ServiceManager) -> None:
             if select.select([listener], [], [], POLL_SECONDS)[0]:
                 with suppress(OSError), listener.accept()[0] as asker:
                     hit("checking")
-                    asker.sendall(encode_answer(node.check()))
+                    asker.sendall(encode_answer(node.check(), config.quota_backend_bytes))
     hit("released")
 
 

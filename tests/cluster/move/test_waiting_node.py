@@ -10,6 +10,7 @@ import pytest
 from cryptography import x509
 
 from kvnode.base.errors import KvnodeError
+from kvnode.base.limits import MIB
 from kvnode.cli.main import run
 from kvnode.config.loader import load_config
 from kvnode.live_move import finisher, node_link
@@ -114,6 +115,23 @@ def test_only_a_sound_node_of_the_same_version_allows_the_fence(
         monkeypatch.setattr(node_link, "ANSWER_SECONDS", 0.1)
         assert "does not answer" in node_link.ask_node(directory)
         send_signal(machine.node.pid, signal.SIGCONT)
+        cluster.finish()
+        cluster.check_moved()
+
+
+def test_a_node_whose_quota_is_too_small_forbids_the_move(tmp_path: Path) -> None:
+    with MovingCluster(tmp_path, 1) as cluster:
+        (machine,) = cluster.machines
+        for number in range(3):
+            cluster.etcd.put(f"large/{number}", bytes(MIB))
+        machine.node.argv.append(f"--quota-backend-bytes={2 * MIB}")
+        cluster.follow()
+        with pytest.raises(AssertionError, match="larger --quota-backend-bytes"):
+            cluster.finish()
+            cluster.check_moved()
+        assert not cluster.refused
+        machine.node.argv.append(f"--quota-backend-bytes={16 * MIB}")
+        machine.start_node()
         cluster.finish()
         cluster.check_moved()
 
