@@ -36,10 +36,6 @@ SERVE_SECONDS = 60.0
 """How long kvnode may take to serve on all machines, after the decision."""
 
 
-class AlreadyDecidedError(CallerError):
-    """An earlier attempt has ended with the decision to go."""
-
-
 def wait_for_kvnode(directory: MoveDirectory, client: Client) -> str:
     """Returns "" once kvnode serves with all members, or else why it does not.
 
@@ -128,7 +124,7 @@ class Finisher:
         members = self._setup.member_ids
         for messages in self._turns(ANSWER_SECONDS):
             if self._log.attempt.phase is not Phase.OPEN:
-                raise CallerError(f"another attempt has fenced etcd: {self._see_status()}")
+                raise self._unknown("another attempt has fenced etcd")
             for answer in (message for message in messages if isinstance(message, Answer)):
                 if answer.number == call.number and answer.member in members:
                     answers[answer.member] = answer
@@ -191,7 +187,7 @@ class Finisher:
             time.sleep(FENCED_POLL_SECONDS)
 
     def _too_late(self) -> CallerError:
-        return AlreadyDecidedError(f"the move is already decided: {self._see_status()}")
+        return CallerError(f"the move is already decided: {self._see_status()}")
 
     def _unknown(self, why: str) -> UncertainError:
         return UncertainError(f"the outcome is unknown ({why}): {self._see_status()}")

@@ -38,6 +38,11 @@ class MoveStatus(NamedTuple):
     evidence: str
     progress: Progress
 
+    @property
+    def may_have_go(self) -> bool:
+        """Whether the cluster may have decided to go, even if this machine has missed that."""
+        return self.verdict is not Verdict.ETCD or self.stage not in (Stage.FOLLOWING, Stage.READY)
+
 
 def open_log(directory: MoveDirectory) -> MoveLog:
     """Opens etcd's log where the migrator is. Errors: KvnodeError, OSError."""

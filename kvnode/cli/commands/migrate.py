@@ -165,8 +165,8 @@ def _status(args: Args) -> None:
 
 def _finish(args: Args) -> None:
     from kvnode.live_move.directory import MoveDirectory
-    from kvnode.live_move.finisher import AlreadyDecidedError, wait_for_kvnode
-    from kvnode.live_move.status import add_evidence
+    from kvnode.live_move.finisher import wait_for_kvnode
+    from kvnode.live_move.status import add_evidence, read_status
 
     directory = MoveDirectory(args.data_dir)
     with connect(args) as client:
@@ -176,7 +176,9 @@ def _finish(args: Args) -> None:
         else:
             try:
                 _decide(args, directory, client)
-            except AlreadyDecidedError:
+            except (KvnodeError, OSError):  # Another run may have decided, and stopped etcd.
+                if not read_status(directory).may_have_go:
+                    raise
                 _require_go(directory)
         _say("Go: waiting until kvnode serves on all machines")
         try:

@@ -13,16 +13,17 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.codec.messages import encode_put, encode_txn
-from kvnode.base.errors import ArgumentError, CallerError, ConfigError
+from kvnode.base.errors import ArgumentError, CallerError, ConfigError, UncertainError
 from kvnode.base.fence import MANUAL_FENCE
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import TXN_DEPTH_MAX
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import encode_fields
+from kvnode.cli.main import run
 from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
-from kvnode.live_move import migrator, replica, waiting_node
+from kvnode.live_move import finisher, migrator, replica, waiting_node
 from kvnode.live_move.comparison import Outcome
 from kvnode.live_move.directory import Evidence, MoveDirectory, Progress, Record, Setup
 from kvnode.live_move.messages import Note, RollCall, encode_message
@@ -331,6 +332,25 @@ def test_evidence_replaces_a_missed_decision(rig: Rig) -> None:
     assert rig.run() == ("ready", "undecided")
     rig.hear(2, Stage.GO, fence)
     assert rig.run() == ("switched", "kvnode")
+
+
+@pytest.mark.parametrize(("phase", "status"), [("open", 1), ("voted", 7), ("aborted", 1)])
+def test_finish_without_etcd_claims_no_refusal_after_a_vote(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, phase: str, status: int
+) -> None:
+    monkeypatch.setattr(finisher, "checked_status", Mock(side_effect=CallerError("no etcd")))
+    if phase != "open":
+        fence = rig.vote().fence
+    if phase == "aborted":
+        rig.log(Abort(fence, "test"), Lift(ALARM))
+    assert run(["migrate", "--finish", "--yes", "--data-dir", rig.options.data_dir]) == status
+
+
+def test_a_second_finish_does_not_know_how_the_first_ends(rig: Rig) -> None:
+    with closing(finisher.Finisher(rig.directory, Mock())) as second:
+        rig.log(Fence(ALARM))
+        with pytest.raises(UncertainError, match="another attempt"):
+            second.call_roll(1)
 
 
 def test_a_directory_that_has_not_voted_never_switches(rig: Rig) -> None:
