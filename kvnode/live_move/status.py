@@ -7,6 +7,7 @@ Invariant: it advises lifting the fence only if no kvnode can have had a quorum.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -72,7 +73,7 @@ def describe_node(directory: MoveDirectory) -> str:
 
 def _may_have_writes(directory: MoveDirectory) -> bool:
     """kvnode's log begins at the index of the fence, and stays empty until there is a leader."""
-    if not directory.is_released():
+    if not os.path.exists(directory.node.member):
         return not directory.unfinished.exists()  # Somebody has removed the member.
     last_of_etcd = directory.read(Record).fence - 1
     disk = RealDisk()

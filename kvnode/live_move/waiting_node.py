@@ -104,6 +104,11 @@ class WaitingNode:
             return _BEFORE_THE_DECISION
         if record.stage == Stage.REFUSED:
             return f"waiting, because the migrator has refused to switch: {record.why_refused}"
+        if not directory.unfinished.exists() and not directory.is_released():
+            raise CallerError(
+                f"{directory.node.member} is missing: to replace this member, disable its "
+                f"migrator, and delete {directory.waiting.parent} too"
+            )
         if record.stage != Stage.SWITCHED or not directory.is_released():
             return self._review() or "waiting for the migrator to stop etcd"
         if directory.has_node():  # Under kubeadm, the final pod takes over from the first one.

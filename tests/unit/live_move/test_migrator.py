@@ -208,6 +208,26 @@ def test_a_released_member_notices_that_etcd_may_be_newer(
     assert "at any moment" in describe_node(rig.directory)
 
 
+def test_a_member_may_have_writes_although_its_release_was_not_synced(rig: Rig) -> None:
+    rig.log(Go(rig.vote().fence))
+    rig.run()
+    migrator.follow(rig.options, Mock(), print)
+    rig.directory.unfinished.mkdir()  # as after a power cut
+    assert "may have taken writes" not in describe_node(rig.directory)
+    for segment in Path(rig.directory.node.wal).glob("*.wal"):
+        segment.unlink()  # as a node does with old entries
+    assert "may have taken writes" in describe_node(rig.directory)
+
+
+def test_a_node_does_not_wait_for_a_member_that_was_deleted(rig: Rig) -> None:
+    rig.log(Go(rig.vote().fence))
+    rig.run()
+    migrator.follow(rig.options, Mock(), print)
+    shutil.rmtree(rig.directory.node.member)
+    with pytest.raises(CallerError, match="member is missing"):
+        rig.node.reason_to_wait()
+
+
 def test_a_go_no_longer_counts_once_etcds_log_has_a_gap(rig: Rig) -> None:
     rig.directory.write(Record(Stage.GO, rig.vote().fence))
     assert read_status(rig.directory).verdict == "kvnode"
