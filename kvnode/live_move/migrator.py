@@ -13,6 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -116,11 +117,20 @@ def _unusable_stop_program(path: str) -> str:
     if not os.path.isfile(path) or not os.access(path, os.R_OK | os.X_OK):
         return f"--stop-command {path!r} is not an executable file: give the path of a script"
     with open(path, "rb") as file:
-        line = file.readline(_FIRST_LINE_BYTES).removesuffix(b"\n")
-    interpreter = line[2:].lstrip().partition(b" ")[0] if line.startswith(b"#!") else b""
-    if not line.startswith(b"\x7fELF") and not shutil.which(interpreter):
+        line = file.readline(_FIRST_LINE_BYTES)
+    if not line.startswith(b"\x7fELF") and not _names_interpreter(line):
         return f"--stop-command {path!r} must begin with a line such as #!/bin/sh"
     return ""
+
+
+def _names_interpreter(line: bytes) -> bool:
+    """Linux keeps a carriage return, searches no PATH, and passes the rest as one argument."""
+    found = re.fullmatch(rb"#![ \t]*(/\S+)[ \t]*([^\r]*)\n", line)
+    if not found or not shutil.which(found[1]):
+        return False
+    argument = found[2].strip()
+    is_looked_up = found[1].endswith(b"/env") and not argument.startswith(b"-")
+    return not is_looked_up or bool(shutil.which(argument))
 
 
 def _stop_etcd(options: Options, say: Say) -> None:

@@ -163,6 +163,9 @@ def test_there_is_no_vote_without_a_waiting_node(rig: Rig) -> None:
         ("#!/bin/sh\n", 0o600),
         ("true\n", 0o700),
         ("#!/no\n", 0o700),
+        ("#!sh\n", 0o700),
+        ("#!/usr/bin/env sh\r\n", 0o700),
+        ("#!/usr/bin/env no-such-shell\n", 0o700),
         ("#!/bin/sh\r\n", 0o700),
     ],
 )
@@ -176,6 +179,15 @@ def test_a_stop_program_that_cannot_run_forbids_the_move(rig: Rig, text: str, mo
     assert "--stop-command" in rig.sent.obstacle
     with pytest.raises(CallerError, match="--stop-command"):
         migrator.follow(rig.options, Mock(), print)
+
+
+@pytest.mark.parametrize(
+    "line", ["#! /bin/sh -e", "#!/bin/sh\t-e", "#!/usr/bin/env sh", "#!/usr/bin/env -S sh -e"]
+)
+def test_a_stop_program_may_name_its_interpreter_in_any_way(rig: Rig, line: str) -> None:
+    rig.stop_program.write_text(f"{line}\n{rig.stop_program.read_text()}")
+    rig.log(Go(rig.vote().fence))
+    assert rig.run() == ("switched", "kvnode")
 
 
 @pytest.mark.parametrize("event", ["lifted", "deleted", "an old lift was committed"])
