@@ -157,8 +157,8 @@ def _advice(found: Verdict, record: Record, attempt: Attempt, path: str) -> str:
             return f"it can serve again. If the fence stays, {abort}."
         case Verdict.ETCD, _:
             return (
-                "the move has failed, and kvnode has taken no write. Stop all migrators and every "
-                f"kvnode. Then start etcd, and run `kvnode migrate --unfence`. {START_AGAIN}."
+                "the move has failed, because too few members can switch. To put etcd back, follow "
+                "docs/guides/move-from-etcd.md#if-kvnode-cant-be-made-to-serve."
             )
         case Verdict.KVNODE, Stage.FOLLOWING:
             return f"{ANOTHER_DIRECTORY}."

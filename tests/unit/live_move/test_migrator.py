@@ -355,6 +355,15 @@ def test_a_lift_during_the_stop_outweighs_the_evidence(
         rig.run()
 
 
+def test_after_a_failed_go_the_advice_is_to_check_every_machine(rig: Rig) -> None:
+    fence = rig.vote().fence
+    rig.directory.write(Record(Stage.REFUSED, fence))
+    rig.hear(2, Stage.REFUSED, fence)
+    status = read_status(rig.directory)
+    assert status.verdict == "etcd" and "unfence" not in status.advice
+    assert "#if-kvnode-cant-be-made-to-serve" in status.advice
+
+
 def test_evidence_replaces_a_missed_decision(rig: Rig) -> None:
     fence = rig.vote().fence
     foreign = replace(rig.setup, origin="other").encode_evidence(Standing(2, Stage.GO, fence))
