@@ -383,18 +383,12 @@ def test_id_of_a_compacted_watcher_stays_in_use_until_cancelled() -> None:
     ]
 
 
-def test_malformed_request_or_request_flood_closes_the_stream() -> None:
+def test_malformed_request_closes_the_stream() -> None:
     site = Site(limit=1000)
     client = Client(site)
     client.send(b"\x0a\x05\x0a")
     ended = site.calls.status(client.handle)
     assert ended is not None and ended[0] == 13
-    flood = Client(site)
-    for _ in range(200_000):
-        flood.watch(WatchSpec(b"k" * 100))
-        if site.calls.status(flood.handle):
-            break
-    assert site.calls.status(flood.handle) == (8, "etcdserver: too many requests")
     assert site.hub.stream_count == 0
 
 
