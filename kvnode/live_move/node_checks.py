@@ -15,6 +15,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 
 from kvnode.base.connections.peer_certificate import is_for
 from kvnode.base.connections.ports import SCHEMES, Address, has_tls, parse_url
@@ -101,6 +102,7 @@ def _check_listeners(config: Config, own: Member, has_peers: bool) -> None:
     _check_replaces("listen-client-urls", config.listen_client_urls, own.client_urls)
     if has_peers:
         _check_replaces("listen-peer-urls", config.listen_peer_urls, own.peer_urls)
+    earlier: list[str] = []
     for flag, urls in (
         ("listen-client-urls", config.listen_client_urls),
         ("listen-client-http-urls", config.listen_client_http_urls),
@@ -112,6 +114,24 @@ def _check_listeners(config: Config, own: Member, has_peers: bool) -> None:
             # etcd will free its own ports, but it has none for the native protocol.
             if _is_in_use(url, flag) and flag == "listen-zmq-urls":
                 raise ConfigError(f"can't listen on {url}: stop what uses it, or set --{flag}")
+            if other := next((other for other in earlier if _overlap(url, other)), None):
+                raise ConfigError(f"can't listen on both {other} and {url}: change --{flag}")
+            earlier.append(url)
+
+
+def _overlap(*urls: str) -> bool:
+    """Returns whether two listeners need the same socket. While etcd has it, no bind can tell."""
+    first, second = (parse_url(url, (*SCHEMES, "tcp")) for url in urls)
+    if first.is_unix or second.is_unix:
+        return first.is_unix == second.is_unix and first.host == second.host
+    if not first.port or first.port != second.port:
+        return False
+    rows = (socket.getaddrinfo(address.host, address.port) for address in (first, second))
+    for (family, *_, place), (other_family, *_, other_place) in product(*rows):
+        hosts = {place[0], other_place[0]}
+        if len(hosts) == 1 or "::" in hosts or ("0.0.0.0" in hosts and family == other_family):
+            return True
+    return False
 
 
 def _check_replaces(flag: str, urls: Sequence[str], advertised_urls: Sequence[str]) -> None:
@@ -143,6 +163,8 @@ def _is_in_use(url: str, flag: str) -> bool:
     """Returns whether something listens there. Errors: ConfigError if the node never could."""
     address = parse_url(url, (*SCHEMES, "tcp"))
     if address.is_unix:
+        if not os.access(os.path.dirname(address.host) or ".", os.W_OK):
+            raise ConfigError(f"can't listen on {url}: let the node write to that folder")
         return os.path.exists(address.host)
     try:
         rows = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
