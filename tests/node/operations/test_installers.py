@@ -135,6 +135,7 @@ def test_a_restore_after_only_member_was_removed(
     with Node(data, "--peer-auto-tls", "--listen-peer-urls=https://127.0.0.1:0") as node:
         put(node)
         assert run(["snapshot", "save", saved, f"--endpoints={node.address}"]) == 0
+        node.signal_processes(signal.SIGSTOP, "")  # or it would soon exit, and release its lock
         (data / "member").rename(tmp_path / "removed")
         assert run(words) != 0 and "in use by another node" in capfd.readouterr().err
         node.kill()
