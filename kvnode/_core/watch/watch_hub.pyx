@@ -70,7 +70,7 @@ from kvnode._core.mvcc.records cimport (
     record_key,
 )
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
-from kvnode._core.shared.work cimport work_clock
+from kvnode._core.shared.work cimport work_clock, work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_checks cimport WatcherCensus
 from kvnode._core.watch.watch_structs cimport (
@@ -557,14 +557,22 @@ cdef class WatchHub:
         return self.head.cursor - (<int64_t> 1 << (band * BAND_BITS))
 
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil:
-        """Reads until the slice is full. Returns REC_*, or SCAN_MORE inside a large revision."""
+        """Reads until the slice is full. Returns REC_*, or SCAN_MORE if it has paused.
+
+        It pauses inside a large revision, and if slow pages have used up the turn. Ending the slice
+        then would split a short history into several responses, so only newer events justify that.
+        """
         cdef const kv_store *ops = &self.reader.store.ops
         cdef uint8_t seek[REC_KEY_BYTES]
         cdef kv_slice key, value
-        cdef uint64_t main, counted = work_clock()
+        cdef uint64_t main, counted = work_done()
+        cdef uint64_t waited = 0, started = work_clock() - counted  # real time, in units of work
         cdef uint32_t sub, chunk
         cdef void *cursor
-        cdef bint full
+        cdef bint full, is_late
+        cdef bint head_waits = (
+            self.side == AT_LAG and self.head.watchers.n != 0 and self.head.cursor <= self.revision
+        )
         cdef int status, rc = REC_OK
         cdef int64_t reading = self.scan_main if self.scan_sub else 0
         if ops.cursor_open(self.reader.txn, TREE_REVS, &cursor) != ST_OK:
@@ -581,16 +589,17 @@ cdef class WatchHub:
             if rc != REC_OK or <int64_t> main >= self.end:
                 break
             if chunk == 0:
+                is_late = waited >= self.slice_work
                 full = (
                     self.slice_spent + spent[0] >= self.turn_work
                     or self.slice.bytes.n >= self.slice_bytes
+                    or (is_late and head_waits)
                 )
-                if <int64_t> main != reading:
-                    if full and reading:
-                        self.end = <int64_t> main
-                        break
-                    reading = <int64_t> main
-                elif full and spent[0] >= budget and sub:
+                if full and reading and <int64_t> main != reading:
+                    self.end = <int64_t> main
+                    break
+                reading = <int64_t> main
+                if is_late or (full and spent[0] >= budget and sub):
                     self.scan_main = reading
                     self.scan_sub = sub
                     rc = SCAN_MORE
@@ -598,11 +607,13 @@ cdef class WatchHub:
                 rc = self.add_record(value, reading, sub, spent)
                 if rc != REC_OK:
                     break
-            spent[0] += WORK_RECORD + work_clock() - counted
-            counted = work_clock()
+            spent[0] += WORK_RECORD + work_done() - counted
+            counted = work_done()
+            waited = work_clock() - counted - started
             status = ops.cursor_next(cursor, &key, &value)
         ops.cursor_close(cursor)
         self.slice_spent += spent[0]
+        spent[0] += waited
         if status != ST_OK and status != ST_NOTFOUND:
             return REC_FAILED
         if rc == REC_OK and self.slice.bytes.err:
@@ -786,10 +797,10 @@ cdef class WatchHub:
         """Does about this much work on this turn's snapshot. Returns True if more is left."""
         cdef uint64_t spent = 0, part
         cdef int rc
-        self.turn_work = work
         while spent < work:
             part = 0
             if self.phase == IDLE:
+                self.turn_work = work  # a slice that pauses keeps the size of its first turn
                 if not self.start_slice():
                     break
             elif self.phase == SCAN and self.is_slice_compacted():

@@ -115,6 +115,24 @@ def test_a_watch_that_catches_up_pauses() -> None:
     assert site.hub.events_read == len(KEYS)
 
 
+@pytest.mark.parametrize("others_wait", [False, True])
+def test_time_splits_a_history_only_for_newer_events_of_others(others_wait: bool) -> None:
+    site = Site(slice_work=SLICE_SHARE)
+    for key in KEYS:
+        site.writer.write((key, b""))
+    site.commit()
+    Client(site).watch(WatchSpec(b"other"))
+    client = Client(site)
+    client.watch(WatchSpec(b"a/", b"a0", start=2))
+    site.store.slow_down(FAULT_US)
+    site.turn()
+    if others_wait:
+        site.write((b"other", b""))
+    most_faults(site.store, site.turn)
+    sizes = [len(response.events) for response in client.read() if response.events]
+    assert sum(sizes) == len(KEYS) and (len(sizes) > 1) == others_wait
+
+
 @pytest.mark.parametrize("kind", [Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE])
 def test_the_check_of_a_lease_goes_on_where_it_has_paused(store: MemStore, kind: Kind) -> None:
     def turn() -> bool:
