@@ -301,13 +301,13 @@ add('users', async c => {
     await assert.rejects(async () => await stranger.get('a'), /invalid user ID or password/);
     assert.deepEqual((await root.user('al').roles()).map(one => one.name), ['node']);
     assert.equal((await root.role('node').permissions())[0].permission, 'Readwrite');
+    await watcher.cancel(); // on kvnode, a new password ends it: see docs/reference/etcd.md
     await root.user('al').setPassword('new');
     await root.role('node').revoke(everything);
     const again = as('al', 'new');
     await assert.rejects(async () => await again.put('/node-users/a').value('2'), /permission denied/);
     again.close();
     assert.equal(await root.get('/node-users/a'), '1');
-    await watcher.cancel();
     lease.release();
   } finally {
     await root.auth.authDisable();
