@@ -111,7 +111,7 @@ class Space:
 
 
 class StartFiles:
-    """Replaces `old_copy_guard.StartFiles`. It loses fences: safety must not need them."""
+    """Replaces `old_copy_guard.StartFiles`. It loses bans: safety must not need them."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -122,7 +122,7 @@ class StartFiles:
     def save(self, known: dict[int, int]) -> None:
         self.member.known_starts = dict(known)
 
-    def fence(self, why: str) -> None:
+    def ban(self, why: str) -> None:
         pass
 
     def format(self) -> int:

@@ -60,9 +60,9 @@ def recover(args: Args) -> None:
             "start them as they are. If their addresses have changed, or their data "
             "differ, use --force (see docs/guides/operations.md)",
         )
-    if best.fenced and not args.force:
+    if best.banned and not args.force:
         raise Fault(
-            f"{best.path} has the most recent log, but it is fenced: {best.fenced}",
+            f"{best.path} has the most recent log, but it is fenced: {best.banned}",
             hint="to use it all the same, add --force",
         )
     _print_survivors(survivors, old_copies)
@@ -101,7 +101,7 @@ def _read_survivors(paths: list[str]) -> list[Survivor]:
         )
         raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
     # Raft would elect the member whose log ends with the highest term, then the highest index.
-    usable.sort(key=lambda one: (one.last_term, one.last_index, not one.fenced), reverse=True)
+    usable.sort(key=lambda one: (one.last_term, one.last_index, not one.banned), reverse=True)
     return usable
 
 
@@ -114,7 +114,7 @@ def _print_survivors(survivors: list[Survivor], old_copies: list[Survivor]) -> N
             f"known committed {survivor.commit}: {fate}"
         )
     for copy in old_copies:
-        verb = "was fenced as" if copy.fenced else "is"
+        verb = "was fenced as" if copy.banned else "is"
         write_line(
             f"{copy.path} {verb} an older copy: it may lack writes that member "
             f"{copy.member:x} has acknowledged, so that member counts as absent."

@@ -242,7 +242,7 @@ class Certificates:
         context = new_context()
         self._restrict(context)
         require_certificate(context, ca_file if known else path)
-        if error := _rehearse(context, self._new_context()):
+        if error := _try_handshake(context, self._new_context()):
             yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
 
     def ambiguous_authorities(self) -> Iterator[str]:
@@ -278,15 +278,15 @@ class PeerCertificates(Certificates):
     def problems(self) -> Iterator[str]:
         """Yields the reasons why members with the same CAs would refuse this one."""
         options = self.options
-        if options.used and (error := _rehearse(self.outgoing, self._new_context())):
+        if options.used and (error := _try_handshake(self.outgoing, self._new_context())):
             yield f"members will not connect to --peer-cert-file {options.cert_file}: {error}"
-        if error := _rehearse(self._new_context(outgoing=True), self.context):
+        if error := _try_handshake(self._new_context(outgoing=True), self.context):
             kind = "client-" if options.client_cert_file else ""
             path = options.client_cert_file or options.cert_file
             yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
 
 
-def _rehearse(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> str:
+def _try_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> str:
     """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
     client = TlsHandshake(client_context, "localhost")
     server = TlsHandshake(server_context)

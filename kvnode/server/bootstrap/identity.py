@@ -346,10 +346,10 @@ def write_identity(layout: NodeLayout, identity: Identity) -> None:
     )
 
 
-def fence(layout: NodeLayout, why: str, old_copy: bool = False) -> None:
+def ban(layout: NodeLayout, why: str, old_copy: bool = False) -> None:
     """Makes every later start of this directory fail with this reason. Durability: on return.
 
-    An empty reason lifts the fence. `recover --force` does that, but only for an `old_copy`.
+    An empty reason lifts the ban. `recover --force` does that, but only for an `old_copy`.
     """
     write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
 

@@ -342,7 +342,7 @@ class Consensus:
             try:
                 self.node.step(message)
             except LogLostError as error:
-                self.old_copy_guard.files.fence(str(error))  # the next leader may not notice it
+                self.old_copy_guard.files.ban(str(error))  # the next leader may not notice it
                 raise
 
     def end_turn(self) -> None:

@@ -147,10 +147,10 @@ class Membership:
         self.proposer.on_applied(index)
         self.confirm_removals()
         if self.context.member in self.table.removed:
-            self.fence_and_exit(WAS_REMOVED)
+            self.ban_and_exit(WAS_REMOVED)
         own = self.table.members.get(self.context.member)
         if own is not None and not self.old_copy_guard.own_starts().includes(own.incarnation):
-            self.fence_and_exit(
+            self.ban_and_exit(
                 older_copy_text(own.id, self.context.incarnation, own.incarnation), EXIT_FATAL
             )
         if not self.table.format:  # the gateways wait for the first change, which chooses it
@@ -221,15 +221,15 @@ class Membership:
             log.error(why)
             self.exit_process(status)
         else:
-            self.fence_and_exit(why, status)
+            self.ban_and_exit(why, status)
 
-    def fence_and_exit(self, why: str, status: int = EXIT_REMOVED) -> None:
-        """Fence the directory and exit. A removed member first sends its last messages."""
+    def ban_and_exit(self, why: str, status: int = EXIT_REMOVED) -> None:
+        """Ban the directory and exit. A removed member first sends its last messages."""
         if self.exit_reason:
             return
         self.exit_reason = why
         log.error(f"{why}: it stops. {UNUSABLE}")
-        self.old_copy_guard.files.fence(why if why == WAS_REMOVED else f"{why}. {UNUSABLE}")
+        self.old_copy_guard.files.ban(why if why == WAS_REMOVED else f"{why}. {UNUSABLE}")
         if status == EXIT_REMOVED:
             self.loop.after(GOODBYE_SECONDS, partial(self.exit_process, status))
         else:
@@ -387,7 +387,7 @@ class Membership:
             self.transfer.reply(Code.TRANSFER_TIMEOUT)
             self.transfer = None
         if node.removed and node.role != Role.LEADER:
-            self.fence_and_exit(WAS_REMOVED)
+            self.ban_and_exit(WAS_REMOVED)
         if self.leads() and node.progress and now >= self.promote_at:
             self.promote_at = now + PROMOTE_SECONDS
             self.promote_caught_up()

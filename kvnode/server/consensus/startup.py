@@ -94,7 +94,7 @@ class ConsensusIO:
         return SnapshotFolder(Path(self.context.layout.state), self.context.cluster)
 
     def start_files(self) -> StartFiles:
-        """Return the files that record other members' starts, and this directory's fence."""
+        """Return the files that record other members' starts, and this directory's ban."""
         return StartFiles(self.context.layout)
 
     def read_database(self) -> LayeredStore:

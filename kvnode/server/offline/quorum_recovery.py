@@ -44,7 +44,7 @@ from kvnode.raft.configuration import (
 from kvnode.raft.errors import ConfigurationRefusedError
 from kvnode.raft.types import ENTRY_CONFIGURATION
 from kvnode.server.bootstrap.data_directory import lock_log, log_folder, refuse_etcd_dir
-from kvnode.server.bootstrap.identity import fence, read_identity_file, write_identity_file
+from kvnode.server.bootstrap.identity import ban, read_identity_file, write_identity_file
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
 from kvnode.server.offline.stopped_member import stopped_member
 from kvnode.server.process import NodeLayout
@@ -100,12 +100,12 @@ class Survivor(NamedTuple):
     voters: tuple[int, ...]
     starts: bytes
     known_starts: dict[int, int]
-    fenced: str
-    """Why it was fenced as an old copy, if it was."""
+    banned: str
+    """Why it was banned as an old copy, if it was."""
 
     def is_old_copy(self, others: Iterable[Survivor]) -> bool:
-        """Returns whether it was fenced as one, or lacks a start that one of the others knows."""
-        if self.fenced:
+        """Returns whether it was banned as one, or lacks a start that one of the others knows."""
+        if self.banned:
             return True
         own = Started(incarnation_after(self.starts), record=False, starts=self.starts)
         return not all(own.includes(other.known_starts.get(self.member, 0)) for other in others)
@@ -158,7 +158,7 @@ def _last_configuration(wal: Log) -> Configuration:
 
 
 def read_survivor(path: str) -> Survivor:
-    """Reads a stopped member's directory, which may be fenced as an old copy.
+    """Reads a stopped member's directory, which may be banned as an old copy.
 
     Errors: KvnodeError if it can't be used.
     """
@@ -167,9 +167,9 @@ def read_survivor(path: str) -> Survivor:
             layout = NodeLayout(path)
             raw = read_identity_file(layout)
             member = int(raw["member"], 16)
-            fenced = raw.get("fenced", "")
-            if fenced and not raw["old_copy"]:
-                raise CallerError(f"it is fenced: {fenced}; {_USE_SNAPSHOT}")
+            banned = raw.get("fenced", "")
+            if banned and not raw["old_copy"]:
+                raise CallerError(f"it is fenced: {banned}; {_USE_SNAPSHOT}")
             if member not in _last_configuration(wal).members():
                 raise CallerError(
                     f"member {member:x} was removed from its cluster, or had not "
@@ -186,7 +186,7 @@ def read_survivor(path: str) -> Survivor:
                 voters=decode_configuration(wal.state.configuration).voters,
                 starts=bytes.fromhex(raw["starts"]),
                 known_starts=StartFiles(layout).load(),
-                fenced=fenced,
+                banned=banned,
             )
     except (OSError, KeyError, ValueError) as error:
         raise CallerError(f"it is not a member's data directory ({error})") from None
@@ -195,7 +195,7 @@ def read_survivor(path: str) -> Survivor:
 def _adopt_published_starts(layout: NodeLayout, wal: Log, survivor: Survivor) -> None:
     """Adds the starts in the survivor's own member table to its identity, which may lack them.
 
-    Otherwise that table would fence the directory again.
+    Otherwise that table would ban the directory again.
     """
     database, _ = open_database(layout.state)
     with closing(database), database.begin_read() as txn:
@@ -214,9 +214,9 @@ def _adopt_published_starts(layout: NodeLayout, wal: Log, survivor: Survivor) ->
 
 
 def recover(best: Survivor, others: Iterable[Survivor]) -> int:
-    """Fences the others, then makes `best` the only member. Returns the index of that entry.
+    """Bans the others, then makes `best` the only member. Returns the index of that entry.
 
-    Fencing comes first, so that an interruption can't leave two clusters that both start.
+    Banning comes first, so that an interruption can't leave two clusters that both start.
     """
     why = (
         f"the cluster was recovered from member {best.member:x} ({best.name}): remove this "
@@ -224,13 +224,13 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
     )
     layout = NodeLayout(os.path.abspath(best.path))
     with stopped_log(best.path) as wal:
-        if best.fenced:
+        if best.banned:
             _adopt_published_starts(layout, wal, best)
         for other in others:
             other_layout = NodeLayout(os.path.abspath(other.path))
             with stopped_member(other_layout):
-                fence(other_layout, why)
+                ban(other_layout, why)
         index = become_sole_member(wal, best.member)
-        if best.fenced:  # Only now, because its votes can no longer harm the old cluster.
-            fence(layout, why="")
+        if best.banned:  # Only now, because its votes can no longer harm the old cluster.
+            ban(layout, why="")
         return index

@@ -1,6 +1,6 @@
 """Saves a snapshot from the files of a stopped member. Caller: cli/etcdctl/snapshot.
 
-It needs no quorum and no login, and also reads a member that was removed or fenced. The snapshot
+It needs no quorum and no login, and also reads a member that was removed or banned. The snapshot
 has what `kvnode recover` would keep: the database, and all later entries of the log.
 
 Invariant: the database does not change. The entries may be uncommitted, so they are applied to a

@@ -174,7 +174,7 @@ def test_recover_does_not_count_an_old_copy_for_a_quorum(cluster: Cluster, tmp_p
 
 
 @pytest.mark.slow(seconds=20)
-def test_a_directory_of_an_earlier_cluster_fences_only_itself(
+def test_a_directory_of_an_earlier_cluster_bans_only_itself(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """The cluster is founded again with the same flags, so it has the same ids."""

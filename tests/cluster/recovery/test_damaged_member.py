@@ -251,7 +251,7 @@ def test_a_member_that_lost_its_log_before_any_flush_is_refused(tmp_path: Path) 
 
 
 @pytest.mark.slow(seconds=15)
-def test_wrong_starts_fence_nobody_and_recover_lifts_a_wrong_fence(tmp_path: Path) -> None:
+def test_wrong_starts_ban_nobody_and_recover_lifts_a_wrong_ban(tmp_path: Path) -> None:
     with serving(Cluster(tmp_path, 3)) as cluster:
         a, b, c = cluster.nodes
         known = a.data_dir / "member/known-starts"
@@ -286,7 +286,7 @@ def test_wrong_starts_fence_nobody_and_recover_lifts_a_wrong_fence(tmp_path: Pat
 
 
 @pytest.mark.slow(seconds=20)
-def test_recover_keeps_the_newest_log_although_its_own_table_fenced_it(tmp_path: Path) -> None:
+def test_recover_keeps_the_newest_log_although_its_own_table_banned_it(tmp_path: Path) -> None:
     with serving(Cluster(tmp_path, 3)) as cluster:
         behind, best, _ = cluster.nodes
         member = str(cluster.status(best).header.member_id)

@@ -120,7 +120,7 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_other_survivors_are_fenced(tmp_path: Path) -> None:
+def test_other_survivors_are_banned(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 5, "--flush-interval", "200ms")
     try:
         cluster.start()

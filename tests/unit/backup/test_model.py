@@ -339,11 +339,11 @@ def test_an_emptied_cluster_overtakes_the_lost_one(world: World) -> None:
         action(empty)
 
 
-def test_a_rehearsal_uses_the_archive(world: World) -> None:
-    rehearsal = world.start(world.restore(world.first))
-    world.change_all(rehearsal)
+def test_a_drill_uses_the_archive(world: World) -> None:
+    drill = world.start(world.restore(world.first))
+    world.change_all(drill)
     world.time.run(10)
-    world.stop(rehearsal)
+    world.stop(drill)
     world.settle(world.first)
     assert lineages_metric(world) == 2
     world.retire_all_but(world.first.state)

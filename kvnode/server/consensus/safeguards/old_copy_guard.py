@@ -5,7 +5,7 @@ lacks the starts that the original made afterwards, however often the copy itsel
 After a start, a member sends its list to the others in two rounds:
 
     check    The other member looks for the start that it knows. If the list lacks it, the response
-             is OLD_COPY, and this member fences its directory and exits.
+             is OLD_COPY, and this member bans its directory and exits.
     record   The other member checks again, and remembers the new start. That admits this member.
 
 Invariants:
@@ -14,7 +14,7 @@ Invariants:
      time to respond. So a copy can't form a quorum with members that know less than a reachable
      one, and a copy that is refused does not displace its original.
   3. An acceptance goes to the member's peer URL. So a copy that runs elsewhere is never recorded.
-  4. Safety does not depend on the fence. Each run of consensus repeats both rounds.
+  4. Safety does not depend on the ban. Each run of consensus repeats both rounds.
 
 docs/design/cluster.md lists what can't be detected.
 """
@@ -32,7 +32,7 @@ from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
 from kvnode.raft.node import RaftNode
 from kvnode.server.bootstrap.data_directory import record_format, recorded_format
-from kvnode.server.bootstrap.identity import fence
+from kvnode.server.bootstrap.identity import ban
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.loop import Loop
 from kvnode.server.process import NodeLayout, ProcessContext
@@ -45,7 +45,7 @@ CONNECTED_TIMEOUTS = 3  # election timeouts to wait for a member that is connect
 
 
 class StartFiles:
-    """Stores the other members' starts, and this directory's fence and format.
+    """Stores the other members' starts, and this directory's ban and format.
 
     A failed write is only logged. The member table has the starts too, and peers refuse again.
     The simulator replaces this class.
@@ -67,9 +67,9 @@ class StartFiles:
         self.thread = self.thread or Worker("starts")
         self.thread.submit(partial(_try_write, write_checked, self.path, text))
 
-    def fence(self, why: str) -> None:
+    def ban(self, why: str) -> None:
         """Make all later starts of this directory fail. Blocking. Durability: on return."""
-        _try_write(partial(fence, old_copy=why != WAS_REMOVED), self.layout, why)
+        _try_write(partial(ban, old_copy=why != WAS_REMOVED), self.layout, why)
 
     def format(self) -> int:
         """Return the newest format of which this directory may hold data."""

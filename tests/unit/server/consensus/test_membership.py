@@ -74,7 +74,7 @@ def test_a_recovered_member_connects_only_when_it_knows_whom_it_has_removed() ->
 
 
 @pytest.mark.parametrize("kind", [PeerFrame.REMOVED, PeerFrame.OLD_COPY])
-def test_a_former_member_cannot_fence_a_member_that_replays_its_log(kind: PeerFrame) -> None:
+def test_a_former_member_cannot_ban_a_member_that_replays_its_log(kind: PeerFrame) -> None:
     membership = restarted(3, 4)
     refuse(membership, 1, kind)
     assert not membership.exit_reason

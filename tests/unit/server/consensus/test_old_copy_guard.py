@@ -134,8 +134,8 @@ def test_damaged_known_starts_accuse_nobody(net: Network, caplog: pytest.LogCapt
 
 
 @pytest.mark.parametrize(("why", "may_be_lifted"), [("an older copy", True), (WAS_REMOVED, False)])
-def test_the_fence_of_a_removed_member_stays(net: Network, why: str, may_be_lifted: bool) -> None:
+def test_the_ban_of_a_removed_member_stays(net: Network, why: str, may_be_lifted: bool) -> None:
     files = net.up[1].files
     write_identity(files.layout, Identity("n1", 1, 1, ()))
-    files.fence(why)
+    files.ban(why)
     assert read_identity_file(files.layout)["old_copy"] == may_be_lifted

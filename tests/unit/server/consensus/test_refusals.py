@@ -64,7 +64,7 @@ def test_a_busy_follower_drops_proposals() -> None:
 
 @pytest.mark.parametrize(("sender", "error"), [(ONE, LogLostError), (THREE, DecodeError)])
 @pytest.mark.from_source
-def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
+def test_only_the_leader_itself_can_ban_a_member_for_lost_entries(
     sender: MemberID, error: type[Exception]
 ) -> None:
     cluster = Cluster(3, 1)
@@ -74,7 +74,7 @@ def test_only_the_leader_itself_can_fence_a_member_for_lost_entries(
     frame = ReceivedFrame(sender, PeerFrame.MESSAGE, encode_message(message), b"")
     with pytest.raises(error):
         Consensus.on_raft_message(consensus, frame)
-    assert consensus.old_copy_guard.files.fence.called == (sender == ONE)
+    assert consensus.old_copy_guard.files.ban.called == (sender == ONE)
 
 
 @pytest.mark.from_source
