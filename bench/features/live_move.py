@@ -22,7 +22,7 @@ from typing import Self
 
 from kvnode import put
 from kvnode.client.client import Client
-from kvnode.live_move.directory import MoveDirectory, Progress
+from kvnode.live_move.directory import MoveDirectory, MoveProgress
 from tests.support.moves.guide import FOLDER, Machine
 from tests.support.moves.installation import RELEASES, USER, Installation, running_etcd
 from tests.support.moves.witness import Witness
@@ -107,7 +107,7 @@ def longest_lag(client: Client, machines: Sequence[Machine], seconds: float) -> 
         revisions.append(client.range("any").header.revision)
         times.append(time.time())
         for folder in folders:
-            progress = folder.read(Progress)
+            progress = folder.read(MoveProgress)
             notes.add((progress.revision, progress.written_at))
         time.sleep(SAMPLE_SECONDS)
     # The sample before the later revision gives an upper bound.

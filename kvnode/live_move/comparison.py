@@ -48,7 +48,7 @@ Fact = int | str
 """The ID of a lease, or a sentence about users or members."""
 
 
-class Outcome(NamedTuple):
+class Comparison(NamedTuple):
     """The result of a comparison that began when the replica had reached the index `since`."""
 
     since: int
@@ -60,10 +60,10 @@ class Outcome(NamedTuple):
 
 
 class Comparer:
-    """Compares at once, then every `seconds`, and puts the results into `outcomes`."""
+    """Compares at once, then every `seconds`, and puts the results into `comparisons`."""
 
     def __init__(self, replica: Replica, setup: Setup, client: Client, seconds: float) -> None:
-        self.outcomes: SimpleQueue[Outcome] = SimpleQueue()
+        self.comparisons: SimpleQueue[Comparison] = SimpleQueue()
         self._replica = replica
         self._setup = setup
         self._client = client
@@ -89,13 +89,15 @@ class Comparer:
             self._since = self._replica.machine.applied_index
             self._wanted.clear()
             try:
-                outcome = self.compare()
+                comparison = self.compare()
             except KvnodeError as error:
-                outcome = Outcome(self._since, error=reason_of(error))
-            self.outcomes.put(outcome)
-            self._wanted.wait(min(self._seconds, RETRY_SECONDS) if outcome.error else self._seconds)
+                comparison = Comparison(self._since, error=reason_of(error))
+            self.comparisons.put(comparison)
+            self._wanted.wait(
+                min(self._seconds, RETRY_SECONDS) if comparison.error else self._seconds
+            )
 
-    def compare(self) -> Outcome:
+    def compare(self) -> Comparison:
         """Blocking. Errors: KvnodeError."""
         status = self._catch_up()
         revision = status.header.revision
@@ -106,7 +108,7 @@ class Comparer:
         else:
             difference = self._key_difference()
         difference = difference or self._fact_difference()
-        return Outcome(self._since, revision, status.db_size_quota, difference)
+        return Comparison(self._since, revision, status.db_size_quota, difference)
 
     def _catch_up(self) -> StatusResult:
         """Waits until the replica has all that etcd has now."""
@@ -124,47 +126,51 @@ class Comparer:
         with self._replica.keeping_history():
             with self._replica.locked() as store, closing(RangeReader(store)) as reader:
                 reader.refresh()
-                own = HistoryHash(reader)
+                own_hash = HistoryHash(reader)
             commit_no_op(self._client)  # etcd may not have applied that revision yet
             try:
-                theirs = self._client.hash_kv(own.revision, timeout=READ_SECONDS)
+                etcd_hash = self._client.hash_kv(own_hash.revision, timeout=READ_SECONDS)
             except RequestError as error:
                 if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
                     raise
                 return False
-            if max(theirs.compact_revision, 0) != max(own.compact_revision, 0):
+            if max(etcd_hash.compact_revision, 0) != max(own_hash.compact_revision, 0):
                 return False
-            while not own.done:
+            while not own_hash.done:
                 with self._replica.locked(), closing(reader):
                     reader.refresh()
-                    own.step(_SLICE_WORK)
+                    own_hash.step(_SLICE_WORK)
                 time.sleep(_PAUSE_SECONDS)
-        return not own.code and own.crc == theirs.hash
+        return not own_hash.code and own_hash.crc == etcd_hash.hash
 
     def _key_difference(self) -> str:
         """Compares each page at the newest revision, so that compactions don't get in the way."""
         pager = Pager(self._read_own)
         start = _ALL
         while True:
-            own = pager.first_page(start, _ALL)
-            end = own.kvs[-1].key + b"\0" if own.more else _ALL
+            own_page = pager.first_page(start, _ALL)
+            end = own_page.kvs[-1].key + b"\0" if own_page.more else _ALL
             try:
-                theirs = self._client.range(
-                    start, end, limit=len(own.kvs) + 1, revision=own.revision, timeout=READ_SECONDS
+                etcd_page = self._client.range(
+                    start,
+                    end,
+                    limit=len(own_page.kvs) + 1,
+                    revision=own_page.revision,
+                    timeout=READ_SECONDS,
                 )
             except RequestError as error:
                 if error.code == Code.FUTURE_REV:
-                    return f"only kvnode has reached revision {own.revision}"
+                    return f"only kvnode has reached revision {own_page.revision}"
                 if error.code != Code.COMPACTED:
                     raise
                 if self._catch_up().header.revision > self._replica.machine.revision:
-                    return f"etcd has gone beyond revision {own.revision} without kvnode"
+                    return f"etcd has gone beyond revision {own_page.revision} without kvnode"
                 continue
-            for pair in zip_longest(own.kvs, theirs.kvs):
+            for pair in zip_longest(own_page.kvs, etcd_page.kvs):
                 if pair[0] != pair[1]:
                     key = min(kv.key for kv in pair if kv is not None)
-                    return f"the key {key[:200]!r} differs at revision {own.revision}"
-            if not own.more:
+                    return f"the key {key[:200]!r} differs at revision {own_page.revision}"
+            if not own_page.more:
                 return ""
             start = end
 
@@ -194,13 +200,16 @@ class Comparer:
         return ""
 
     def _unshared_facts(self) -> tuple[set[Fact], set[Fact]]:
-        theirs = set(self._etcd_facts())
+        etcd_facts = set(self._etcd_facts())
         self._catch_up()
         with self._replica.locked() as store, ReadTxn(store) as txn:
             check_names(store)
-            own = {*_stored_facts(txn), *map(_member_fact, self._setup.table.members.values())}
-            only_own = {fact for fact in own - theirs if not _is_added_lease(txn, fact)}
-        return theirs - own, only_own
+            own_facts = {
+                *_stored_facts(txn),
+                *map(_member_fact, self._setup.table.members.values()),
+            }
+            only_own = {fact for fact in own_facts - etcd_facts if not _is_added_lease(txn, fact)}
+        return etcd_facts - own_facts, only_own
 
     def _etcd_facts(self) -> Iterator[Fact]:
         client = self._client

@@ -36,7 +36,7 @@ from kvnode.base.errors import ArgumentError, CallerError, CorruptionError, requ
 from kvnode.base.files.atomic_file import atomic_file, fsync_dir
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, open_file, real_path
-from kvnode.live_move.protocol import Stage, Standing
+from kvnode.live_move.protocol import MemberStage, Stage
 from kvnode.server.bootstrap.data_directory import (
     LOCK_PATIENCE_SECONDS,
     UNFINISHED,
@@ -90,26 +90,26 @@ class Setup:
     def names(self, *members: int) -> str:
         return ", ".join(sorted(self.table.members[member].name for member in members))
 
-    def encode_evidence(self, standing: Standing) -> str:
+    def encode_evidence(self, member_stage: MemberStage) -> str:
         """Returns a word that the operator can take to another machine of this move."""
-        text = f"{standing.stage}-{standing.fence}-{standing.member:x}"
+        text = f"{member_stage.stage}-{member_stage.fence}-{member_stage.member:x}"
         return f"{text}-{short_hash(self.origin, text)[:8]}"
 
-    def decode_evidence(self, token: str) -> Standing:
+    def decode_evidence(self, token: str) -> MemberStage:
         """Errors: ArgumentError."""
         wrong = ArgumentError(f"the evidence {token!r} is mistyped, or belongs to another move")
         try:
             stage, fence, member, _ = token.split("-")
-            standing = Standing(int(member, 16), Stage(stage), int(fence))
+            member_stage = MemberStage(int(member, 16), Stage(stage), int(fence))
         except ValueError:
             raise wrong from None
-        if self.encode_evidence(standing) != token:
+        if self.encode_evidence(member_stage) != token:
             raise wrong
-        return standing
+        return member_stage
 
 
 @dataclass(frozen=True)
-class Record:
+class StageRecord:
     """A migrator's stage in the attempt `fence`."""
 
     stage: str = Stage.FOLLOWING
@@ -119,12 +119,12 @@ class Record:
     log_checksum: str = ""
     """In the stage SWITCHED, what `move_log.log_checksum` gave for the stopped etcd."""
 
-    def standing(self, setup: Setup) -> Standing:
-        return Standing(setup.member, Stage(self.stage), self.fence)
+    def member_stage(self, setup: Setup) -> MemberStage:
+        return MemberStage(setup.member, Stage(self.stage), self.fence)
 
 
 @dataclass
-class Progress:
+class MoveProgress:
     """What `kvnode migrate --status` reports. Times are Unix seconds."""
 
     index: int
@@ -148,7 +148,13 @@ class Evidence:
     tokens: list[str]
 
 
-File = TypeVar("File", Setup, Record, Progress, Evidence)
+File = TypeVar("File", Setup, StageRecord, MoveProgress, Evidence)
+_FILE_NAMES: dict[type, str] = {
+    Setup: "setup",
+    StageRecord: "record",
+    MoveProgress: "progress",
+    Evidence: "evidence",
+}
 
 
 class MoveDirectory:
@@ -165,8 +171,8 @@ class MoveDirectory:
     def lock(self) -> FileIO:
         """Creates the directory if needed. Keeps other migrators out until the file is closed."""
         self.path.mkdir(0o700, exist_ok=True)
-        own = {self._move.name, UNFINISHED} if self._move.exists() else set()
-        if names_in(self.path) - own and not self.maybe_read(Setup):
+        own_names = {self._move.name, UNFINISHED} if self._move.exists() else set()
+        if names_in(self.path) - own_names and not self.maybe_read(Setup):
             raise CallerError(f"{self.path} exists and is not empty: choose another --data-dir")
         self._move.mkdir(0o700, exist_ok=True)
         if self._move.lstat().st_uid != os.geteuid():
@@ -190,7 +196,7 @@ class MoveDirectory:
             with closing_fd(open_file(folder, os.O_DIRECTORY)) as fd:
                 os.fchmod(fd, _PASSABLE)
                 os.fsync(fd)
-        for file in filter(os.path.exists, map(self._path_of, (Setup, Record))):
+        for file in filter(os.path.exists, map(self._path_of, (Setup, StageRecord))):
             with closing_fd(open_file(file, os.O_RDONLY)) as fd:
                 os.fchmod(fd, _READABLE)  # Release 0.2 kept them private.
 
@@ -211,7 +217,7 @@ class MoveDirectory:
         return _is_locked(Path(self.node.lock))
 
     def _path_of(self, kind: type) -> Path:
-        return self._move / kind.__name__.lower()
+        return self._move / _FILE_NAMES[kind]
 
     def maybe_read(self, kind: type[File]) -> File | None:
         path = self._path_of(kind)
@@ -229,8 +235,8 @@ class MoveDirectory:
             raise CorruptionError(f"{path} is damaged ({error})") from None
 
     def read(self, kind: type[File]) -> File:
-        if found := self.maybe_read(kind):
-            return found
+        if content := self.maybe_read(kind):
+            return content
         raise CallerError(
             f"no migrator has imported a snapshot into {self.path} yet: give the --data-dir of "
             "`kvnode migrate --follow`"
@@ -241,7 +247,7 @@ class MoveDirectory:
         values = asdict(content)
         values |= {"checksum": short_hash(json.dumps(values)), "version": VERSION}
         path = self._path_of(type(content))
-        mode = _READABLE if isinstance(content, Setup | Record) else None
+        mode = _READABLE if isinstance(content, Setup | StageRecord) else None
         with atomic_file(path, shared=True, keep_access=True, mode=mode) as file:
             file.write(json.dumps(values).encode())
 

@@ -20,7 +20,7 @@ from kvnode.base.fence import ATTEMPT_BITS, MANUAL_FENCE
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
 from kvnode.client.results import AlarmResult, UpgradeStatusResult
-from kvnode.live_move.directory import START_AGAIN, MoveDirectory, Record, Setup
+from kvnode.live_move.directory import START_AGAIN, MoveDirectory, Setup, StageRecord
 from kvnode.live_move.messages import Answer, RollCall, encode_message
 from kvnode.live_move.move_log import DECISION_SECONDS, FENCED_POLL_SECONDS, Sender
 from kvnode.live_move.protocol import Abort, Attempt, Fence, Go, Lift, Phase, Stage, maybe_decision
@@ -49,7 +49,7 @@ def wait_for_kvnode(directory: MoveDirectory, client: Client) -> str:
 
 def _why_not_serving(directory: MoveDirectory, client: Client) -> str:
     if not directory.is_released():
-        return directory.read(Record).why_refused or "this machine's migrator has not switched"
+        return directory.read(StageRecord).why_refused or "this machine's migrator has not switched"
     if not directory.has_node():
         return "this machine's node has not started"
     request = protos.UpgradeStatusRequest.encode(linearizable=True)
@@ -71,7 +71,7 @@ class Finisher:
         self._setup = directory.read(Setup)
         self._client = client
         self._path = directory.path
-        if directory.read(Record).stage not in (Stage.FOLLOWING, Stage.READY):
+        if directory.read(StageRecord).stage not in (Stage.FOLLOWING, Stage.READY):
             raise self._too_late()
         self._log = open_log(directory)
         self._log.read_all()
@@ -135,7 +135,7 @@ class Finisher:
     def decide(self) -> Attempt:
         """Fences etcd. Returns the attempt in the phase GO, or OPEN after an abort."""
         alarm = MANUAL_FENCE + 1 + secrets.randbelow((1 << ATTEMPT_BITS) - 1)
-        before = self._log.tail.index
+        index_before = self._log.tail.index
         hit("fencing")
         try:
             response = self._client.call(Kind.ALARM, encode_message(Fence(alarm)))
@@ -154,16 +154,20 @@ class Finisher:
                 return Abort(attempt.fence, f"{late} did not reach the fence in time")
             return maybe_decision(attempt, revision)
 
-        return self._settle(before + 1, propose)
+        return self._drive_to_outcome(index_before + 1, propose)
 
     def abort(self) -> None:
         """Ends an attempt that is not decided, and lifts its fence."""
         self.catch_up()
-        attempt = self._settle(0, lambda attempt: Abort(attempt.fence, "the operator asked for it"))
+        attempt = self._drive_to_outcome(
+            0, lambda attempt: Abort(attempt.fence, "the operator asked for it")
+        )
         if attempt.phase is Phase.GO:
             raise self._too_late()
 
-    def _settle(self, fence_min: int, propose: Callable[[Attempt], Go | Abort | None]) -> Attempt:
+    def _drive_to_outcome(
+        self, fence_min: int, propose: Callable[[Attempt], Go | Abort | None]
+    ) -> Attempt:
         for _ in self._turns(OUTCOME_SECONDS):
             attempt = self._log.attempt
             if attempt.phase is Phase.FENCED:
@@ -183,7 +187,7 @@ class Finisher:
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             yield self._log.read_all()
-            self._sender.nudge(self._log)
+            self._sender.reveal_commits(self._log)
             time.sleep(FENCED_POLL_SECONDS)
 
     def _too_late(self) -> CallerError:

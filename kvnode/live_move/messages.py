@@ -24,7 +24,7 @@ from kvnode.client.operations.cluster import ALARM_ACTIONS
 from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.replay import AUTH_KINDS, maybe_request
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_message
-from kvnode.live_move.protocol import Abort, Change, Fence, Go, Informed, Lift, Vote
+from kvnode.live_move.protocol import Abort, Fence, Go, Informed, Lift, UnfencedChange, Vote
 from kvnode.state.quota import ALARM_CORRUPT, ALARM_NOSPACE
 
 VERSION = 1
@@ -36,7 +36,7 @@ _V2_CLUSTER_FOLDER = b"/0/"  # etcd's own data: the members and the version
 _V2_KEYS_FOLDER = b"/1"
 
 
-class V2Write(Change):
+class V2Write(UnfencedChange):
     """A write through the v2 API of etcd 3.5. No alarm stops it, and no snapshot has it."""
 
 
@@ -79,18 +79,18 @@ def encode_message(message: Fence | Lift | Note) -> bytes:
     return _REQUEST.encode(action=_CLEAR, memberID=MANUAL_FENCE, note=note)
 
 
-def maybe_message(entry: EtcdEntry) -> Fence | Lift | Change | Note | None:
+def maybe_message(entry: EtcdEntry) -> Fence | Lift | UnfencedChange | Note | None:
     """Returns what an entry means for the move."""
     if entry.type != ENTRY_NORMAL:
-        return Change("the members changed")
+        return UnfencedChange("the members changed")
     try:
         request = maybe_request(entry)
     except CallerError:
-        return Change("a newer etcd wrote")
+        return UnfencedChange("a newer etcd wrote")
     if not request:
         return _maybe_v2_write(entry)
     if request.kind in AUTH_KINDS:
-        return Change("users or roles changed")
+        return UnfencedChange("users or roles changed")
     if request.kind != Kind.ALARM:
         return None
     alarm = read_message(request.body, _REQUEST)
@@ -100,7 +100,7 @@ def maybe_message(entry: EtcdEntry) -> Fence | Lift | Change | Note | None:
         return changes.get(action)
     if kind == ALARM_NOSPACE and action == _RAISE:
         # In etcd 3.5, this alarm takes the place of the fence, so deletes pass again.
-        return Change("etcd ran out of space")
+        return UnfencedChange("etcd ran out of space")
     return _maybe_note(alarm.string("note")) if action == _CLEAR else None
 
 

@@ -35,8 +35,8 @@ from kvnode.live_move.directory import (
     START_AGAIN,
     Evidence,
     MoveDirectory,
-    Record,
     Setup,
+    StageRecord,
     short_hash,
 )
 from kvnode.live_move.messages import Answer, RollCall, V2Write
@@ -86,7 +86,7 @@ class Options:
 def follow(options: Options, client: Client, say: Say) -> None:
     """Runs a migrator until it has released the member. Errors: KvnodeError, OSError."""
     directory = MoveDirectory(options.data_dir)
-    record = directory.maybe_read(Record) or Record()
+    record = directory.maybe_read(StageRecord) or StageRecord()
     # In a later stage, the others may need this migrator to abort, so it has to start.
     must_check = record.stage == Stage.FOLLOWING and options.stop_command
     if must_check and (obstacle := _unusable_stop_program(options.stop_command)):
@@ -99,7 +99,7 @@ def follow(options: Options, client: Client, say: Say) -> None:
                 directory.admit_node(owner)
                 say("Importing the snapshot")
                 import_snapshot(directory, options.snapshot, wal, client, options.wal_dir)
-            if directory.read(Record).stage == Stage.SWITCHED:
+            if directory.read(StageRecord).stage == Stage.SWITCHED:
                 _check_again(options, directory, say)
             else:
                 directory.admit_node(owner)
@@ -125,11 +125,11 @@ def _unusable_stop_program(path: str) -> str:
 
 def _names_interpreter(line: bytes) -> bool:
     """Linux keeps a carriage return, searches no PATH, and passes the rest as one argument."""
-    found = re.fullmatch(rb"#![ \t]*(/\S+)[ \t]*([^\r]*)\n", line)
-    if not found or not shutil.which(found[1]):
+    shebang = re.fullmatch(rb"#![ \t]*(/\S+)[ \t]*([^\r]*)\n", line)
+    if not shebang or not shutil.which(shebang[1]):
         return False
-    argument = found[2].strip()
-    is_looked_up = found[1].endswith(b"/env") and not argument.startswith(b"-")
+    argument = shebang[2].strip()
+    is_looked_up = shebang[1].endswith(b"/env") and not argument.startswith(b"-")
     return not is_looked_up or bool(shutil.which(argument))
 
 
@@ -176,7 +176,7 @@ class Migrator:
         self._directory = directory
         self._say = say
         self._setup = setup = directory.read(Setup)
-        self._record = directory.read(Record)
+        self._record = directory.read(StageRecord)
         self._snap, self._wal = options.source_folders
         is_same_log = self._wal.samefile(setup.source_wal)
         if not is_same_log or read_owner(self._wal) != (setup.cluster, setup.member):
@@ -185,7 +185,7 @@ class Migrator:
             advice = START_AGAIN if is_following else "Check --source-data-dir"
             raise CallerError(f"{directory.path} has followed another etcd member. {advice}")
         self._replica = replica = Replica(directory, setup)
-        self._log = MoveLog(setup, replica.machine.applied_index, replica.fences)
+        self._log = MoveLog(setup, replica.machine.applied_index, replica.fence_alarms)
         self._rehearsal = Rehearsal(directory, replica, options.quota_backend_bytes, say)
         self._comparer = Comparer(replica, setup, client, options.compare_every)
         self._sender = Sender(client)
@@ -219,7 +219,9 @@ class Migrator:
             self._take(self._next_step())
         if has_work or not self._log.tail.at_end:
             return 0
-        is_urgent = self._record.stage != Stage.FOLLOWING and self._waited() < DECISION_SECONDS
+        is_urgent = (
+            self._record.stage != Stage.FOLLOWING and self._seconds_in_stage() < DECISION_SECONDS
+        )
         return FENCED_POLL_SECONDS if is_urgent else POLL_SECONDS
 
     # --- following
@@ -234,14 +236,14 @@ class Migrator:
                 self._roll_call = message
             elif isinstance(message, V2Write):
                 self._rehearsal.on_difference(message.what)
-        self._sender.nudge(self._log)
+        self._sender.reveal_commits(self._log)
         if self._record.stage != Stage.FOLLOWING or self._log.attempt.phase is not Phase.OPEN:
             return False
         require_room(self._directory.path)
-        while not self._comparer.outcomes.empty():
-            self._rehearsal.on_outcome(self._comparer.outcomes.get())
+        while not self._comparer.comparisons.empty():
+            self._rehearsal.on_comparison(self._comparer.comparisons.get())
         self._rehearsal.on_turn(self._log, read_at)
-        return self._replica.tend()
+        return self._replica.do_background_work()
 
     def _read_log(self) -> Iterator[tuple[EtcdEntry, object]]:
         try:
@@ -249,7 +251,7 @@ class Migrator:
         except (LogGapError, CorruptionError) as error:
             if self._record.stage == Stage.FOLLOWING:
                 raise CallerError(f"{error}. {START_AGAIN}") from None
-            self._store(Stage.REFUSED, str(error))
+            self._store_stage(Stage.REFUSED, str(error))
 
     def _apply_up_to(self, entry: EtcdEntry) -> None:
         if self._record.stage != Stage.FOLLOWING:
@@ -278,15 +280,15 @@ class Migrator:
 
     def _answer(self, call: RollCall) -> None:
         self._comparer.request(call.since)
-        outcome = self._rehearsal.last_outcome
+        comparison = self._rehearsal.last_comparison
         self._rehearsal.save()  # The node's quota is compared with the stored size.
         node_obstacle = self._node_question.maybe_obstacle(call.since)
-        has_compared = outcome.since >= call.since and node_obstacle is not None
+        has_compared = comparison.since >= call.since and node_obstacle is not None
         obstacle = self._obstacle() or node_obstacle or ""
         if has_compared:
             self._replica.flush()  # so that little is left to flush under the fence
-            if outcome.error:
-                obstacle = obstacle or f"it could not compare with etcd: {outcome.error}"
+            if comparison.error:
+                obstacle = obstacle or f"it could not compare with etcd: {comparison.error}"
         hit("answering")
         origin = short_hash(self._setup.origin, __version__)
         self._sender.send(Answer(call.number, self._setup.member, origin, has_compared, obstacle))
@@ -298,7 +300,7 @@ class Migrator:
             [] if self._record.stage == Stage.FOLLOWING else self._directory.read(Evidence).tokens
         )
         evidence = [self._setup.decode_evidence(token) for token in tokens]
-        return next_step(self._record.standing(self._setup), self._log.attempt, evidence)
+        return next_step(self._record.member_stage(self._setup), self._log.attempt, evidence)
 
     def _take(self, step: Step) -> None:
         attempt = self._log.attempt
@@ -318,12 +320,12 @@ class Migrator:
             case Step.ACCEPT:
                 if attempt.phase is Phase.GO and self._own_vote() not in attempt.votes:
                     raise CallerError(ANOTHER_DIRECTORY)
-                self._store(Stage.GO)
+                self._store_stage(Stage.GO)
                 self._say("Go: kvnode replaces etcd")
             case Step.REFUSE:
-                self._store(Stage.REFUSED, attempt.harm or "too many others have refused")
-            case Step.CHECK:
-                self._check()
+                self._store_stage(Stage.REFUSED, attempt.harm or "too many others have refused")
+            case Step.SWITCH:
+                self._switch()
             case Step.JOIN:
                 self._join()
             case Step.END if self._record.stage == Stage.REFUSED:
@@ -334,15 +336,15 @@ class Migrator:
             case Step.END if self._record.stage == Stage.FOLLOWING:
                 raise CallerError(ANOTHER_DIRECTORY)
 
-    def _store(self, stage: Stage, why_refused: str = "", checksum: str = "") -> None:
+    def _store_stage(self, stage: Stage, why_refused: str = "", checksum: str = "") -> None:
         fence = self._log.attempt.fence if stage is Stage.READY else self._record.fence
         hit(f"before-{stage}")
-        self._record = Record(stage, fence, why_refused, checksum)
+        self._record = StageRecord(stage, fence, why_refused, checksum)
         self._directory.write(self._record)
         self._stage_since = time.monotonic()
         hit(f"after-{stage}")
 
-    def _waited(self) -> float:
+    def _seconds_in_stage(self) -> float:
         return time.monotonic() - self._stage_since
 
     def _prepare(self) -> None:
@@ -352,7 +354,7 @@ class Migrator:
             return
         hit("sealing")
         self._replica.seal()
-        self._store(Stage.READY)
+        self._store_stage(Stage.READY)
         self._say(f"Fenced at revision {self._replica.machine.revision}")
 
     def _own_vote(self) -> Vote:
@@ -361,13 +363,13 @@ class Migrator:
         return Vote(self._record.fence, self._setup.member, machine.revision, state)
 
     def _vote(self) -> None:
-        if self._waited() > DECISION_SECONDS:
+        if self._seconds_in_stage() > DECISION_SECONDS:
             self._sender.send(Abort(self._record.fence, "no decision came in time"))
         elif self._own_vote() not in self._log.attempt.votes:
             self._sender.send(self._own_vote())
 
     def _resume(self) -> None:
-        self._store(Stage.FOLLOWING)
+        self._store_stage(Stage.FOLLOWING)
         self._say(f"Aborted: {self._log.attempt.why_aborted}")
 
     def _join(self) -> None:
@@ -375,14 +377,17 @@ class Migrator:
         checksum = log_checksum(self._setup)
         self._log.read_rest()
         if self._next_step() is Step.JOIN:
-            self._store(Stage.SWITCHED, self._record.why_refused, checksum)
+            self._store_stage(Stage.SWITCHED, self._record.why_refused, checksum)
 
-    def _check(self) -> None:
-        if self._log.attempt.informed != self._setup.member_ids and self._waited() < INFORM_SECONDS:
+    def _switch(self) -> None:
+        if (
+            self._log.attempt.informed != self._setup.member_ids
+            and self._seconds_in_stage() < INFORM_SECONDS
+        ):
             self._sender.send(Informed(self._record.fence, self._setup.member))
             return
         _stop_etcd(self._options, self._say)
         checksum = log_checksum(self._setup)  # first, so that it covers no unread entry
         harm = self._log.read_harm(self._record.fence, is_stopped=True)
         if not is_running(self._snap, self._wal):  # or else the next turn stops it again
-            self._store(Stage.REFUSED if harm else Stage.SWITCHED, harm, checksum)
+            self._store_stage(Stage.REFUSED if harm else Stage.SWITCHED, harm, checksum)

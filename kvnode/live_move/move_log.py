@@ -18,7 +18,7 @@ from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from kvnode.etcd_files.wal import EtcdEntry, list_segments
 from kvnode.etcd_files.wal_tail import LogGapError, WalTail
-from kvnode.live_move.directory import MoveDirectory, Record, Setup
+from kvnode.live_move.directory import MoveDirectory, Setup, StageRecord
 from kvnode.live_move.messages import Note, encode_message, has_effect, maybe_message
 from kvnode.live_move.protocol import Attempt, Lift, Phase, Stage
 
@@ -26,20 +26,21 @@ FENCED_POLL_SECONDS = 0.005
 DECISION_SECONDS = 10.0
 """Each program proposes an abort when a fence has stood for this long without a decision."""
 RESEND_SECONDS = 1.0
-NUDGE_SECONDS = 0.25
+COMMIT_WAIT_SECONDS = 0.25
 _QUEUE_MAX = 8
+_LIST_ALARMS = b""  # an AlarmRequest in which every field has its default
 
 
 class MoveLog:
-    """Follows the log after the index `after`, where only the aborted `fences` stood.
+    """Follows the log after the index `after`, where only the aborted `fence_alarms` stood.
 
     Errors of all methods: LogGapError, CorruptionError, OSError.
     """
 
-    def __init__(self, setup: Setup, after: int, fences: Collection[int] = ()) -> None:
+    def __init__(self, setup: Setup, after: int, fence_alarms: Collection[int] = ()) -> None:
         self.tail = WalTail(setup.etcd_log, after)
-        phase = Phase.ABORTED if fences else Phase.OPEN
-        self.attempt = Attempt(setup.member_ids, phase, frozenset(fences), fence=after)
+        phase = Phase.ABORTED if fence_alarms else Phase.OPEN
+        self.attempt = Attempt(setup.member_ids, phase, frozenset(fence_alarms), fence=after)
 
     def read(self, is_stopped: bool = False) -> Iterator[tuple[EtcdEntry, object]]:
         """Yields the next committed entries and their messages, after adding each to `attempt`."""
@@ -102,7 +103,7 @@ def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
     For example, kvnode did not come up, so the operator started etcd again and lifted its fence.
     kvnode's directory then lacks etcd's newest writes. Errors: KvnodeError, OSError.
     """
-    record = directory.read(Record)
+    record = directory.read(StageRecord)
     setup = directory.read(Setup)
     if record.stage not in (Stage.GO, Stage.SWITCHED):
         return ""
@@ -146,26 +147,26 @@ class Sender:
         }
         if message not in self._sent_at:
             self._sent_at[message] = now
-            self._put(encode_message(message))
+            self._queue_with_no_op(encode_message(message))
 
-    def nudge(self, log: MoveLog) -> None:
+    def reveal_commits(self, log: MoveLog) -> None:
         """Makes an idle etcd write its commit index, if an entry waits for that."""
         now = time.monotonic()
         awaited = log.awaited_index()
         if awaited != self._awaited:
             self._awaited = awaited
             self._awaited_since = now
-        elif awaited and now > self._awaited_since + NUDGE_SECONDS and self._queue.empty():
+        elif awaited and now > self._awaited_since + COMMIT_WAIT_SECONDS and self._queue.empty():
             self._awaited_since = now
-            self._put()
+            self._queue_with_no_op()
 
     def close(self) -> None:
         self._queue.put([])
 
-    def _put(self, *requests: bytes) -> None:
-        # The empty request lists the alarms. That is an entry too, so it reveals earlier commits.
+    def _queue_with_no_op(self, *requests: bytes) -> None:
+        """Queues the requests, and then a no-op, which makes etcd write that they are committed."""
         if self._queue.qsize() < _QUEUE_MAX:
-            self._queue.put([*requests, b""])
+            self._queue.put([*requests, _LIST_ALARMS])
 
     def _run(self) -> None:
         while requests := self._queue.get():

@@ -46,17 +46,17 @@ def check_node(config: Config, directory: MoveDirectory) -> None:
     """Raises the first problem. Blocking: on the network. Errors: KvnodeError, OSError."""
     setup = directory.read(Setup)
     own = setup.table.members[setup.member]
-    others = [member for member in setup.table.members.values() if member != own]
+    peers = [member for member in setup.table.members.values() if member != own]
     _check_settings(config, own)
     _check_own_log(config, directory)
     _check_etcd_log(setup)
-    _check_listeners(config, own, has_peers=bool(others))
+    _check_listeners(config, own, has_peers=bool(peers))
     check_keys(config)
     # --auto-tls writes into the data directory, which still belongs to the migrator.
     certificates = _checked_certificates(replace(config, data_dir=str(directory.waiting)))
-    if others:
+    if peers:
         _check_own_name(certificates, own)
-    for member in others:
+    for member in peers:
         _check_peer(certificates, member)
 
 
@@ -114,8 +114,8 @@ def _check_listeners(config: Config, own: Member, has_peers: bool) -> None:
             # etcd will free its own ports, but it has none for the native protocol.
             if _is_in_use(url, flag) and flag == "listen-zmq-urls":
                 raise ConfigError(f"can't listen on {url}: stop what uses it, or set --{flag}")
-            if other := next((other for other in earlier if _overlap(url, other)), None):
-                raise ConfigError(f"can't listen on both {other} and {url}: change --{flag}")
+            if clashing := next((taken for taken in earlier if _overlap(url, taken)), None):
+                raise ConfigError(f"can't listen on both {clashing} and {url}: change --{flag}")
             earlier.append(url)
 
 
@@ -127,8 +127,8 @@ def _overlap(*urls: str) -> bool:
     if not first.port or first.port != second.port:
         return False
     rows = (socket.getaddrinfo(address.host, address.port) for address in (first, second))
-    for (family, *_, place), (other_family, *_, other_place) in product(*rows):
-        hosts = {place[0], other_place[0]}
+    for (family, *_, sockaddr), (other_family, *_, other_sockaddr) in product(*rows):
+        hosts = {sockaddr[0], other_sockaddr[0]}
         if len(hosts) == 1 or "::" in hosts or ("0.0.0.0" in hosts and family == other_family):
             return True
     return False
@@ -168,11 +168,11 @@ def _is_in_use(url: str, flag: str) -> bool:
         return os.path.exists(address.host)
     try:
         rows = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-        family, *_, place = min(rows)  # IPv4 first, because a machine may lack IPv6
+        family, *_, sockaddr = min(rows)  # IPv4 first, because a machine may lack IPv6
         with socket.socket(family) as sock:
             # With this option and without `listen`, an etcd that is starting still gets the port.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.bind(place)
+            sock.bind(sockaddr)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             return True

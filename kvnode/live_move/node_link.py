@@ -19,7 +19,7 @@ from threading import Thread
 from kvnode import __version__
 from kvnode.base.files.safe_paths import closing_fd, open_file
 from kvnode.base.text.sizes import format_size
-from kvnode.live_move.directory import MoveDirectory, Progress
+from kvnode.live_move.directory import MoveDirectory, MoveProgress
 from kvnode.server.process import short_path
 from kvnode.state.quota import is_well_below_quota
 
@@ -63,11 +63,11 @@ def ask_node(directory: MoveDirectory) -> str:
         return "the waiting node does not answer. Read its log, and restart it"
     if version != __version__:
         return f"the waiting node is kvnode {version}, but this is {__version__}"
-    problem = problem or _small_quota(quota_bytes, directory.read(Progress))
+    problem = problem or _small_quota(quota_bytes, directory.read(MoveProgress))
     return problem and f"the waiting node is not ready: {problem}"
 
 
-def _small_quota(quota_bytes: int, progress: Progress) -> str:
+def _small_quota(quota_bytes: int, progress: MoveProgress) -> str:
     """The rehearsal has checked only the migrator's quota, and the node may have another."""
     is_rehearsed = 0 < progress.quota_bytes <= quota_bytes
     if is_rehearsed or is_well_below_quota(progress.peak_bytes, quota_bytes):

@@ -1,7 +1,7 @@
 """The rules of a live move, without disk, network or clock.
 
 The programs put messages into etcd's log. `Attempt` is what its committed entries say, so all
-programs agree on it. `Standing` is what one migrator has stored. `next_step` combines the two.
+programs agree on it. `MemberStage` is what one migrator has stored. `next_step` combines the two.
 
 It is a two-phase commit. The *fence* is an alarm under which etcd refuses writes. For example:
 
@@ -49,7 +49,7 @@ class Lift:
 
 
 @dataclass(frozen=True)
-class Change:
+class UnfencedChange:
     """An entry that passes the fence, such as a new user. kvnode would lack it."""
 
     what: str
@@ -131,7 +131,7 @@ class Attempt:
                 lifted = replace(self._harmed("the fence was lifted"), alarms=self.alarms - {alarm})
                 is_over = lifted.phase is Phase.ABORTED and not lifted.alarms
                 return replace(lifted, phase=Phase.OPEN) if is_over else lifted
-            case _, Change(what):
+            case _, UnfencedChange(what):
                 return self._harmed(f"{what} after the fence")
             case Phase.FENCED, Vote(self.fence) as vote:
                 return replace(self, votes=self.votes | {vote})
@@ -184,7 +184,7 @@ class Stage(StrEnum):
 
 
 @dataclass(frozen=True)
-class Standing:
+class MemberStage:
     """How far a member has come. That of another member is *evidence*."""
 
     member: int
@@ -209,50 +209,50 @@ class Step(Enum):
     LIFT = auto()
     ACCEPT = auto()  # store GO
     REFUSE = auto()  # store REFUSED, and leave etcd running
-    CHECK = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
+    SWITCH = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
     JOIN = auto()  # stop etcd, then store SWITCHED unless it has committed a harmful entry
     END = auto()
 
 
-def _count(own: Standing, evidence: Collection[Standing], *stages: Stage) -> int:
+def _count_members(own: MemberStage, evidence: Collection[MemberStage], *stages: Stage) -> int:
     """Counts the members that are known to have reached one of these stages in `own`'s attempt."""
-    known = [standing for standing in (own, *evidence) if standing.fence == own.fence]
-    return len({standing.member for standing in known if standing.stage in stages})
+    reports = [report for report in (own, *evidence) if report.fence == own.fence]
+    return len({report.member for report in reports if report.stage in stages})
 
 
-def verdict(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -> Verdict:
+def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> Verdict:
     """Returns what one machine can tell. KVNODE holds unless half of the members refuse later."""
     if own.stage is Stage.FOLLOWING:
         return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
-    if 2 * _count(own, evidence, Stage.SWITCHED) > len(attempt.members):
+    if 2 * _count_members(own, evidence, Stage.SWITCHED) > len(attempt.members):
         # Without that majority, etcd commits nothing. So harm means that one of them has come back.
         return Verdict.UNDECIDED if attempt.harm else Verdict.KVNODE
     is_aborted = attempt.has_aborted(own.fence) or any(
-        other.stage is Stage.FOLLOWING and other.fence >= own.fence for other in evidence
+        report.stage is Stage.FOLLOWING and report.fence >= own.fence for report in evidence
     )
     # A member that has refused switches only after a majority. Without half, there is none.
-    if is_aborted or 2 * _count(own, evidence, Stage.REFUSED) >= len(attempt.members):
+    if is_aborted or 2 * _count_members(own, evidence, Stage.REFUSED) >= len(attempt.members):
         return Verdict.ETCD
     if own.stage is Stage.REFUSED or attempt.harm:
         return Verdict.UNDECIDED
-    if attempt.phase is Phase.GO or _count(own, evidence, Stage.GO, Stage.SWITCHED):
+    if attempt.phase is Phase.GO or _count_members(own, evidence, Stage.GO, Stage.SWITCHED):
         return Verdict.KVNODE
     return Verdict.UNDECIDED
 
 
-def next_step(own: Standing, attempt: Attempt, evidence: Collection[Standing]) -> Step:
+def next_step(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> Step:
     """Returns what a migrator does next. A step may be repeated, or be cut short at any point."""
-    goes = verdict(own, attempt, evidence) is Verdict.KVNODE
+    may_switch = verdict(own, attempt, evidence) is Verdict.KVNODE
     match own.stage:
         case Stage.FOLLOWING:
             return _WHILE_FOLLOWING[attempt.phase]
         case Stage.READY if attempt.has_aborted(own.fence):
             return Step.RESUME
         case Stage.READY:
-            return Step.ACCEPT if goes or attempt.phase is Phase.GO else Step.VOTE
+            return Step.ACCEPT if may_switch or attempt.phase is Phase.GO else Step.VOTE
         case Stage.GO:
-            return Step.CHECK if goes else Step.REFUSE
-        case Stage.REFUSED if goes:
+            return Step.SWITCH if may_switch else Step.REFUSE
+        case Stage.REFUSED if may_switch:
             return Step.JOIN
     return Step.END
 

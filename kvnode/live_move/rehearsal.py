@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT
 from kvnode.base.text.sizes import format_size
-from kvnode.live_move.comparison import Outcome
-from kvnode.live_move.directory import MoveDirectory, Progress
+from kvnode.live_move.comparison import Comparison
+from kvnode.live_move.directory import MoveDirectory, MoveProgress
 from kvnode.live_move.move_log import MoveLog
 from kvnode.live_move.replica import Replica
 from kvnode.state.quota import is_well_below_quota, reaches_quota
@@ -21,21 +21,21 @@ PRINT_SECONDS = 10.0
 WARNINGS_MAX = 10
 
 
-def position(progress: Progress) -> str:
+def position(progress: MoveProgress) -> str:
     return f"Entry {progress.index}, revision {progress.revision}, lag {progress.lag_seconds:.1f} s"
 
 
-def warnings(progress: Progress) -> list[str]:
+def warnings(progress: MoveProgress) -> list[str]:
     """Returns what may go wrong after a move, although it is allowed."""
-    found = list(progress.limit_warnings)
+    texts = list(progress.limit_warnings)
     if not is_well_below_quota(progress.peak_bytes, progress.quota_bytes):
-        found.append(_small_quota(progress))
+        texts.append(_small_quota(progress))
     if progress.comparison_error:
-        found.append(f"the last comparison could not be made: {progress.comparison_error}")
-    return found
+        texts.append(f"the last comparison could not be made: {progress.comparison_error}")
+    return texts
 
 
-def _small_quota(progress: Progress) -> str:
+def _small_quota(progress: MoveProgress) -> str:
     return (
         f"the quota of {format_size(progress.quota_bytes)} is too small, because the data took up "
         f"to {format_size(progress.peak_bytes)} in kvnode. Give a larger --quota-backend-bytes to "
@@ -43,7 +43,7 @@ def _small_quota(progress: Progress) -> str:
     )
 
 
-def report(progress: Progress) -> list[str]:
+def report(progress: MoveProgress) -> list[str]:
     """Returns the lines that sum up the rehearsal."""
     if progress.difference:
         compared = (
@@ -75,12 +75,12 @@ class Rehearsal:
         quota_bytes: int,
         say: Callable[[str], None],
     ) -> None:
-        self.last_outcome = Outcome(since=0)
+        self.last_comparison = Comparison(since=0)
         self._directory = directory
         self._replica = replica
         self._quota_bytes = quota_bytes
         self._say = say
-        self._progress = directory.read(Progress)
+        self._progress = directory.read(MoveProgress)
         self._progress.quota_bytes = quota_bytes or self._progress.quota_bytes
         self._saved_at = self._printed_at = float("-inf")
         self._printed_index = 0
@@ -113,21 +113,23 @@ class Rehearsal:
             self.save()
             self._say(self.obstacle())
 
-    def on_outcome(self, outcome: Outcome) -> None:
+    def on_comparison(self, comparison: Comparison) -> None:
         progress = self._progress
-        progress.comparison_error = outcome.error
-        if outcome.error:
-            if outcome.error != self.last_outcome.error:
-                self._say(f"Could not compare with etcd: {outcome.error}")
+        progress.comparison_error = comparison.error
+        if comparison.error:
+            if comparison.error != self.last_comparison.error:
+                self._say(f"Could not compare with etcd: {comparison.error}")
         else:
             progress.comparisons += 1
-            progress.compared_revision = outcome.revision
-            progress.difference = progress.difference or outcome.difference
-            progress.quota_bytes = self._quota_bytes or outcome.quota_bytes or QUOTA_BYTES_DEFAULT
+            progress.compared_revision = comparison.revision
+            progress.difference = progress.difference or comparison.difference
+            progress.quota_bytes = (
+                self._quota_bytes or comparison.quota_bytes or QUOTA_BYTES_DEFAULT
+            )
             self.save()
-            result = outcome.difference or "keys, leases and users are equal"
-            self._say(f"Compared at revision {outcome.revision}: {result}")
-        self.last_outcome = outcome
+            result = comparison.difference or "keys, leases and users are equal"
+            self._say(f"Compared at revision {comparison.revision}: {result}")
+        self.last_comparison = comparison
 
     def on_turn(self, log: MoveLog, read_at: float) -> None:
         """Updates the figures after a read of the log that began at the monotonic `read_at`."""
@@ -149,7 +151,7 @@ class Rehearsal:
         machine = self._replica.machine
         self._saved_at = time.monotonic()
         progress.index = machine.applied_index
-        progress.fences = self._replica.fences
+        progress.fences = self._replica.fence_alarms
         progress.revision = machine.revision
         progress.lag_seconds = round(self._saved_at - self._current_at, 3)
         progress.written_at = time.time()

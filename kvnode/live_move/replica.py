@@ -77,7 +77,9 @@ def create_replica(
     directory.unfinished.mkdir(0o700, exist_ok=True)
     fsync_dir(directory.path)
     with new_data_dir(directory.replica.data, wal_dir) as layout:
-        create_member(layout, _identity(setup), setup.table, lambda s: fill_store(s, snapshot.file))
+        create_member(
+            layout, _identity(setup), setup.table, lambda store: fill_store(store, snapshot.file)
+        )
         record_format(layout, read_meta(snapshot.file).format)
         _remove_log(layout.wal)
 
@@ -106,7 +108,7 @@ class Replica:
         return self._state.machine
 
     @property
-    def fences(self) -> list[int]:
+    def fence_alarms(self) -> list[int]:
         """The fences of aborted attempts that stand at the applied index."""
         return [member for kind, member in self.machine.alarms if is_attempt(kind, member)]
 
@@ -134,14 +136,14 @@ class Replica:
         request = self._write(
             lambda machine: replay_entry(machine, store, entry, is_first), len(entry.data)
         )
-        if request and (verdict := _beyond_limits(request, self.machine)):
+        if request and (refusal := _beyond_limits(request, self.machine)):
             return (
-                f"kvnode {verdict}: the {request.kind.name} of entry {entry.position}, at revision "
+                f"kvnode {refusal}: the {request.kind.name} of entry {entry.position}, at revision "
                 f"{self.machine.revision}, whose first key is {_first_key(request)[:200]!r}"
             )
         return ""
 
-    def tend(self) -> bool:
+    def do_background_work(self) -> bool:
         """Frees some compacted records, and flushes if it is time. Returns whether work is left."""
         return self._write(
             lambda machine: not self._keeps_history and machine.free_some(FREED_RECORDS)

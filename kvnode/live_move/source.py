@@ -20,7 +20,14 @@ from kvnode.etcd_files.wal import read_message
 from kvnode.etcd_files.wal_tail import read_owner
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.etcd_snapshot.meta_bucket import read_meta, refuse_newer_etcd
-from kvnode.live_move.directory import Evidence, MoveDirectory, Progress, Record, Setup, short_hash
+from kvnode.live_move.directory import (
+    Evidence,
+    MoveDirectory,
+    MoveProgress,
+    Setup,
+    StageRecord,
+    short_hash,
+)
 from kvnode.live_move.replica import create_replica
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
@@ -71,9 +78,9 @@ def import_snapshot(
         create_replica(directory, setup, snapshot, wal_dir)
     malloc.trim()
     hit("imported")
-    directory.write(Record())
+    directory.write(StageRecord())
     directory.write(Evidence([]))
-    directory.write(Progress(setup.snapshot_index))
+    directory.write(MoveProgress(setup.snapshot_index))
     directory.write(setup)
 
 

@@ -16,7 +16,14 @@ from typing import NamedTuple
 
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.etcd_files.wal_tail import LogGapError
-from kvnode.live_move.directory import START_AGAIN, Evidence, MoveDirectory, Progress, Record, Setup
+from kvnode.live_move.directory import (
+    START_AGAIN,
+    Evidence,
+    MoveDirectory,
+    MoveProgress,
+    Setup,
+    StageRecord,
+)
 from kvnode.live_move.move_log import MoveLog, late_obstacle
 from kvnode.live_move.node_link import ask_node
 from kvnode.live_move.protocol import Attempt, Phase, Stage, Verdict, verdict
@@ -37,7 +44,7 @@ class MoveStatus(NamedTuple):
     running: bool
     """Whether the migrator runs."""
     evidence: str
-    progress: Progress
+    progress: MoveProgress
 
     @property
     def may_have_go(self) -> bool:
@@ -47,13 +54,13 @@ class MoveStatus(NamedTuple):
 
 def open_log(directory: MoveDirectory) -> MoveLog:
     """Opens etcd's log where the migrator is. Errors: KvnodeError, OSError."""
-    progress = directory.read(Progress)
+    progress = directory.read(MoveProgress)
     return MoveLog(directory.read(Setup), progress.index, progress.fences)
 
 
 def describe_node(directory: MoveDirectory) -> str:
     """Says what this machine's kvnode does. Blocking: on its checks. Errors: as `read_status`."""
-    if directory.read(Record).stage == Stage.FOLLOWING:
+    if directory.read(StageRecord).stage == Stage.FOLLOWING:
         if obstacle := ask_node(directory):
             return f"This machine can't move yet, because {obstacle}."
         return "The waiting node has passed its checks."
@@ -75,7 +82,7 @@ def _may_have_writes(directory: MoveDirectory) -> bool:
     """kvnode's log begins at the index of the fence, and stays empty until there is a leader."""
     if not os.path.exists(directory.node.member):
         return not directory.unfinished.exists()  # Somebody has removed the member.
-    last_of_etcd = directory.read(Record).fence - 1
+    last_of_etcd = directory.read(StageRecord).fence - 1
     disk = RealDisk()
     try:
         scan = scan_log(disk, directory.node.wal, last_of_etcd)
@@ -96,12 +103,12 @@ def add_evidence(directory: MoveDirectory, tokens: Sequence[str]) -> None:
 def read_status(directory: MoveDirectory) -> MoveStatus:
     """Errors: KvnodeError, OSError."""
     setup = directory.read(Setup)
-    progress = directory.read(Progress)
+    progress = directory.read(MoveProgress)
     attempt = Attempt(setup.member_ids)
     log_error = ""
     obstacle = ""
     try:
-        if directory.read(Record).stage == Stage.SWITCHED:
+        if directory.read(StageRecord).stage == Stage.SWITCHED:
             obstacle = late_obstacle(directory)
         else:
             progress.lag_seconds += max(0, time.time() - progress.written_at - SAVE_SECONDS)
@@ -111,29 +118,29 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     except (LogGapError, CorruptionError, OSError) as error:
         log_error = str(error)
         attempt = replace(attempt, harm=log_error)  # The missing entries may have lifted the fence.
-    record = directory.read(Record)  # after the log, so it is as new as any vote in there
-    own = record.standing(setup)
+    record = directory.read(StageRecord)  # after the log, so it is as new as any vote in there
+    own = record.member_stage(setup)
     if own.stage is Stage.FOLLOWING:
         own = replace(own, fence=max(own.fence, progress.index))
     evidence = [setup.decode_evidence(token) for token in directory.read(Evidence).tokens]
-    found = verdict(own, attempt, evidence)
+    own_verdict = verdict(own, attempt, evidence)
     running = directory.has_migrator()
-    advice = _advice(found, record, attempt, quote(str(directory.path)))
+    advice = _advice(own_verdict, record, attempt, quote(str(directory.path)))
     evidence_stage = own.stage
-    if obstacle and found is not Verdict.ETCD:
-        found = Verdict.UNDECIDED
+    if obstacle and own_verdict is not Verdict.ETCD:
+        own_verdict = Verdict.UNDECIDED
         advice = f"{obstacle}."
         # SWITCHED would make others stop an etcd that serves, and REFUSED would tell them that
         # kvnode has taken no write. This machine can promise neither.
         evidence_stage = Stage.READY
-    elif found is Verdict.KVNODE and directory.is_released():
+    elif own_verdict is Verdict.KVNODE and directory.is_released():
         advice = _advice_after_release(directory)
     elif log_error and own.stage is Stage.FOLLOWING:
         advice = f"this member can't move: {log_error}. {START_AGAIN}."
     elif not running and not directory.is_released():
         advice += " The migrator is not running."
     token = setup.encode_evidence(replace(own, stage=evidence_stage))
-    return MoveStatus(found, advice, own.stage, running, token, progress)
+    return MoveStatus(own_verdict, advice, own.stage, running, token, progress)
 
 
 def _advice_after_release(directory: MoveDirectory) -> str:
@@ -144,13 +151,13 @@ def _advice_after_release(directory: MoveDirectory) -> str:
     )
 
 
-def _advice(found: Verdict, record: Record, attempt: Attempt, path: str) -> str:
+def _advice(own_verdict: Verdict, record: StageRecord, attempt: Attempt, path: str) -> str:
     abort = f"run `kvnode migrate --abort --data-dir {path}`, which needs a quorum of etcd"
     ask_others = (
         "take the evidence that this command prints on the other machines, and run "
         f"`kvnode migrate --finish --data-dir {path} --evidence TOKEN,TOKEN` here"
     )
-    match found, record.stage:
+    match own_verdict, record.stage:
         case Verdict.ETCD, Stage.FOLLOWING | Stage.READY:
             if attempt.phase is Phase.OPEN:
                 return "it can serve. This member's log has no fence."

@@ -29,7 +29,7 @@ from kvnode.base.failpoint import hit
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.config.node_config import Config
 from kvnode.etcd_files.data_directory import is_log_locked
-from kvnode.live_move.directory import MoveDirectory, Record, Setup
+from kvnode.live_move.directory import MoveDirectory, Setup, StageRecord
 from kvnode.live_move.move_log import late_obstacle
 from kvnode.live_move.node_checks import check_node
 from kvnode.live_move.node_link import SOCKET, encode_answer
@@ -96,7 +96,7 @@ class WaitingNode:
     def reason_to_wait(self) -> str:
         """Returns "" once the node may start. Errors: CallerError if it never may."""
         directory = self._directory
-        record = directory.maybe_read(Record)
+        record = directory.maybe_read(StageRecord)
         if not record and not directory.waiting.exists():
             raise CallerError(f"{directory.waiting} was removed while this node waited")
         if not record or record.stage in (Stage.FOLLOWING, Stage.READY):

@@ -207,7 +207,7 @@ def _require_go(directory: MoveDirectory) -> None:
 
 
 def _decide(args: Args, directory: MoveDirectory, client: Client) -> None:
-    from kvnode.live_move.directory import Progress
+    from kvnode.live_move.directory import MoveProgress
     from kvnode.live_move.finisher import Finisher
     from kvnode.live_move.protocol import Phase
     from kvnode.live_move.rehearsal import report
@@ -217,7 +217,7 @@ def _decide(args: Args, directory: MoveDirectory, client: Client) -> None:
         since = finisher.catch_up()
         _say("Waiting until all migrators have caught up, and have compared with etcd")
         finisher.call_roll(since)
-        _say("\n".join(report(directory.read(Progress))))
+        _say("\n".join(report(directory.read(MoveProgress))))
         if not args.yes:
             _say(
                 "Writes will fail for a few seconds, and kvnode will replace etcd on all machines."

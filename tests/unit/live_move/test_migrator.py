@@ -24,10 +24,10 @@ from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.live_move import finisher, migrator, replica, waiting_node
-from kvnode.live_move.comparison import Outcome
-from kvnode.live_move.directory import Evidence, MoveDirectory, Progress, Record, Setup
+from kvnode.live_move.comparison import Comparison
+from kvnode.live_move.directory import Evidence, MoveDirectory, MoveProgress, Setup, StageRecord
 from kvnode.live_move.messages import Note, RollCall, encode_message
-from kvnode.live_move.protocol import Abort, Fence, Go, Lift, Stage, Standing, Vote
+from kvnode.live_move.protocol import Abort, Fence, Go, Lift, MemberStage, Stage, Vote
 from kvnode.live_move.rehearsal import Rehearsal, warnings
 from kvnode.live_move.status import add_evidence, describe_node, read_status
 from kvnode.net.members import Member
@@ -64,7 +64,7 @@ class Rig:
         self.directory = MoveDirectory(str(folder / "new"))
         with self.directory.lock(), closing(EtcdDatabaseFile(db)) as snapshot:
             replica.create_replica(self.directory, self.setup, snapshot, str(folder / "log"))
-        for content in (Record(), Evidence([]), Progress(SNAPSHOT_INDEX), self.setup):
+        for content in (StageRecord(), Evidence([]), MoveProgress(SNAPSHOT_INDEX), self.setup):
             self.directory.write(content)
         self.directory.admit_node(db.stat())
         self.node = waiting_node.WaitingNode(Mock(), self.directory)
@@ -112,7 +112,9 @@ class Rig:
         return self.sent
 
     def hear(self, member: int, stage: Stage, fence: int) -> None:
-        add_evidence(self.directory, [self.setup.encode_evidence(Standing(member, stage, fence))])
+        add_evidence(
+            self.directory, [self.setup.encode_evidence(MemberStage(member, stage, fence))]
+        )
 
 
 @pytest.fixture
@@ -241,7 +243,7 @@ def test_a_node_does_not_wait_for_a_member_that_was_deleted(rig: Rig) -> None:
 
 
 def test_a_go_no_longer_counts_once_etcds_log_has_a_gap(rig: Rig) -> None:
-    rig.directory.write(Record(Stage.GO, rig.vote().fence))
+    rig.directory.write(StageRecord(Stage.GO, rig.vote().fence))
     assert read_status(rig.directory).verdict == "kvnode"
     rig.index += 1
     rig.log(PUT)
@@ -250,7 +252,7 @@ def test_a_go_no_longer_counts_once_etcds_log_has_a_gap(rig: Rig) -> None:
 
 
 def test_the_last_stage_of_release_0_2_is_understood(rig: Rig) -> None:
-    rig.directory.write(Record("started", rig.vote().fence))
+    rig.directory.write(StageRecord("started", rig.vote().fence))
     assert read_status(rig.directory).stage is Stage.SWITCHED
 
 
@@ -277,9 +279,9 @@ def test_the_report_says_that_comparisons_fail(rig: Rig) -> None:
     with closing(replica.Replica(rig.directory, rig.setup)) as copy:
         rehearsal = Rehearsal(rig.directory, copy, 0, print)
         for error in ("", "wrong password", ""):
-            rehearsal.on_outcome(Outcome(1, error=error))
+            rehearsal.on_comparison(Comparison(1, error=error))
             rehearsal.save()
-            assert bool(warnings(rig.directory.read(Progress))) == bool(error)
+            assert bool(warnings(rig.directory.read(MoveProgress))) == bool(error)
 
 
 def test_writes_under_an_aborted_fence_stay_refused(rig: Rig) -> None:
@@ -327,7 +329,7 @@ def test_old_evidence_does_not_stop_an_etcd_that_serves_again(
     rig: Rig, tmp_path: Path, stage: Stage, is_purged: bool
 ) -> None:
     fence = rig.vote().fence
-    rig.directory.write(Record(stage, fence))
+    rig.directory.write(StageRecord(stage, fence))
     rig.hear(2, Stage.SWITCHED, fence)
     rig.hear(3, Stage.SWITCHED, fence)
     if is_purged:
@@ -347,7 +349,7 @@ def test_a_lift_during_the_stop_outweighs_the_evidence(
 ) -> None:
     fence = rig.vote().fence
     rig.log(Go(fence))
-    rig.directory.write(Record(Stage.REFUSED, fence, "harm"))
+    rig.directory.write(StageRecord(Stage.REFUSED, fence, "harm"))
     rig.hear(2, Stage.SWITCHED, fence)
     rig.hear(3, Stage.SWITCHED, fence)
     monkeypatch.setattr(migrator, "_stop_etcd", lambda *_: rig.log(Lift(ALARM), PUT))
@@ -357,7 +359,7 @@ def test_a_lift_during_the_stop_outweighs_the_evidence(
 
 def test_after_a_failed_go_the_advice_is_to_check_every_machine(rig: Rig) -> None:
     fence = rig.vote().fence
-    rig.directory.write(Record(Stage.REFUSED, fence))
+    rig.directory.write(StageRecord(Stage.REFUSED, fence))
     rig.hear(2, Stage.REFUSED, fence)
     status = read_status(rig.directory)
     assert status.verdict == "etcd" and "unfence" not in status.advice
@@ -366,7 +368,7 @@ def test_after_a_failed_go_the_advice_is_to_check_every_machine(rig: Rig) -> Non
 
 def test_evidence_replaces_a_missed_decision(rig: Rig) -> None:
     fence = rig.vote().fence
-    foreign = replace(rig.setup, origin="other").encode_evidence(Standing(2, Stage.GO, fence))
+    foreign = replace(rig.setup, origin="other").encode_evidence(MemberStage(2, Stage.GO, fence))
     with pytest.raises(ArgumentError, match="another move"):
         add_evidence(rig.directory, [foreign])
     rig.hear(2, Stage.GO, fence + 1)
@@ -450,7 +452,7 @@ def test_the_report_names_limits_and_a_small_quota(rig: Rig) -> None:
     rig.options = replace(rig.options, quota_backend_bytes=1000)
     rig.log(*(encode_fields([(6, txn)]) for txn in txns), RollCall(1, 1))
     rig.run()
-    depth, work, quota = warnings(rig.directory.read(Progress))
+    depth, work, quota = warnings(rig.directory.read(MoveProgress))
     assert "entry 7" in depth and "b'deep'" in depth
     assert "entry 9" in work and "b'x'" in work
     assert "too small" in quota and rig.sent.obstacle == quota

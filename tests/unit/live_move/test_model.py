@@ -18,14 +18,14 @@ from kvnode.live_move import protocol
 from kvnode.live_move.protocol import (
     Abort,
     Attempt,
-    Change,
     Fence,
     Go,
     Lift,
+    MemberStage,
     Phase,
     Stage,
-    Standing,
     Step,
+    UnfencedChange,
     Verdict,
     Vote,
 )
@@ -38,7 +38,7 @@ STORED = {
 
 
 class Machine(NamedTuple):
-    standing: Standing
+    member_stage: MemberStage
     has_harm: bool = False  # its etcd has helped to commit a harmful entry after the go
     stopped_at: int | None = None  # the length of the log when its etcd stopped
 
@@ -49,7 +49,7 @@ class World(NamedTuple):
     was_told_etcd: bool = False  # about the attempt that went on
 
     def changed(self, machine: Machine) -> World:
-        at = machine.standing.member
+        at = machine.member_stage.member
         return self._replace(machines=(*self.machines[:at], machine, *self.machines[at + 1 :]))
 
 
@@ -59,7 +59,7 @@ def commit(world: World, message: object) -> Iterator[World]:
     new = replace(new, why_aborted="", harm=new.harm and "harm")
     if new.phase in (Phase.OPEN, Phase.ABORTED):
         new = replace(new, votes=frozenset(), harm="")
-    is_harm = old.phase is Phase.GO and isinstance(message, Lift | Change)
+    is_harm = old.phase is Phase.GO and isinstance(message, Lift | UnfencedChange)
     if is_harm and any(one.has_harm for one in world.machines):
         return
     past = [replace(one, votes=frozenset()) for one in world.log]
@@ -74,7 +74,7 @@ def commit(world: World, message: object) -> Iterator[World]:
 
 def strangers(world: World, attempts: int) -> Iterator[World]:
     now = world.log[-1]
-    messages: list[object] = [Change("users changed"), *map(Lift, now.alarms)]
+    messages: list[object] = [UnfencedChange("users changed"), *map(Lift, now.alarms)]
     for fence in range(1, now.fence + 1):
         messages += [Go(fence), Abort(fence, "")]
     if now.fence < attempts:
@@ -84,10 +84,10 @@ def strangers(world: World, attempts: int) -> Iterator[World]:
 
 
 def take(world: World, machine: Machine, step: Step, view: Attempt) -> Iterator[World]:
-    own = machine.standing
+    own = machine.member_stage
 
     def store(stage: Stage, fence: int = own.fence) -> World:
-        return world.changed(machine._replace(standing=Standing(own.member, stage, fence)))
+        return world.changed(machine._replace(member_stage=MemberStage(own.member, stage, fence)))
 
     if step in STORED:
         yield store(STORED[step])
@@ -97,12 +97,12 @@ def take(world: World, machine: Machine, step: Step, view: Attempt) -> Iterator[
         yield from commit(world, Vote(own.fence, own.member, 1, "hash"))
     elif step is Step.LIFT:
         assert world.log[-1].has_aborted(view.fence), "lifted a fence that is needed"
-    elif step in (Step.CHECK, Step.JOIN) and machine.stopped_at is None:
+    elif step in (Step.SWITCH, Step.JOIN) and machine.stopped_at is None:
         assert world.log[-1].phase is Phase.GO, "stopped etcd without a decision"
         yield world.changed(machine._replace(stopped_at=len(world.log)))
     elif step is Step.JOIN:
         yield store(Stage.SWITCHED)
-    elif step is Step.CHECK:
+    elif step is Step.SWITCH:
         rest = world.log[-1] if machine.has_harm else view
         yield store(Stage.REFUSED if rest.harm_since(own.fence) else Stage.SWITCHED)
         yield store(Stage.REFUSED)  # for an entry that will never be committed
@@ -111,8 +111,8 @@ def take(world: World, machine: Machine, step: Step, view: Attempt) -> Iterator[
 def migrators(world: World) -> Iterator[World]:
     now = world.log[-1]
     for machine in world.machines:
-        own = machine.standing
-        others = [one.standing for one in world.machines if one is not machine]
+        own = machine.member_stage
+        others = [one.member_stage for one in world.machines if one is not machine]
         steps = set()
         for view in world.log[: machine.stopped_at]:
             if view.fence < own.fence:
@@ -130,19 +130,21 @@ def migrators(world: World) -> Iterator[World]:
 
 def check(world: World, is_settled: bool) -> None:
     now = world.log[-1]
-    standings = [one.standing for one in world.machines]
-    switched = [one for one in standings if one.stage is Stage.SWITCHED]
+    member_stages = [one.member_stage for one in world.machines]
+    switched = [one for one in member_stages if one.stage is Stage.SWITCHED]
     assert all(now.phase is Phase.GO and one.fence == now.fence for one in switched)
-    if 2 * len(switched) > len(standings):
+    if 2 * len(switched) > len(member_stages):
         assert not any(one.has_harm for one in world.machines), "both stores take writes"
         assert not world.was_told_etcd, "the operator was told to use etcd"
-    if is_settled and now.phase is Phase.GO and len(switched) < len(standings):
-        assert {protocol.verdict(one, now, standings) for one in standings} == {Verdict.ETCD}
+    if is_settled and now.phase is Phase.GO and len(switched) < len(member_stages):
+        assert {protocol.verdict(one, now, member_stages) for one in member_stages} == {
+            Verdict.ETCD
+        }
 
 
 def search(size: int, attempts: int) -> set[World]:
     members = range(size)
-    todo = [World((Attempt(frozenset(members)),), tuple(Machine(Standing(i)) for i in members))]
+    todo = [World((Attempt(frozenset(members)),), tuple(Machine(MemberStage(i)) for i in members))]
     seen = set(todo)
     while todo:
         world = todo.pop()
@@ -163,9 +165,9 @@ def search(size: int, attempts: int) -> set[World]:
     ],
 )
 def test_every_order_of_events_is_safe_and_can_end(size: int, attempts: int) -> None:
-    moved = tuple(Standing(member, Stage.SWITCHED, attempts) for member in range(size))
+    moved = tuple(MemberStage(member, Stage.SWITCHED, attempts) for member in range(size))
     assert moved in {
-        tuple(one.standing for one in world.machines) for world in search(size, attempts)
+        tuple(one.member_stage for one in world.machines) for world in search(size, attempts)
     }
 
 
