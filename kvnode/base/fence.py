@@ -1,6 +1,10 @@
 """The fence of a move between etcd and kvnode: a CORRUPT alarm for a member that does not exist.
 
-Both stores refuse all changes of keys and leases under it. See docs/design/live-move.md.
+Both stores refuse all changes of keys and leases under it, while reads and watches go on. So the
+data stands still while the other store takes over. NOSPACE would not do, because deletes pass it.
+
+The member ID tells a fence from real corruption: its upper half is "kvno", 0x6b766e6f. See
+docs/design/live-move.md.
 """
 
 ATTEMPT_BITS = 32

@@ -1,5 +1,12 @@
-"""The move from a running etcd: `kvnode migrate --follow` and `--finish`.
+"""Replaces a running etcd cluster with kvnode, with a pause of a few seconds.
 
-It is a client of etcd, and runs the node's state machine. Start with live_move/protocol and
-docs/design/live-move.md.
+Three programs take part:
+
+    the migrator      `kvnode migrate --follow`, beside each etcd member. It applies etcd's log to a
+                      kvnode database, the *replica*. At the end it stops its etcd.
+    the waiting node  `kvnode serve` on the migrator's directory. It serves once etcd has stopped.
+    the finisher      `kvnode migrate --finish`, on any one machine. It stops etcd's writes with an
+                      alarm, the *fence*, and coordinates the switch.
+
+Start with live_move/protocol and docs/design/live-move.md.
 """

@@ -1,5 +1,12 @@
 """Compares the replica with the running etcd, on a thread.
 
+The *replica* is kvnode's copy of etcd's data, which gets each write by replaying etcd's log. If
+kvnode executes some write differently, that must show before kvnode replaces etcd. One difference
+forbids the move for good, so there must be no false ones, although both stores keep changing.
+
+A small store is compared by one hash of its history (HashKV). A large one, or one whose hash does
+not match, is compared key by key. Leases, users and members are compared as sets of *facts*.
+
 Invariants:
   1. Keys are compared at equal revisions, and hashes also at equal compactions.
   2. Only keys, not hashes, prove a difference. etcd's versions hash tombstones differently.
@@ -41,7 +48,7 @@ ROUNDS = 8
 _SLICE_WORK = 100_000  # 10 ms
 _PAUSE_SECONDS = 0.002  # lets the migrator take the replica's lock
 _WAIT_SECONDS = 0.02
-_ALL = b"\0"
+_ALL = b"\0"  # as a range's start, the first key; as its end, no limit
 _LEASE_TTL = slice(8, 16)  # in a record of _core/lease/leases
 
 Fact = int | str
@@ -56,7 +63,9 @@ class Comparison(NamedTuple):
     quota_bytes: int = 0
     """etcd's quota. etcd 3.5 does not report it."""
     difference: str = ""
+    """The first difference that was found."""
     error: str = ""
+    """Why the comparison could not be made."""
 
 
 class Comparer:
@@ -102,6 +111,8 @@ class Comparer:
         status = self._catch_up()
         revision = status.header.revision
         if self._replica.machine.revision < revision:
+            # The replica has applied the same entries, so it has refused a write that etcd has
+            # executed. The keys are compared only to give the operator an example.
             difference = self._key_difference() or f"only etcd has reached revision {revision}"
         elif status.db_size_in_use <= HASHED_BYTES_MAX and self._has_equal_hash():
             difference = ""
@@ -113,7 +124,7 @@ class Comparer:
     def _catch_up(self) -> StatusResult:
         """Waits until the replica has all that etcd has now."""
         status = checked_status(self._client, self._setup.cluster)
-        commit_no_op(self._client)
+        commit_no_op(self._client)  # Only then do etcd's files show that this index is committed.
         while True:
             with self._replica.locked():
                 if self._replica.machine.applied_index >= status.raft_index:
@@ -123,6 +134,11 @@ class Comparer:
     # --- keys
 
     def _has_equal_hash(self) -> bool:
+        """Returns False also if the hashes can't be compared, because etcd has compacted since.
+
+        The replica is hashed in slices, so that it can apply entries in between. One of those may
+        be a compaction, which must not free the records that are still to be hashed.
+        """
         with self._replica.keeping_history():
             with self._replica.locked() as store, closing(RangeReader(store)) as reader:
                 reader.refresh()
@@ -134,6 +150,7 @@ class Comparer:
                 if error.code not in (Code.COMPACTED, Code.FUTURE_REV):
                     raise
                 return False
+            # A store that was never compacted may report -1 or 0.
             if max(etcd_hash.compact_revision, 0) != max(own_hash.compact_revision, 0):
                 return False
             while not own_hash.done:
@@ -144,7 +161,12 @@ class Comparer:
         return not own_hash.code and own_hash.crc == etcd_hash.hash
 
     def _key_difference(self) -> str:
-        """Compares each page at the newest revision, so that compactions don't get in the way."""
+        """Describes the first key that differs, or returns "".
+
+        Each page is read at the replica's newest revision, and then from etcd at that revision. One
+        revision for all pages would not do: Kubernetes compacts every five minutes, so a long
+        comparison might never reach its end.
+        """
         pager = Pager(self._read_own)
         start = _ALL
         while True:
@@ -154,7 +176,7 @@ class Comparer:
                 etcd_page = self._client.range(
                     start,
                     end,
-                    limit=len(own_page.kvs) + 1,
+                    limit=len(own_page.kvs) + 1,  # one more shows a key that only etcd has
                     revision=own_page.revision,
                     timeout=READ_SECONDS,
                 )
@@ -163,6 +185,8 @@ class Comparer:
                     return f"only kvnode has reached revision {own_page.revision}"
                 if error.code != Code.COMPACTED:
                     raise
+                # The replica lags behind a compaction, so repeat the page after catching up. If
+                # its revision is still lower than etcd's, it has lost a write.
                 if self._catch_up().header.revision > self._replica.machine.revision:
                     return f"etcd has gone beyond revision {own_page.revision} without kvnode"
                 continue
@@ -181,10 +205,11 @@ class Comparer:
     # --- leases, users and members
 
     def _fact_difference(self) -> str:
-        """These have no revisions, so the two stores can't be read at the same moment.
+        """Describes a lease, user or member that only one store has, or returns "".
 
-        For example, a lease that is granted between the two reads is only in the second. So a fact
-        counts as a difference only if it differs in every round.
+        These have no revisions, so the two stores can't be read at the same moment. For example, a
+        lease that is granted between the two reads is only in the second. So a fact counts as a
+        difference only if it differs in every round.
         """
         only_etcd, only_own = self._unshared_facts()
         for _ in range(ROUNDS - 1):
@@ -200,6 +225,7 @@ class Comparer:
         return ""
 
     def _unshared_facts(self) -> tuple[set[Fact], set[Fact]]:
+        """Returns the facts that only etcd has, and those that only the replica has."""
         etcd_facts = set(self._etcd_facts())
         self._catch_up()
         with self._replica.locked() as store, ReadTxn(store) as txn:

@@ -1,9 +1,14 @@
 """The files of a migrator, inside kvnode's future data directory.
 
+A *migrator* copies a running etcd member into a kvnode member, for as long as etcd serves. The node
+already runs, but must not serve from that copy before the *switch*, when etcd has stopped. So the
+member is built in a folder where no node opens it, and is then *released* with a rename. The
+migrator, the node and `kvnode migrate --status` learn of each other through these files:
+
     .unfinished/replica/member   the member. A node waits while it is here.
     member                       the same, after the switch
     move/setup                   written once, after the import
-    move/record                  the migrator's stage
+    move/record                  the migrator's stage in the two-phase commit (live_move/protocol)
     move/progress                its figures and findings, written each second
     move/evidence                the stages of other members, which the operator has brought
     move/lock                    held by the migrator
@@ -91,7 +96,12 @@ class Setup:
         return ", ".join(sorted(self.table.members[member].name for member in members))
 
     def encode_evidence(self, member_stage: MemberStage) -> str:
-        """Returns a word that the operator can take to another machine of this move."""
+        """Returns a word that the operator can take to another machine of this move.
+
+        An example is "go-100-8e9e05c52164694d-1f0c77ab": the stage, the index of the fence, the
+        member, and a checksum. A migrator may stop its etcd because of this word. So the checksum
+        catches typing errors, and covers `origin` to catch a word from an earlier move.
+        """
         text = f"{member_stage.stage}-{member_stage.fence}-{member_stage.member:x}"
         return f"{text}-{short_hash(self.origin, text)[:8]}"
 
@@ -110,7 +120,7 @@ class Setup:
 
 @dataclass(frozen=True)
 class StageRecord:
-    """A migrator's stage in the attempt `fence`."""
+    """A migrator's stage in the attempt whose fence has the index `fence` in etcd's log."""
 
     stage: str = Stage.FOLLOWING
     fence: int = 0
@@ -128,8 +138,9 @@ class MoveProgress:
     """What `kvnode migrate --status` reports. Times are Unix seconds."""
 
     index: int
+    """The last entry of etcd's log that the migrator has applied."""
     fences: list[int] = field(default_factory=list)
-    """The fences of aborted attempts that stood at that index."""
+    """The alarms of aborted attempts that were not lifted yet at that index, by member ID."""
     revision: int = 0
     lag_seconds: float = 0.0
     written_at: float = field(default_factory=time.time)
@@ -145,6 +156,8 @@ class MoveProgress:
 
 @dataclass(frozen=True)
 class Evidence:
+    """The stages of other members, as words of `Setup.encode_evidence`."""
+
     tokens: list[str]
 
 
@@ -177,7 +190,9 @@ class MoveDirectory:
         self._move.mkdir(0o700, exist_ok=True)
         if self._move.lstat().st_uid != os.geteuid():
             raise CallerError(f"{self._move} belongs to another user: run the migrator as that one")
-        fsync_dir(self._move)  # A killed migrator may have stored a stage, but not synced it.
+        # A migrator may have been killed after it renamed `record` into place, but before it synced
+        # the folder. This one would act on that stage, and a power cut could then take it back.
+        fsync_dir(self._move)
         fsync_dir(self.path)
         fsync_dir(self.path.parent)
         try:
@@ -188,7 +203,11 @@ class MoveDirectory:
             raise CallerError(f"another migrator is running on {self.path}") from None
 
     def admit_node(self, owner: os.stat_result) -> None:
-        """Lets a node of `owner` wait here. Call it again after the import. Durable on return."""
+        """Lets a node of `owner` wait here. Durable on return.
+
+        Call it again after the import, which creates private folders. The node must pass through
+        them, to check where its log will be.
+        """
         self.waiting.mkdir(0o700, exist_ok=True)
         give_file(owner, str(self.waiting))
         way_to_log = self.unfinished, Path(self.replica.data), Path(self.replica.member)
@@ -275,6 +294,7 @@ class MoveDirectory:
 
 
 def _is_locked(path: Path) -> bool:
+    """Returns whether another program holds the lock. Unlike a PID file, a lock ends with it."""
     try:
         with closing_fd(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)) as fd:
             fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)

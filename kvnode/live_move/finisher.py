@@ -1,10 +1,22 @@
-"""Finishes or aborts a move, from the machine of any member.
+"""Coordinates the switch from etcd to kvnode, for `kvnode migrate --finish` and `--abort`.
+
+Beside each etcd member, a *migrator* keeps a copy of the data for kvnode. The finisher leads them
+through a two-phase commit (live_move/protocol). It sends its messages through etcd's API, and reads
+the answers from etcd's log files. So it runs on the machine of any member. The steps are:
+
+    catch_up         Find the end of the log.
+    call_roll        Ask all migrators whether they are ready. etcd still takes writes.
+    decide           Raise the *fence*, an alarm that stops etcd's writes. Collect the votes, and
+                     propose Go or Abort. After a go, each migrator stops its etcd.
+    wait_for_kvnode  Wait until kvnode serves in etcd's place.
 
 Invariants:
   1. It stores nothing. If it dies before the decision, the migrators abort.
-  2. It raises a fence only after all migrators have answered through the same log, and proposes to
-     go only for its own fence.
-  3. It reports success only on an answer of kvnode's quorum. etcd can't give that answer.
+  2. It raises a fence only after all migrators have answered through the same log. So a missing
+     migrator costs clients no pause. It proposes to go only for its own fence, because it knows
+     etcd's revision only for that one.
+  3. It reports success only on an answer of kvnode's quorum. Both stores use the same address, so
+     it sends a request that etcd does not know.
 """
 
 from __future__ import annotations
@@ -32,6 +44,7 @@ ANSWER_SECONDS = 2.0
 SILENT_CALLS_MAX = 10
 CALL_PAUSE_SECONDS = 0.2
 OUTCOME_SECONDS = 2 * DECISION_SECONDS
+"""Leaves time to wait in vain for the votes, and then to abort and to lift the fence."""
 SERVE_SECONDS = 60.0
 """How long kvnode may take to serve on all machines, after the decision."""
 
@@ -85,16 +98,19 @@ class Finisher:
     def catch_up(self) -> int:
         """Reads all that etcd has committed, and returns the next index. It needs a quorum."""
         checked_status(self._client, self._setup.cluster)
-        commit_no_op(self._client)
+        commit_no_op(self._client)  # A status is local, so a lagging member must catch up first.
         index = self._client.status().raft_index
-        commit_no_op(self._client)
+        commit_no_op(self._client)  # makes etcd write to its files that `index` is committed
         for _ in self._turns(OUTCOME_SECONDS):
             if self._log.tail.index >= index:
                 return self._log.tail.index + 1
         raise CallerError("this machine's etcd lags behind its cluster: use another machine")
 
     def call_roll(self, since: int) -> None:
-        """Waits until all migrators have compared at the index `since` or later, and caught up."""
+        """Waits until all migrators have compared at the index `since` or later, and caught up.
+
+        There is no time limit while all keep answering, because comparing a large store is slow.
+        """
         silent_calls = 0
         while True:
             answers = self._call_once(RollCall(secrets.randbits(32), since))
@@ -117,8 +133,9 @@ class Finisher:
             time.sleep(CALL_PAUSE_SECONDS)
 
     def _call_once(self, call: RollCall) -> dict[int, Answer]:
+        """Returns the answers that arrive within ANSWER_SECONDS, by member."""
         self._client.call(Kind.ALARM, encode_message(call))
-        commit_no_op(self._client)
+        commit_no_op(self._client)  # so that the migrators see the call's commit at once
         hit("called")
         answers = {}
         members = self._setup.member_ids
@@ -134,15 +151,17 @@ class Finisher:
 
     def decide(self) -> Attempt:
         """Fences etcd. Returns the attempt in the phase GO, or OPEN after an abort."""
+        # Each attempt has its own alarm, so a delayed lift of an earlier one can't clear it.
         alarm = MANUAL_FENCE + 1 + secrets.randbelow((1 << ATTEMPT_BITS) - 1)
         index_before = self._log.tail.index
         hit("fencing")
         try:
             response = self._client.call(Kind.ALARM, encode_message(Fence(alarm)))
             commit_no_op(self._client)
-        except KvnodeError as error:
+        except KvnodeError as error:  # The fence may be raised although the request has failed.
             raise self._unknown(reason_of(error)) from None
         hit("fenced")
+        # No key changes under the fence, so this is etcd's last revision. Each vote must have it.
         revision = AlarmResult.decode(response).header.revision
         deadline = time.monotonic() + DECISION_SECONDS
 
@@ -154,6 +173,7 @@ class Finisher:
                 return Abort(attempt.fence, f"{late} did not reach the fence in time")
             return maybe_decision(attempt, revision)
 
+        # The files may not show the fence yet. That must not look like an attempt that is over.
         return self._drive_to_outcome(index_before + 1, propose)
 
     def abort(self) -> None:
@@ -168,6 +188,10 @@ class Finisher:
     def _drive_to_outcome(
         self, fence_min: int, propose: Callable[[Attempt], Go | Abort | None]
     ) -> Attempt:
+        """Sends what `propose` returns until the log has a decision, and lifts an aborted fence.
+
+        Returns once an attempt that began at the index `fence_min` or later is over.
+        """
         for _ in self._turns(OUTCOME_SECONDS):
             attempt = self._log.attempt
             if attempt.phase is Phase.FENCED:

@@ -1,12 +1,20 @@
-"""Carries the messages of a move in etcd's log, as alarm requests.
+"""Encodes the messages of a move from etcd (live_move/protocol), and finds them in etcd's log.
 
-Those pass the fence, and change no key. `Fence` and `Lift` are ordinary ones. Any other message is
-a *note*: a request to clear the alarm NONE, which has no effect. It has one more field, which etcd
-keeps because protobuf keeps unknown fields:
+The programs of a move open no port. They talk through etcd's log, which gives all of them the same
+messages in the same order. They can't use puts for that: a put changes the data that is being
+moved, and it fails under the *fence*, the alarm that stops etcd's writes. Alarm requests have
+neither problem.
+
+`Fence` and `Lift` are ordinary requests that raise and clear an alarm. Any other message is a
+*note*: a request to clear the alarm NONE, which has no effect. It has one more field, which etcd
+logs without knowing it, because protobuf keeps unknown fields:
 
     1000  JSON: [version, name, fields], such as [1, "Go", {"fence": 42}]
 
-Invariant: no entry of a stranger makes the decoder fail.
+The names are those of the classes and their fields, so renaming one changes the format.
+
+Invariant: a malformed note is ignored. Any client of etcd may have sent it, and an error would stop
+every migrator at that entry, also after a restart.
 """
 
 from __future__ import annotations
@@ -45,6 +53,7 @@ class RollCall:
     """Asks all migrators for a comparison with etcd that begins at the index `since` or later."""
 
     number: int
+    """Random, so that a late answer to an earlier call is not taken for an answer to this one."""
     since: int
 
 
@@ -55,6 +64,7 @@ class Answer:
     number: int
     member: int
     origin: str
+    """A hash of its snapshot, the members and its version of kvnode. All must be equal."""
     has_compared: bool
     """Whether its comparison and the checks of its waiting node have ended."""
     obstacle: str
@@ -66,7 +76,11 @@ _NOTES = {kind.__name__: kind for kind in (RollCall, Answer, Vote, Go, Abort, In
 
 
 def is_attempt(kind: int, member_id: int) -> bool:
-    """Returns whether an alarm is the fence of an attempt."""
+    """Returns whether an alarm is a fence that a finisher has raised.
+
+    The fence of `kvnode migrate --fence` does not count. The migrators would otherwise vote on it,
+    get no decision, and lift it.
+    """
     return kind == ALARM_CORRUPT and is_fence(member_id) and member_id != MANUAL_FENCE
 
 
@@ -80,12 +94,16 @@ def encode_message(message: Fence | Lift | Note) -> bytes:
 
 
 def maybe_message(entry: EtcdEntry) -> Fence | Lift | UnfencedChange | Note | None:
-    """Returns what an entry means for the move."""
+    """Returns what an entry means for the move, or None for an ordinary one such as a put.
+
+    It returns an UnfencedChange for each entry that a fence would not stop, whether or not one is
+    raised at the moment.
+    """
     if entry.type != ENTRY_NORMAL:
         return UnfencedChange("the members changed")
     try:
         request = maybe_request(entry)
-    except CallerError:
+    except CallerError:  # The request is unknown, so nobody can say that the fence stops it.
         return UnfencedChange("a newer etcd wrote")
     if not request:
         return _maybe_v2_write(entry)
@@ -114,7 +132,11 @@ def _maybe_v2_write(entry: EtcdEntry) -> V2Write | None:
 
 
 def _maybe_note(text: bytes) -> Note | None:
-    """A program of another version gets no answer to its roll call, so it raises no fence."""
+    """Decodes a note. Returns None if it is malformed, or of another version.
+
+    Ignoring another version is safe. Such a finisher gets no answer to its roll call, so it gives
+    up before it raises a fence.
+    """
     with suppress(ValueError, TypeError, KeyError, RecursionError):
         version, name, values = json.loads(text)
         note: Note = _NOTES[name](**values)
@@ -125,7 +147,12 @@ def _maybe_note(text: bytes) -> Note | None:
 
 
 def has_effect(entry: EtcdEntry) -> bool:
-    """Returns whether a program may wait for this entry. Nobody waits for a list of the alarms."""
+    """Returns whether an entry is a message or may change the state, so that its commit matters.
+
+    etcd writes that an entry is committed only together with a later entry. So the programs list
+    the alarms, as a no-op, while an entry with an effect is the last. If that no-op counted too,
+    each would cause the next, for ever.
+    """
     if maybe_message(entry):
         return True
     request = maybe_request(entry)

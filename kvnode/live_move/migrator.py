@@ -1,11 +1,26 @@
-"""The migrator: follows one etcd member, and takes the steps that live_move/protocol chooses.
+"""The migrator, `kvnode migrate --follow`: prepares one etcd member's replacement by kvnode.
+
+It imports a snapshot into a kvnode database, the *replica*, and then applies the entries of etcd's
+log as they are committed. That can go on for days. The move itself is a two-phase commit, whose
+messages are entries of the same log:
+
+    RollCall  It compares with etcd, and reports any *obstacle*: a reason why it can't move.
+    Fence     etcd refuses writes from here on. It makes the replica durable, and votes.
+    Abort     It asks etcd to lift the fence, and follows again.
+    Go        It stops etcd, and checks that nothing got past the fence. It then *releases* the
+              replica to the node that waits on its directory, and exits.
+
+live_move/protocol chooses each step, and this module carries it out. The migrator stores its
+*stage* before it acts on it, so it can be killed and started again at any point.
 
 Invariants:
-  1. The replica stays just before a fence until that attempt is aborted. Then it applies the fence
-     and all after it, so it refuses the writes that etcd has refused.
-  2. Once the snapshot is imported, no step waits for a response of etcd.
-  3. It votes only while a node waits. It releases the member to that node only after the stage
-     SWITCHED is durable.
+  1. The replica stays just before a fence until that attempt is aborted, so that kvnode starts
+     without the alarm. After an abort it applies the fence and all after it. etcd also logs the
+     writes that it refuses, and the replica needs the alarm to refuse the same ones.
+  2. Once the snapshot is imported, no step waits for a response of etcd. After a go, the other
+     members stop, so no response may ever come.
+  3. It votes only while a node waits, because a go would otherwise leave no store running. It
+     releases the member to that node only after the stage SWITCHED is durable.
   4. The stop program never runs beside a node that serves. Under kubeadm, it removes a manifest
      that kvnode's final pod uses too.
 """
@@ -87,13 +102,15 @@ def follow(options: Options, client: Client, say: Say) -> None:
     """Runs a migrator until it has released the member. Errors: KvnodeError, OSError."""
     directory = MoveDirectory(options.data_dir)
     record = directory.maybe_read(StageRecord) or StageRecord()
-    # In a later stage, the others may need this migrator to abort, so it has to start.
+    # Report a wrong stop program at once, unless an attempt is under way. etcd is then fenced, and
+    # this migrator may be needed to abort the attempt and lift the fence.
     must_check = record.stage == Stage.FOLLOWING and options.stop_command
     if must_check and (obstacle := _unusable_stop_program(options.stop_command)):
         raise CallerError(obstacle)
+    # A service manager may start the migrator again after the move. If kvnode serves, it is done.
     if record.stage != Stage.SWITCHED or not directory.has_node():
         snap, wal = options.source_folders
-        owner = snap.stat()
+        owner = snap.stat()  # The node will run as the owner of etcd's files.
         with directory.lock():
             if not directory.maybe_read(Setup):
                 directory.admit_node(owner)
@@ -111,7 +128,11 @@ def follow(options: Options, client: Client, say: Say) -> None:
 
 
 def _unusable_stop_program(path: str) -> str:
-    """Returns why the program could not run, or "". Trying it would stop etcd."""
+    """Returns why the program could not run, or "".
+
+    It first runs after the decision, when it is too late to abort. Trying it earlier would stop
+    etcd, so this checks what the kernel will check.
+    """
     if not path:
         return "the migrator has no --stop-command"
     if not os.path.isfile(path) or not os.access(path, os.R_OK | os.X_OK):
@@ -124,7 +145,12 @@ def _unusable_stop_program(path: str) -> str:
 
 
 def _names_interpreter(line: bytes) -> bool:
-    """Linux keeps a carriage return, searches no PATH, and passes the rest as one argument."""
+    """Returns whether Linux can run a script with this first line. These lines fail:
+
+    #!sh                    Linux does not search PATH.
+    #!/bin/sh and CR LF     The carriage return counts as part of the name.
+    #!/usr/bin/env sh -e    The rest is one argument, so env looks for a program "sh -e".
+    """
     shebang = re.fullmatch(rb"#![ \t]*(/\S+)[ \t]*([^\r]*)\n", line)
     if not shebang or not shutil.which(shebang[1]):
         return False
@@ -134,7 +160,11 @@ def _names_interpreter(line: bytes) -> bool:
 
 
 def _stop_etcd(options: Options, say: Say) -> None:
-    """Only etcd's file locks count, because a repeated `kill` fails although etcd has stopped."""
+    """Runs the stop program, and waits until etcd has released its file locks.
+
+    The program's exit status proves nothing. A `kill` succeeds before etcd has exited, and fails if
+    a restarted migrator repeats it although etcd is gone.
+    """
     hit("stopping")
     if obstacle := _unusable_stop_program(options.stop_command):
         raise CallerError(f"the move is decided, but {obstacle}")
@@ -156,7 +186,12 @@ def _stop_etcd(options: Options, say: Say) -> None:
 
 
 def _check_again(options: Options, directory: MoveDirectory, say: Say) -> None:
-    """Stops an etcd that has come back since the switch. One that has changed is left running."""
+    """Stops an etcd that has come back since the switch, for example after a reboot.
+
+    If its fence was lifted, it may be serving clients with newer data than the replica's. It is
+    then left running, and this raises CallerError. The log is read again after the stop, because
+    a lift may arrive until then.
+    """
     has_come_back = is_running(*options.source_folders) and not directory.has_node()
     obstacle = late_obstacle(directory, is_stopped=not has_come_back)
     if has_come_back and not obstacle:
@@ -180,7 +215,8 @@ class Migrator:
         self._snap, self._wal = options.source_folders
         is_same_log = self._wal.samefile(setup.source_wal)
         if not is_same_log or read_owner(self._wal) != (setup.cluster, setup.member):
-            # Once this member has voted, kvnode may serve from the others' directories.
+            # START_AGAIN says to delete all directories. That is unsafe once this member has
+            # voted, because kvnode may already serve from those of the others.
             is_following = self._record.stage == Stage.FOLLOWING
             advice = START_AGAIN if is_following else "Check --source-data-dir"
             raise CallerError(f"{directory.path} has followed another etcd member. {advice}")
@@ -214,11 +250,13 @@ class Migrator:
             has_work = self._follow_log()
         if self._record.stage == Stage.REFUSED:
             self._log.read_rest()
-        # Before the end of the log, an attempt may look open although it is long over.
+        # Act only at the end of the log. A migrator that catches up may have read yesterday's
+        # fence, but not yet its abort. One that has refused may be stuck at a gap, so it acts too.
         if self._log.tail.at_end or self._record.stage == Stage.REFUSED:
             self._take(self._next_step())
         if has_work or not self._log.tail.at_end:
             return 0
+        # Clients can't write during an attempt, so poll faster, unless the attempt is stuck.
         is_urgent = (
             self._record.stage != Stage.FOLLOWING and self._seconds_in_stage() < DECISION_SECONDS
         )
@@ -227,7 +265,7 @@ class Migrator:
     # --- following
 
     def _follow_log(self) -> bool:
-        """Returns whether the replica has work left."""
+        """Handles the next committed entries. Returns whether the replica has work left."""
         read_at = time.monotonic()
         for entry, message in self._read_log():
             if self._log.attempt.phase is Phase.OPEN:
@@ -251,13 +289,19 @@ class Migrator:
         except (LogGapError, CorruptionError) as error:
             if self._record.stage == Stage.FOLLOWING:
                 raise CallerError(f"{error}. {START_AGAIN}") from None
+            # It may have voted, so the others may have moved. Starting again could lose their data.
             self._store_stage(Stage.REFUSED, str(error))
 
     def _apply_up_to(self, entry: EtcdEntry) -> None:
+        """Applies an entry, after those that were held back under a fence (invariant 1).
+
+        With a fence at 100 and its lift at 110, the call for 110 applies 100 to 110.
+        """
         if self._record.stage != Stage.FOLLOWING:
-            self._resume()
+            self._resume()  # first, because READY promises a replica that ends at the fence
         if entry.position > self._replica.machine.applied_index + 1:
             # Refused writes can pile up under a fence, so they were not kept in memory.
+            # A second reader fetches them from the files.
             skipped = WalTail(self._wal, self._replica.machine.applied_index)
             while skipped.index < entry.position:
                 for earlier in skipped.read():
@@ -272,6 +316,8 @@ class Migrator:
             self._rehearsal.on_warning(warning)
 
     def _obstacle(self) -> str:
+        """Returns why this member can't move now, or "". It asks no other program, so it is fast
+        enough to be repeated under the fence."""
         if obstacle := _unusable_stop_program(self._options.stop_command):
             return obstacle
         if not is_running(self._snap, self._wal):
@@ -279,9 +325,14 @@ class Migrator:
         return self._rehearsal.obstacle() or absent_node(self._directory)
 
     def _answer(self, call: RollCall) -> None:
+        """Answers at once, which shows the finisher that this migrator has caught up.
+
+        The comparison and the node's checks run on threads. Until both have ended, the answer has
+        `has_compared` false, and the finisher calls again.
+        """
         self._comparer.request(call.since)
         comparison = self._rehearsal.last_comparison
-        self._rehearsal.save()  # The node's quota is compared with the stored size.
+        self._rehearsal.save()  # The check of the node's quota reads the data's size from the file.
         node_obstacle = self._node_question.maybe_obstacle(call.since)
         has_compared = comparison.since >= call.since and node_obstacle is not None
         obstacle = self._obstacle() or node_obstacle or ""
@@ -318,6 +369,8 @@ class Migrator:
                 for alarm in attempt.alarms:
                     self._sender.send(Lift(alarm))
             case Step.ACCEPT:
+                # A go has a vote for every member. If that is not the vote of this replica, a
+                # second migrator has followed the same etcd, and the cluster has its state.
                 if attempt.phase is Phase.GO and self._own_vote() not in attempt.votes:
                     raise CallerError(ANOTHER_DIRECTORY)
                 self._store_stage(Stage.GO)
@@ -337,6 +390,7 @@ class Migrator:
                 raise CallerError(ANOTHER_DIRECTORY)
 
     def _store_stage(self, stage: Stage, why_refused: str = "", checksum: str = "") -> None:
+        """Durability: on return. READY enters a new attempt, and later stages keep its index."""
         fence = self._log.attempt.fence if stage is Stage.READY else self._record.fence
         hit(f"before-{stage}")
         self._record = StageRecord(stage, fence, why_refused, checksum)
@@ -348,6 +402,7 @@ class Migrator:
         return time.monotonic() - self._stage_since
 
     def _prepare(self) -> None:
+        """The first phase of the commit: makes the replica ready to serve, or proposes an abort."""
         if obstacle := self._obstacle():
             name = self._setup.names(self._setup.member)
             self._sender.send(Abort(self._log.attempt.fence, f"{name}: {obstacle}"))
@@ -363,6 +418,8 @@ class Migrator:
         return Vote(self._record.fence, self._setup.member, machine.revision, state)
 
     def _vote(self) -> None:
+        """Repeats the vote until the log has it. If the finisher has died, proposes an abort, so
+        that etcd does not stay fenced. That is safe, because an abort after a go is ignored."""
         if self._seconds_in_stage() > DECISION_SECONDS:
             self._sender.send(Abort(self._record.fence, "no decision came in time"))
         elif self._own_vote() not in self._log.attempt.votes:
@@ -373,6 +430,11 @@ class Migrator:
         self._say(f"Aborted: {self._log.attempt.why_aborted}")
 
     def _join(self) -> None:
+        """Switches after a refusal, because evidence shows that a majority has switched.
+
+        The entry that caused the refusal was then not committed. But the evidence may be old, and
+        etcd may have run since. So the rules are asked again, with the final log.
+        """
         _stop_etcd(self._options, self._say)
         checksum = log_checksum(self._setup)
         self._log.read_rest()
@@ -380,6 +442,9 @@ class Migrator:
             self._store_stage(Stage.SWITCHED, self._record.why_refused, checksum)
 
     def _switch(self) -> None:
+        """Stops etcd, and switches unless its log shows a change after the fence."""
+        # A member learns of the go from its own etcd, which needs the leader for that. If all
+        # others stopped at once, a slower one would be left waiting for the operator.
         if (
             self._log.attempt.informed != self._setup.member_ids
             and self._seconds_in_stage() < INFORM_SECONDS
@@ -387,7 +452,9 @@ class Migrator:
             self._sender.send(Informed(self._record.fence, self._setup.member))
             return
         _stop_etcd(self._options, self._say)
-        checksum = log_checksum(self._setup)  # first, so that it covers no unread entry
+        # The node skips its own check of the log while this checksum matches. So take it before
+        # reading: if etcd comes back in between, the checksum is outdated, and the node checks.
+        checksum = log_checksum(self._setup)
         harm = self._log.read_harm(self._record.fence, is_stopped=True)
         if not is_running(self._snap, self._wal):  # or else the next turn stops it again
             self._store_stage(Stage.REFUSED if harm else Stage.SWITCHED, harm, checksum)

@@ -1,6 +1,14 @@
-"""etcd's log as the channel of a move: `MoveLog` reads its files, and `Sender` uses etcd's API.
+"""Receives and sends the messages of a move from etcd. They travel as entries of etcd's log.
 
-Invariant: a response of etcd never counts as a decision. Only the committed log does.
+`MoveLog` reads them from the files of this machine's etcd, and `Sender` sends them through its API.
+The log also shows *harm*: an entry by which etcd may have changed after the *fence*, the alarm that
+should stop its writes. kvnode's copy ends at the fence, so it would lack that change.
+
+etcd writes its commit index only together with a later entry. If a vote is the last entry, no
+reader learns that it is committed. So `Sender` adds no-op entries.
+
+Invariant: a response of etcd never counts as a decision. Only the committed log does. A Go that
+etcd confirms may have come after an Abort, and one that times out may still be committed.
 """
 
 from __future__ import annotations
@@ -32,7 +40,11 @@ _LIST_ALARMS = b""  # an AlarmRequest in which every field has its default
 
 
 class MoveLog:
-    """Follows the log after the index `after`, where only the aborted `fence_alarms` stood.
+    """Follows the log after the index `after`, and keeps the state of the move in `attempt`.
+
+    All attempts up to that index must have been aborted. `fence_alarms` are their alarms that were
+    not lifted yet. `is_stopped` tells a method that etcd has exited, so that an unreadable last
+    record is damage, and not a write in progress.
 
     Errors of all methods: LogGapError, CorruptionError, OSError.
     """
@@ -67,7 +79,9 @@ class MoveLog:
     def read_harm(self, fence: int, is_stopped: bool) -> str:
         """Reads to the end, and returns why kvnode must not start at this fence, or "".
 
-        Every entry counts, because it may be committed. So does a gap or damage.
+        Unlike in `read_rest`, entries without a known commit count too. For example, this etcd
+        stores a lift and is killed. The leader may have committed the lift with that
+        acknowledgement. A gap or damage also counts, because it may hide such an entry.
         """
         try:
             self.read_all(is_stopped)
@@ -87,7 +101,8 @@ class MoveLog:
 def log_checksum(setup: Setup) -> str:
     """Returns a text that changes whenever etcd logs anything. Errors: CorruptionError, OSError.
 
-    A segment's size is fixed in advance, and a power cut can lose its time of change.
+    It reads the whole newest segment, because the file's metadata would not do. etcd allocates the
+    full size in advance, and a power cut can lose the time of change.
     """
     newest = list_segments(setup.etcd_log)[-1]
     crc = 0
@@ -109,9 +124,12 @@ def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
         return ""
     try:
         if record.log_checksum == log_checksum(setup):
-            return ""  # Decoding a full segment would add seconds to the pause.
+            # The migrator has checked exactly this log. Decoding it again would take seconds,
+            # while clients wait for the node to start.
+            return ""
         if record.why_refused:
-            # Its log had a harmful entry all along, which etcd may now have committed.
+            # This member had refused, and has switched only because a majority had. So its log
+            # had a harmful entry all along, which etcd may now have committed.
             harm = "it has run again"
         else:
             harm = MoveLog(setup, record.fence - 1).read_harm(record.fence, is_stopped)
@@ -150,7 +168,11 @@ class Sender:
             self._queue_with_no_op(encode_message(message))
 
     def reveal_commits(self, log: MoveLog) -> None:
-        """Makes an idle etcd write its commit index, if an entry waits for that."""
+        """Makes an idle etcd write its commit index, if an entry waits for that.
+
+        On a busy etcd, the next write does that anyway. So the no-op is sent only when the same
+        entry has been the last for COMMIT_WAIT_SECONDS.
+        """
         now = time.monotonic()
         awaited = log.awaited_index()
         if awaited != self._awaited:
@@ -161,7 +183,7 @@ class Sender:
             self._queue_with_no_op()
 
     def close(self) -> None:
-        self._queue.put([])
+        self._queue.put([])  # ends the thread's loop
 
     def _queue_with_no_op(self, *requests: bytes) -> None:
         """Queues the requests, and then a no-op, which makes etcd write that they are committed."""

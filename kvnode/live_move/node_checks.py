@@ -1,5 +1,10 @@
 """Finds out, while etcd still serves, whether a node could take its place.
 
+The node can't simply try to start: etcd has its ports, and the *migrator*, which copies etcd's
+data, has its directory. But a start that fails after etcd's stop leaves both stores down. So this
+checks flags, folders, addresses and certificates, and connects to each other member's etcd as the
+node will later connect to its kvnode.
+
 An ordinary start only warns of a certificate that the other members will refuse, because the rest
 of the cluster serves meanwhile. In a move all members change at once, so here it is an error.
 
@@ -74,6 +79,7 @@ def _check_settings(config: Config, own: Member) -> None:
 
 
 def _check_own_log(config: Config, directory: MoveDirectory) -> None:
+    """Requires that the node will look for its log where the migrator puts it, and may write."""
     is_separate = os.path.islink(directory.replica.wal)
     folder = log_folder(directory.replica)
     final_folder = folder if is_separate else directory.node.wal
@@ -120,7 +126,10 @@ def _check_listeners(config: Config, own: Member, has_peers: bool) -> None:
 
 
 def _overlap(*urls: str) -> bool:
-    """Returns whether two listeners need the same socket. While etcd has it, no bind can tell."""
+    """Returns whether two listeners need the same socket, as 0.0.0.0:2379 and 127.0.0.1:2379 do.
+
+    Binding them would not tell. While etcd has the port, both fail, whether they overlap or not.
+    """
     first, second = (parse_url(url, (*SCHEMES, "tcp")) for url in urls)
     if first.is_unix or second.is_unix:
         return first.is_unix == second.is_unix and first.host == second.host
@@ -199,7 +208,11 @@ def _checked_certificates(config: Config) -> PeerCertificates:
 
 
 def _check_own_name(certificates: PeerCertificates, own: Member) -> None:
-    """The other machines see only etcd's certificate, and this node may have another."""
+    """Requires that the peer certificate is for this member's host.
+
+    The checks on the other machines can't find that out. They connect to this machine's etcd, and
+    the node may have been given another certificate.
+    """
     options = certificates.options
     hosts = [parse_url(url, SCHEMES).tls_host for url in own.peer_urls if has_tls(url)]
     if hosts and options.used and not options.auto:
@@ -209,7 +222,11 @@ def _check_own_name(certificates: PeerCertificates, own: Member) -> None:
 
 
 def _check_peer(certificates: PeerCertificates, member: Member) -> None:
-    """etcd serves even if only one of two members can dial the other. kvnode needs both ways."""
+    """Requires that this node can connect to a member at one of its peer URLs.
+
+    A healthy etcd does not prove that. It serves even if a firewall lets only one of two members
+    dial the other, but kvnode needs both ways.
+    """
     failures = []
     for url in member.peer_urls:
         address = parse_url(url, SCHEMES)
@@ -231,7 +248,7 @@ def _connect(address: Address) -> socket.socket:
     with socket.socket(socket.AF_UNIX) as sock:
         sock.settimeout(PEER_SECONDS)
         sock.connect(address.host)
-        return sock.dup()
+        return sock.dup()  # The block closes the original, also after an error.
 
 
 def _exchange(sock: socket.socket, data: bytes) -> bytes:

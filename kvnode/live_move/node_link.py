@@ -1,5 +1,9 @@
 """Asks the waiting node whether it could take etcd's place now.
 
+In a move from etcd, `kvnode serve` starts early, and waits until etcd has stopped. A node that
+failed only then would leave both stores down. So the *migrator*, which prepares the node's data,
+asks first. An *obstacle* is a sentence that says why the move can't begin, or "" if it can.
+
 A certificate or a firewall can change during a week of waiting, and a process can freeze. So the
 node repeats its checks for each connection to its Unix socket. It then sends three lines, and
 closes: its version, its first problem, and its quota. For example: "0.3.0\\n\\n2147483648\\n".
@@ -26,6 +30,7 @@ from kvnode.state.quota import is_well_below_quota
 SOCKET = "socket"
 ANSWER_SECONDS = 30.0
 FRESH_SECONDS = 10.0
+"""How long an answer is reused. A roll call is repeated several times a second."""
 _PROBLEM_CHARACTERS_MAX = 1000
 _ANSWER_BYTES_MAX = 8192
 
@@ -50,6 +55,7 @@ def ask_node(directory: MoveDirectory) -> str:
     try:
         if obstacle := absent_node(directory):
             return obstacle
+        # Connect through a descriptor, because a socket's address has at most 107 bytes.
         with (
             closing_fd(open_file(directory.waiting / SOCKET, os.O_PATH)) as fd,
             socket.socket(socket.AF_UNIX) as sock,
@@ -68,7 +74,11 @@ def ask_node(directory: MoveDirectory) -> str:
 
 
 def _small_quota(quota_bytes: int, progress: MoveProgress) -> str:
-    """The rehearsal has checked only the migrator's quota, and the node may have another."""
+    """Returns a problem if the data might not fit the node's quota, or "".
+
+    The migrator checks the data only against its own flag. With 3 GiB of data, 8 GiB there, and the
+    default of 2 GiB in the node, the move would succeed, and kvnode would refuse all writes.
+    """
     is_rehearsed = 0 < progress.quota_bytes <= quota_bytes
     if is_rehearsed or is_well_below_quota(progress.peak_bytes, quota_bytes):
         return ""

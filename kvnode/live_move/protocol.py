@@ -1,9 +1,16 @@
 """The rules of a live move, without disk, network or clock.
 
-The programs put messages into etcd's log. `Attempt` is what its committed entries say, so all
-programs agree on it. `MemberStage` is what one migrator has stored. `next_step` combines the two.
+All members must change from etcd to kvnode at the same entry, and the two stores must never both
+take writes, even if any program dies at any moment. That needs a two-phase commit. Its participants
+are the *migrators*: one beside each etcd member, which keeps a copy of the data for kvnode. Its
+coordinator is the *finisher*, `kvnode migrate --finish`.
 
-It is a two-phase commit. The *fence* is an alarm under which etcd refuses writes. For example:
+The programs put their messages into etcd's log. `Attempt` is what its committed entries say, so all
+programs agree on its *phase*. `MemberStage` is the *stage* that one migrator has stored on its own
+disk. `next_step` combines the two.
+
+An attempt begins with the *fence*, an alarm under which etcd refuses writes. Every field called
+`fence` holds the index of that entry, and so names the attempt. For example:
 
     index  entry                  phase   each migrator then
     100    Fence                  FENCED  makes entries 1 to 99 durable, and stores READY
@@ -14,6 +21,9 @@ It is a two-phase commit. The *fence* is an alarm under which etcd refuses write
 
 An entry after the fence is *harmful* if it lifts the fence or gets past it, as a new user does.
 etcd may then have data that kvnode lacks.
+
+A member can miss the decision: its etcd crashes after entry 104, and the others stop theirs after
+105. The operator then copies the others' stages to it. Those are called *evidence*.
 
 Invariants, which tests/unit/live_move/test_model.py checks in every order of events:
   1. An attempt ends in GO or in ABORTED, whichever the log has first. GO needs an equal vote of
@@ -57,7 +67,7 @@ class UnfencedChange:
 
 @dataclass(frozen=True)
 class Vote:
-    """A migrator has durably stored all entries before the index `fence`."""
+    """A migrator has durably applied all entries before the index `fence`, with this result."""
 
     fence: int
     member: int
@@ -90,7 +100,7 @@ class Informed:
 
 class Phase(Enum):
     OPEN = auto()  # there is no fence
-    FENCED = auto()
+    FENCED = auto()  # the votes are being collected
     ABORTED = auto()  # until all fences are lifted
     GO = auto()  # for ever
 
@@ -102,13 +112,13 @@ class Attempt:
     members: frozenset[int]
     phase: Phase = Phase.OPEN
     alarms: frozenset[int] = frozenset()
-    """The fences that have to be lifted after an abort."""
+    """The member IDs in the alarms of all raised fences. They have to be lifted after an abort."""
     fence: int = 0
     """The index of the entry that began the latest attempt."""
     votes: frozenset[Vote] = frozenset()
     informed: frozenset[int] = frozenset()
     harm: str = ""
-    """What has happened after the fence that forbids a switch."""
+    """Describes the first harmful entry after the fence. It is empty if there is none."""
     why_aborted: str = ""
 
     @property
@@ -121,11 +131,16 @@ class Attempt:
         return {vote.state_hash for vote in self.votes}
 
     def after(self, index: int, message: object) -> Attempt:
-        """Returns the state after the entry `index`. Other kinds of messages change nothing."""
+        """Returns the state after the entry `index`. Other kinds of messages change nothing.
+
+        A pattern such as `Go(self.fence)` matches only a message of the current attempt. So a
+        delayed message of an earlier attempt changes nothing either.
+        """
         match self.phase, message:
             case Phase.OPEN, Fence(alarm):
                 return Attempt(self.members, Phase.FENCED, frozenset({alarm}), index)
             case Phase.FENCED | Phase.ABORTED, Fence(alarm) if alarm not in self.alarms:
+                # Two finishers ran at once. etcd takes writes again only when both alarms are gone.
                 return replace(self._aborted("two attempts met"), alarms=self.alarms | {alarm})
             case _, Lift(alarm) if alarm in self.alarms:
                 lifted = replace(self._harmed("the fence was lifted"), alarms=self.alarms - {alarm})
@@ -149,10 +164,15 @@ class Attempt:
         return replace(self, phase=Phase.ABORTED, why_aborted=why)
 
     def _harmed(self, harm: str) -> Attempt:
+        """Before the decision, harm aborts the attempt. After a go it can only be noted, because
+        some members may have stopped their etcd already. Invariant 3 then keeps the data safe."""
         return replace(self._aborted(harm), harm=self.harm or harm)
 
     def has_aborted(self, fence: int) -> bool:
-        """Returns whether the attempt that began at this index has been aborted."""
+        """Returns whether the attempt that began at this index has been aborted.
+
+        A later attempt proves that too, because none can begin after a go.
+        """
         is_over = self.phase in (Phase.OPEN, Phase.ABORTED)
         return self.fence > fence or (self.fence == fence and is_over)
 
@@ -176,16 +196,16 @@ def maybe_decision(attempt: Attempt, revision: int) -> Go | Abort | None:
 
 
 class Stage(StrEnum):
-    FOLLOWING = auto()
+    FOLLOWING = auto()  # it applies etcd's entries as they are committed
     READY = auto()  # it may have voted, so it applies nothing until it knows of an abort
-    GO = auto()
+    GO = auto()  # it knows of the decision to go, but its etcd may still run
     REFUSED = auto()  # its own log does not allow a switch
     SWITCHED = auto()  # the waiting node may serve
 
 
 @dataclass(frozen=True)
 class MemberStage:
-    """How far a member has come. That of another member is *evidence*."""
+    """The stage that a member's migrator has stored, and the attempt that it belongs to."""
 
     member: int
     stage: Stage = Stage.FOLLOWING
@@ -202,16 +222,18 @@ class Verdict(StrEnum):
 
 
 class Step(Enum):
+    """What a migrator can do next."""
+
     FOLLOW = auto()
     PREPARE = auto()  # make the directory durable, then store READY
     VOTE = auto()  # and propose an abort if no decision comes
     RESUME = auto()  # store FOLLOWING
-    LIFT = auto()
+    LIFT = auto()  # ask etcd to clear the alarms of an aborted attempt
     ACCEPT = auto()  # store GO
     REFUSE = auto()  # store REFUSED, and leave etcd running
     SWITCH = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
-    JOIN = auto()  # stop etcd, then store SWITCHED unless it has committed a harmful entry
-    END = auto()
+    JOIN = auto()  # like SWITCH, after a majority has switched: only committed entries count
+    END = auto()  # there is nothing more that this migrator can do
 
 
 def _count_members(own: MemberStage, evidence: Collection[MemberStage], *stages: Stage) -> int:
@@ -221,19 +243,31 @@ def _count_members(own: MemberStage, evidence: Collection[MemberStage], *stages:
 
 
 def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> Verdict:
-    """Returns what one machine can tell. KVNODE holds unless half of the members refuse later."""
+    """Returns which store has to serve, as far as one machine can tell from its log and evidence.
+
+    KVNODE is not final until a majority has switched. If half of the members find a harmful entry
+    and refuse, it turns into ETCD.
+    """
     if own.stage is Stage.FOLLOWING:
+        # A go needs this member's vote, and this directory has given none. So etcd serves, unless
+        # a migrator on another directory has voted for the same member.
         return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
     if 2 * _count_members(own, evidence, Stage.SWITCHED) > len(attempt.members):
-        # Without that majority, etcd commits nothing. So harm means that one of them has come back.
+        # A majority has stopped its etcd without finding a harmful entry, and the rest can't commit
+        # one. If this log has one all the same, somebody has started a stopped etcd again. The
+        # evidence is then out of date, and either store may have newer writes.
         return Verdict.UNDECIDED if attempt.harm else Verdict.KVNODE
+    # A member that follows beyond this fence has seen an abort which this machine's log may lack.
     is_aborted = attempt.has_aborted(own.fence) or any(
         report.stage is Stage.FOLLOWING and report.fence >= own.fence for report in evidence
     )
-    # A member that has refused switches only after a majority. Without half, there is none.
+    # A member that has refused switches only after a majority has. If two of three have refused, or
+    # two of four, the rest are no majority. So kvnode has never had a quorum, and never will.
     if is_aborted or 2 * _count_members(own, evidence, Stage.REFUSED) >= len(attempt.members):
         return Verdict.ETCD
     if own.stage is Stage.REFUSED or attempt.harm:
+        # The harmful entry may be only in this log, or the log may merely be damaged. The others
+        # can then have switched, and only their evidence tells.
         return Verdict.UNDECIDED
     if attempt.phase is Phase.GO or _count_members(own, evidence, Stage.GO, Stage.SWITCHED):
         return Verdict.KVNODE
@@ -249,6 +283,7 @@ def next_step(own: MemberStage, attempt: Attempt, evidence: Collection[MemberSta
         case Stage.READY if attempt.has_aborted(own.fence):
             return Step.RESUME
         case Stage.READY:
+            # A go is stored even if a harmful entry follows it. The next step then refuses.
             return Step.ACCEPT if may_switch or attempt.phase is Phase.GO else Step.VOTE
         case Stage.GO:
             return Step.SWITCH if may_switch else Step.REFUSE

@@ -1,6 +1,12 @@
-"""What following has shown: the lag, the comparisons, and the limits that the data would meet.
+"""Collects what the rehearsal of a move shows, and words it for the operator.
 
-Invariant: a difference is stored, and forbids the move even if later writes hide it.
+The *rehearsal* is the time in which etcd still serves, and kvnode executes the same writes on a
+copy, the *replica*. It shows how far the replica lags, whether it differs from etcd, and whether
+the data or a request would meet a limit of kvnode. An *obstacle* forbids the move, and a *warning*
+does not. The findings are kept in a file, for a restart and for `kvnode migrate --status`.
+
+Invariant: a difference is stored, and forbids the move even if later writes hide it. Overwriting
+the key makes the stores equal again, but kvnode would still execute that kind of write differently.
 """
 
 from __future__ import annotations
@@ -84,8 +90,10 @@ class Rehearsal:
         self._progress.quota_bytes = quota_bytes or self._progress.quota_bytes
         self._saved_at = self._printed_at = float("-inf")
         self._printed_index = 0
-        # The replica has all that etcd's log had at `_current_at`. It will have all that the log
-        # had at `_goal_at` once it reaches the index `_goal`.
+        # etcd's entries have no times, so the lag is measured with a goal. Suppose that the log
+        # ends at entry 500 (`_goal`) at second 10 (`_goal_at`). Once the replica has applied 500,
+        # it has all writes up to second 10 (`_current_at`), and the next goal is set. Until it
+        # reaches that one, the lag is the time since second 10.
         self._current_at = self._goal_at = time.monotonic()
         self._goal = 0
 
@@ -107,7 +115,7 @@ class Rehearsal:
             self.save()
 
     def on_difference(self, text: str) -> None:
-        """Stores a difference that the log itself shows."""
+        """Stores a difference that needs no comparison, such as a write through etcd's v2 API."""
         if not self._progress.difference:
             self._progress.difference = text
             self.save()

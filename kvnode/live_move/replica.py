@@ -1,11 +1,14 @@
 """kvnode's copy of etcd's state: imports the snapshot, and applies entries as an applier does.
 
-etcd's log takes the place of the member's own. After a crash, it is applied again from the last
-flush.
+It stays current while etcd serves, so that little is left to do when kvnode takes over. Changes
+collect in a memtable, which is flushed every few seconds. The replica needs no log of its own for
+that: after a crash, etcd's log is applied again from the last flush. Only `seal` adds the empty
+Raft log that a node needs to start.
 
 Invariants:
-  1. The state depends only on the snapshot and the entries, and not on restarts or flushes.
-  2. One thread at a time uses the database.
+  1. The state depends only on the snapshot and the entries, and not on restarts or flushes. Each
+     machine builds its own replica, and they become the members of one cluster.
+  2. One thread at a time uses the database. One applies entries, and another compares with etcd.
 """
 
 from __future__ import annotations
@@ -44,11 +47,16 @@ from kvnode.storage.store import open_for_write
 
 RESERVE_BYTES = 512 * MIB
 """Left free on the disk: for etcd's next two segments, its growth, and one flush."""
-IMPORT_FACTOR = 2  # small values take a third more room than in etcd, and long keys twice as much
+IMPORT_FACTOR = 2
+"""The room for an import, in sizes of its snapshot. Small values take a third more room than in
+etcd, and long keys twice as much."""
 POLICY = FlushPolicy(seconds=5.0, memory_bytes=64 * MIB, pages_bytes=128 * MIB)
-FREED_RECORDS = 2000
-FIRST_SEGMENT_BYTES = 4 * MIB  # it is filled with zeros while clients wait
-SKIPPED_TERMS = 100  # etcd holds elections while it stops, and no client may see a term go back
+FREED_RECORDS = 2000  # in one slice of background work
+FIRST_SEGMENT_BYTES = 4 * MIB
+"""Smaller than usual, because `seal` fills the log's first file with zeros while clients wait."""
+SKIPPED_TERMS = 100
+"""Each response has the Raft term, and no client may see it go back. The replica may end in term 7,
+while etcd reaches term 9 in the elections during its stop. So kvnode starts from term 107."""
 
 Result = TypeVar("Result")
 
@@ -81,7 +89,7 @@ def create_replica(
             layout, _identity(setup), setup.table, lambda store: fill_store(store, snapshot.file)
         )
         record_format(layout, read_meta(snapshot.file).format)
-        _remove_log(layout.wal)
+        _remove_log(layout.wal)  # It starts at the snapshot. `seal` makes one at the final index.
 
 
 def _remove_log(folder: str) -> None:
@@ -99,6 +107,7 @@ class Replica:
         self._is_closed = False
         self._keeps_history = False
         self._database = open_for_write(self._layout.state, policy=POLICY)
+        # The work of a request has no bound here, because etcd has already acknowledged it.
         self._state = StateWriter(
             self._database, lambda store: Machine(store, setup.member, setup.cluster, work_max=0)
         )
@@ -109,7 +118,7 @@ class Replica:
 
     @property
     def fence_alarms(self) -> list[int]:
-        """The fences of aborted attempts that stand at the applied index."""
+        """The alarms of aborted attempts to move that are not lifted yet, by member ID."""
         return [member for kind, member in self.machine.alarms if is_attempt(kind, member)]
 
     @contextmanager
@@ -150,6 +159,7 @@ class Replica:
         )
 
     def _write(self, transaction: Callable[[Machine], Result], log_bytes: int = 0) -> Result:
+        """Runs a transaction. If the memtable has no room for it, flushes and runs it again."""
         flusher = self._database.flusher
         with self._lock:
             while True:
@@ -170,7 +180,10 @@ class Replica:
             self._database.flusher.flush_now()
 
     def seal(self) -> None:
-        """Makes this a stopped member, whose log starts here. Durability: on return."""
+        """Makes this a stopped member, whose log starts here. Durability: on return.
+
+        If the move is aborted, the replica applies more entries, and is later sealed again.
+        """
         self.flush()
         _remove_log(self._layout.wal)
         create_log(
@@ -191,7 +204,10 @@ class Replica:
 
 
 def _beyond_limits(request: EtcdRequest, machine: Machine) -> str:
-    """Judges the last request by the limits that etcd lacks."""
+    """Says which of kvnode's limits the request that was just applied exceeds, or returns "".
+
+    etcd lacks these limits. So a client that sends such requests would fail after the move.
+    """
     if len(request.body) > REQUEST_BYTES_CEILING:
         return f"would refuse a request of more than {format_size(REQUEST_BYTES_CEILING)}"
     if request.kind != Kind.TXN:
@@ -201,11 +217,14 @@ def _beyond_limits(request: EtcdRequest, machine: Machine) -> str:
     if machine.last_outcome.startswith(encode_varint(Code.TOO_MUCH_WORK)):
         return "refuses a transaction with so many operations"
     if machine.last_work - machine.last_largest_work > REQUEST_WORK_MAX:
-        return "may refuse a transaction that does so much work"  # a node also has free passes
+        # A node does not count a request's most expensive operation, or its first passes over each
+        # key if that is more (_core/txn/work_budget). Only the former is known here, hence "may".
+        return "may refuse a transaction that does so much work"
     return ""
 
 
 def _first_key(request: EtcdRequest) -> bytes:
+    """Returns a key of the request, by which the operator can tell which client has sent it."""
     body = request.body
     is_txn = request.kind == Kind.TXN
     while is_txn:
@@ -215,5 +234,6 @@ def _first_key(request: EtcdRequest) -> bytes:
         first, *_ = *txn.strings("success"), *txn.strings("failure"), b""
         operation = read_message(first, protos.RequestOp)
         is_txn = bool(operation.strings("request_txn"))
-        body = b"".join(map(operation.string, protos.RequestOp.numbers))
-    return read_message(body, protos.PutRequest).string("key")  # also that of a range or a delete
+        body = b"".join(map(operation.string, protos.RequestOp.numbers))  # only one is set
+    # A range and a delete have their key in the same field as a put.
+    return read_message(body, protos.PutRequest).string("key")

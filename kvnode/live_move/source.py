@@ -1,6 +1,10 @@
-"""Checks that an etcd and a snapshot can be followed, and imports the snapshot.
+"""Begins a move from a running etcd: checks that etcd and its snapshot, and imports the snapshot.
 
-Invariant: the file `setup` is written last, so an interrupted import begins again.
+The migrator then applies etcd's log from the snapshot's index on. That gives the right data only if
+the snapshot, the log's files and --endpoints all belong to one cluster.
+
+Invariant: the file `setup` is written last. A migrator takes it as the sign of a complete import,
+so an interrupted import begins again.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ def import_snapshot(
     with closing(EtcdDatabaseFile(path)) as snapshot:
         setup = _setup(snapshot, source_wal, client)
         create_replica(directory, setup, snapshot, wal_dir)
-    malloc.trim()
+    malloc.trim()  # The migrator may run for days, so it returns the import's memory.
     hit("imported")
     directory.write(StageRecord())
     directory.write(Evidence([]))
@@ -87,7 +91,8 @@ def import_snapshot(
 def _setup(snapshot: EtcdDatabaseFile, source_wal: Path, client: Client) -> Setup:
     meta = read_meta(snapshot.file)
     cluster, member = read_owner(source_wal)
-    # The snapshot may come from a member that is ahead of this one, and must not look foreign.
+    # A snapshot with an index beyond etcd's is refused below. But it may come from a member that is
+    # just ahead of this one, so let this one catch up first.
     commit_no_op(client)
     status = checked_status(client, cluster)
     table = MemberTable.of(live_members(client))
@@ -96,6 +101,7 @@ def _setup(snapshot: EtcdDatabaseFile, source_wal: Path, client: Client) -> Setu
         raise CallerError(f"this etcd must be one of at most {MEMBERS_MAX} members of its cluster")
     if any(row.learner or not row.name for row in table.members.values()):
         raise CallerError("all members must have started and vote: promote or remove the others")
+    # A snapshot has no cluster ID, so its members and its index have to tell.
     if table.members.keys() - stored.members.keys() or not 0 < meta.index <= status.raft_index:
         raise CallerError(f"{snapshot.path} is not from this cluster: save a new snapshot")
     for key in snapshot.file.entries(b"alarm"):
@@ -106,6 +112,7 @@ def _setup(snapshot: EtcdDatabaseFile, source_wal: Path, client: Client) -> Setu
             )
     snapshot.check()
     removed = frozenset(stored.removed - table.members.keys())
+    # `continues_etcd` lets an archive take the store for etcd's successor, and not for a copy.
     members = table._replace(removed=removed, continues_etcd=True).encode()
     origin = short_hash(cluster, snapshot.checksum().hex(), members.hex())
     return Setup(str(source_wal.absolute()), cluster, member, members.hex(), meta.index, origin)

@@ -1,6 +1,18 @@
-"""Says from one machine's files which store has to serve, and what to do for that.
+"""Tells the operator where a move from etcd stands, for `kvnode migrate --status`.
 
-It needs neither etcd nor a migrator.
+A move raises the *fence*, an alarm that stops etcd's writes. The *migrator* on each machine then
+votes, and after the decision to go, it replaces its etcd with kvnode. If that is interrupted, both
+stores may be down, and starting the wrong one loses writes. So this module reads only files. It
+gives a *verdict*, which is the store that has to serve, and advice on how to get there.
+
+The verdict (live_move/protocol) follows from three things:
+
+    the stage     how far this machine's migrator has come
+    etcd's log    the decision, and any *harm*: a sign that etcd has changed after the fence
+    the evidence  the stages of other machines, which the operator has copied from their output
+
+For example, this machine has voted, and its etcd has died before the decision. The verdict is
+"undecided". With the evidence that another machine has switched, it becomes "kvnode".
 
 Invariant: it advises lifting the fence only if no kvnode can have had a quorum.
 """
@@ -44,6 +56,7 @@ class MoveStatus(NamedTuple):
     running: bool
     """Whether the migrator runs."""
     evidence: str
+    """This machine's stage, as a word that the operator can take to the others."""
     progress: MoveProgress
 
     @property
@@ -64,7 +77,8 @@ def describe_node(directory: MoveDirectory) -> str:
         if obstacle := ask_node(directory):
             return f"This machine can't move yet, because {obstacle}."
         return "The waiting node has passed its checks."
-    # The programs come before the log, which can't change once all of them have stopped.
+    # Look at the programs first, and at kvnode's log afterwards. In the other order, a node could
+    # take a write and exit in between, and would be reported as stopped without a write.
     programs = {
         "A migrator runs.": directory.has_migrator(),
         "A node waits.": directory.has_waiting_node(),
@@ -79,9 +93,15 @@ def describe_node(directory: MoveDirectory) -> str:
 
 
 def _may_have_writes(directory: MoveDirectory) -> bool:
-    """kvnode's log begins at the index of the fence, and stays empty until there is a leader."""
+    """Returns False only if this machine's kvnode has certainly stored no write.
+
+    Its log begins at the index of the fence, and stays empty until there is a leader. So any entry
+    counts, and so does a log that can't be read.
+    """
     if not os.path.exists(directory.node.member):
-        return not directory.unfinished.exists()  # Somebody has removed the member.
+        # Before the switch, the member is in `unfinished`. If it is in neither place, somebody has
+        # removed it, and nothing shows what it had stored.
+        return not directory.unfinished.exists()
     last_of_etcd = directory.read(StageRecord).fence - 1
     disk = RealDisk()
     try:
@@ -96,12 +116,12 @@ def add_evidence(directory: MoveDirectory, tokens: Sequence[str]) -> None:
     """Hands the evidence of other machines to the migrator. Errors: KvnodeError, OSError."""
     setup = directory.read(Setup)
     for token in tokens:
-        setup.decode_evidence(token)
+        setup.decode_evidence(token)  # Raises for a wrong token, before any is stored.
     directory.write(Evidence(sorted({*directory.read(Evidence).tokens, *tokens})))
 
 
 def read_status(directory: MoveDirectory) -> MoveStatus:
-    """Errors: KvnodeError, OSError."""
+    """Returns the verdict and the advice. A migrator may run. Errors: KvnodeError, OSError."""
     setup = directory.read(Setup)
     progress = directory.read(MoveProgress)
     attempt = Attempt(setup.member_ids)
@@ -109,8 +129,10 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     obstacle = ""
     try:
         if directory.read(StageRecord).stage == Stage.SWITCHED:
+            # The decision is known. What matters now is whether etcd has run again, and changed.
             obstacle = late_obstacle(directory)
         else:
+            # A migrator that has stopped no longer updates the file, but its lag keeps growing.
             progress.lag_seconds += max(0, time.time() - progress.written_at - SAVE_SECONDS)
             log = open_log(directory)
             log.read_all()
@@ -118,9 +140,13 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
     except (LogGapError, CorruptionError, OSError) as error:
         log_error = str(error)
         attempt = replace(attempt, harm=log_error)  # The missing entries may have lifted the fence.
-    record = directory.read(StageRecord)  # after the log, so it is as new as any vote in there
+    # Read the stage after the log, because the migrator may have voted meanwhile. An older stage
+    # FOLLOWING, together with a go in the log, would look as if another directory had voted.
+    record = directory.read(StageRecord)
     own = record.member_stage(setup)
     if own.stage is Stage.FOLLOWING:
+        # A migrator passes a fence only after its abort. So its index tells the others that all
+        # attempts up to there were aborted, even those in which it has never voted.
         own = replace(own, fence=max(own.fence, progress.index))
     evidence = [setup.decode_evidence(token) for token in directory.read(Evidence).tokens]
     own_verdict = verdict(own, attempt, evidence)
@@ -131,7 +157,7 @@ def read_status(directory: MoveDirectory) -> MoveStatus:
         own_verdict = Verdict.UNDECIDED
         advice = f"{obstacle}."
         # SWITCHED would make others stop an etcd that serves, and REFUSED would tell them that
-        # kvnode has taken no write. This machine can promise neither.
+        # kvnode has taken no write. This machine can promise neither. READY proves nothing.
         evidence_stage = Stage.READY
     elif own_verdict is Verdict.KVNODE and directory.is_released():
         advice = _advice_after_release(directory)

@@ -1,14 +1,21 @@
 """Holds `kvnode serve` back until its migrator has switched.
 
+In a move from etcd, the *migrator* fills this node's data directory while etcd serves. It has
+*switched* once it has stopped etcd, and has found that the directory lacks none of etcd's writes.
+Until then, the node polls the migrator's files, and answers whether it would be able to start.
+
 The node starts days before the move, with its real user, sandbox and settings. So a mistake in any
 of those shows while etcd still serves. And nothing has to start a unit or a pod during the pause,
 which takes a kubelet a minute when its API server has no store.
 
 Invariants:
-  1. The wait ends only on what the migrator has stored. Whether a migrator runs does not matter.
-  2. It ends only while this machine's etcd is stopped, and has no harmful entry after the fence.
-     That holds for every start, until the operator removes the folder `move`.
-  3. It opens no port. It starts no thread, because the supervisor forks afterwards.
+  1. The wait ends only on what the migrator has stored. Whether a migrator runs does not matter,
+     because one that has exited may have crashed.
+  2. It ends only while this machine's etcd is stopped, and its log shows no change that the
+     directory lacks. Somebody may put etcd back into service later. So that holds for every start,
+     until the operator removes the folder `move`.
+  3. It opens no port, because etcd still has them. It starts no thread, because the supervisor
+     forks afterwards.
 """
 
 from __future__ import annotations
@@ -62,8 +69,9 @@ def wait_for_switch(config: Config, manager: ServiceManager) -> None:
             if reason != status:
                 log.info(reason)
                 if reason == _BEFORE_THE_DECISION:
-                    node.check()
+                    node.check()  # logs a problem now, before anybody asks
                 status = reason
+                # Otherwise systemd would take the long wait for a start that has failed.
                 manager.report_started(status)
             if time.monotonic() > alive_at + manager.interval:
                 alive_at = time.monotonic()
@@ -120,7 +128,10 @@ class WaitingNode:
         return ""
 
     def _review(self) -> str:
-        """Notices that somebody has put etcd back into service."""
+        """Returns a reason to wait if somebody has put etcd back into service, or else "".
+
+        The node would wait anyway. This only tells the operator that waiting will not help.
+        """
         if not self._obstacle and time.monotonic() > self._review_at:
             self._obstacle = late_obstacle(self._directory)
             self._review_at = time.monotonic() + REVIEW_SECONDS
@@ -131,7 +142,8 @@ class WaitingNode:
 
 @contextmanager
 def _exit_on_signals() -> Iterator[None]:
-    """The first process of a container ignores a signal for which it has no handler."""
+    """Lets SIGTERM and SIGINT end the wait. Their default action is not enough, because the first
+    process of a container ignores a signal for which it has no handler."""
     former = {number: signal.signal(number, lambda *_: sys.exit(0)) for number in HANDLED}
     former[signal.SIGHUP] = signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as a node that serves
     try:
