@@ -23,14 +23,14 @@ ALWAYS_COMPILED = {"kvnode.raft.types"}  # because a .pyx file cimports it
 
 def sources() -> list[Path]:
     """Returns the .py file of each typed module."""
-    found = []
+    paths = []
     for folder, subfolders, names in os.walk(PACKAGE):  # rglob would slow down each node's start
         subfolders[:] = [name for name in subfolders if name != "__pycache__"]
         for name in names:
             stem, _, suffix = name.partition(".")
             if suffix == "pxd" and stem != "__init__" and f"{stem}.py" in names:
-                found.append(Path(folder, f"{stem}.py"))
-    return sorted(found)
+                paths.append(Path(folder, f"{stem}.py"))
+    return sorted(paths)
 
 
 def checksum_symbol(source: Path) -> str:
@@ -73,7 +73,7 @@ def build_problem() -> str:
     needed = sources()
     if runs_from_source():
         needed = [source for source in needed if _module_name(source) in ALWAYS_COMPILED]
-    names = [str(one.relative_to(PACKAGE)) for one in needed if not is_built(one, one.parent)]
+    names = [str(path.relative_to(PACKAGE)) for path in needed if not is_built(path, path.parent)]
     if not names:
         return ""
     return (

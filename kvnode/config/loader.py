@@ -98,7 +98,7 @@ def load_config(
             elif source in PREFIXES:
                 warnings.append(f"{_origin(source, name)} is not used: {origin[name]} wins")
     for source, layer in layers.items():
-        _check_foreign(source, layer, warnings)
+        _check_unsupported(source, layer, warnings)
     config = complete(values, machine_memory.total_bytes())
     for name, option in OPTIONS.items():
         if name not in values and getattr(config, name.replace("-", "_")) != option.default:
@@ -163,7 +163,7 @@ def _origin(source: str, name: str) -> str:
     return f"flag --{name}" if source == "flag" else source
 
 
-def _check_foreign(source: str, layer: Mapping[str, Any], warnings: list[str]) -> None:
+def _check_unsupported(source: str, layer: Mapping[str, Any], warnings: list[str]) -> None:
     """Warns about etcd flags that have no effect, and refuses those that are unsafe to ignore."""
     for name, raw in layer.items():
         origin = _origin(source, name)
@@ -230,7 +230,7 @@ def is_flag(name: str) -> bool:
 
 def _read_variables(environ: Mapping[str, str], warnings: list[str]) -> dict[str, dict[str, str]]:
     """Returns the raw values by prefix and flag name. Warns about unknown names."""
-    found: dict[str, dict[str, str]] = {prefix: {} for prefix in PREFIXES}
+    layers: dict[str, dict[str, str]] = {prefix: {} for prefix in PREFIXES}
     for variable, value in sorted(environ.items()):
         if variable.startswith(PREFIXES) and not variable.startswith(_OTHER_VARIABLES):
             program, _, name = variable.partition("_")
@@ -239,8 +239,8 @@ def _read_variables(environ: Mapping[str, str], warnings: list[str]) -> dict[str
                 meant = suggest(name, _TYPES, "--{}")
                 warnings.append(f"unknown variable {variable} is ignored{meant}")
             elif value:
-                found[f"{program}_"][name] = value
-    return found
+                layers[f"{program}_"][name] = value
+    return layers
 
 
 # --- file -----------------------------------------------------------------------------------------
@@ -260,8 +260,10 @@ def _read_file(path: str, warnings: list[str]) -> dict[str, Any]:
 
     def add(key: str, name: str, value: Any) -> None:
         if key.lower() in SECTIONS:
-            for inner, item in items(value, f'"{key}" '):
-                add(f"{key}: {inner}", section_flag(key.lower(), inner.lower()), item)
+            for inner_key, inner_value in items(value, f'"{key}" '):
+                add(
+                    f"{key}: {inner_key}", section_flag(key.lower(), inner_key.lower()), inner_value
+                )
         elif name in REFUSED_KEYS:
             if value:
                 raise ConfigError(

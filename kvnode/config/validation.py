@@ -40,9 +40,7 @@ def complete(settings: Mapping[str, Any], machine_bytes: int) -> Config:
     )
     _check_cluster(config)
     _check_security(config)
-    # These two raise ConfigError for a malformed value.
-    config.compaction()
-    config.rotation()
+    _check_late_parsed(config)
     return _fit_memory(config, settings, machine_bytes)
 
 
@@ -73,11 +71,19 @@ def _native_urls(config: Config, explicit: bool) -> tuple[str, ...]:
     if explicit:
         urls = [url for url in config.listen_zmq_urls if url != "off"]
         return tuple(ports.zmq_endpoint(ports.parse_url(url, ("tcp",))) for url in urls)
-    tcp = [u for u in config.listen_client_urls if not ports.parse_url(u, ports.SCHEMES).is_unix]
+    tcp = [
+        url for url in config.listen_client_urls if not ports.parse_url(url, ports.SCHEMES).is_unix
+    ]
     restricted = config.client_tls.requires_certificates and all(map(ports.has_tls, tcp))
     if not tcp or (restricted and not config.zmq_key_file):
         return ()
     return (ports.default_zmq_url(tcp[0]),)
+
+
+def _check_late_parsed(config: Config) -> None:
+    """Parses the values that are kept as text, so that a malformed one fails before the start."""
+    config.compaction()
+    config.rotation()
 
 
 def _check_cluster(config: Config) -> None:

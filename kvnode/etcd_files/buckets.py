@@ -256,10 +256,10 @@ def _compaction(revision: int, is_freed: bool) -> bytes:
 def _read_alarms(file: BoltReader) -> set[tuple[int, int]]:
     """Returns the kind and the member ID of each alarm."""
     try:
-        found = [rpcpb.AlarmMember.FromString(key) for key in file.entries(b"alarm")]
+        rows = [rpcpb.AlarmMember.FromString(key) for key in file.entries(b"alarm")]
     except DecodeError:
         raise CorruptionError("an alarm record is malformed", file.path) from None
-    return {(row.alarm, row.memberID) for row in found}
+    return {(row.alarm, row.memberID) for row in rows}
 
 
 def read_fences(file: BoltReader) -> set[tuple[int, int]]:

@@ -134,18 +134,18 @@ def best_of(paths: Sequence[str], wal_dirs: Sequence[str] = ()) -> Iterator[Etcd
     if wal_dirs and len(wal_dirs) != len(paths):
         raise ArgumentError("give a --source-wal-dir for each --source-data-dir, in the same order")
     with contextlib.ExitStack() as stack:
-        found = [
+        members = [
             stack.enter_context(contextlib.closing(EtcdMember(path, wal_dir)))
             for path, wal_dir in zip_longest(paths, wal_dirs, fillvalue="")
         ]
-        best = max(found, key=lambda member: (member.rank, member.log.member))
+        best = max(members, key=lambda member: (member.rank, member.log.member))
         voters = {member.id for member in best.members.voters()}
-        here = {member.log.member for member in found}
-        if len({member.log.cluster for member in found}) > 1 or len(here) < len(found):
+        given_ids = {member.log.member for member in members}
+        if len({member.log.cluster for member in members}) > 1 or len(given_ids) < len(members):
             raise CallerError("the directories must belong to different members of one cluster")
-        if len(here & voters) <= len(voters) // 2:
+        if len(given_ids & voters) <= len(voters) // 2:
             raise CallerError(
-                f"only {len(here & voters)} of {len(voters)} voting members were given, so "
+                f"only {len(given_ids & voters)} of {len(voters)} voting members were given, so "
                 f"acknowledged writes may be missing. Give {len(voters) // 2 + 1} directories, "
                 "each with --source-data-dir (copy them from the other machines)"
             )

@@ -108,8 +108,8 @@ class EtcdMembership:
         row = decode_member(context)
         if row.id != number:
             raise CorruptionError(f"log entry {entry.position} names two different members")
-        others = [other for other in self.rows.values() if other is not known]
-        is_url_taken = any(set(row.peer_urls) & set(other.peer_urls) for other in others)
+        others = [member for member in self.rows.values() if member is not known]
+        is_url_taken = any(set(row.peer_urls) & set(member.peer_urls) for member in others)
         if number in self.removed or is_url_taken:
             return
         if kind == _UPDATE:
@@ -120,7 +120,7 @@ class EtcdMembership:
                 self.rows[number] = known._replace(learner=False)
         elif not known:
             # The limit on learners is a flag, so only the outcome shows whether it was exceeded.
-            is_second = kind == _ADD_LEARNER and any(other.learner for other in others)
+            is_second = kind == _ADD_LEARNER and any(member.learner for member in others)
             if not is_second or ever_added is None or number in ever_added:
                 self.rows[number] = row._replace(learner=kind == _ADD_LEARNER)
 
@@ -187,7 +187,7 @@ def _read_snapshot(path: Path) -> EtcdMembership:
     try:
         root = json.loads(snapshot.string("data"))["Root"]
         for name, node in _children(root, "0", "members").items():
-            row = _member_of(int(name, 16), *(one["Value"] for one in _children(node).values()))
+            row = _member_of(int(name, 16), *(child["Value"] for child in _children(node).values()))
             members.rows[row.id] = row
         for name in _children(root, "0", "removed_members"):
             members.removed.add(_member_of(int(name, 16)).id)

@@ -88,24 +88,24 @@ def maybe_request(entry: EtcdEntry) -> EtcdRequest | None:
     """Returns an entry's request. Errors: CorruptionError; CallerError if etcd is too new."""
     if entry.type != ENTRY_NORMAL:
         return None
-    found = {
+    fields = {
         number: value
         for number, value in decode_fields(entry.data, CorruptionError)
         if isinstance(value, bytes)
     }
-    if _V2_METHOD in found:
+    if _V2_METHOD in fields:
         return None
-    if unknown := found.keys() - _KNOWN_FIELDS:
+    if unknown := fields.keys() - _KNOWN_FIELDS:
         raise CallerError(
             f"entry {entry.position} of etcd's log has the unknown request {min(unknown)}: "
             "use a newer kvnode"
         )
-    if _CLUSTER_VERSION_FIELD in found:
-        version = read_message(found[_CLUSTER_VERSION_FIELD], _CLUSTER_VERSION).string("version")
+    if _CLUSTER_VERSION_FIELD in fields:
+        version = read_message(fields[_CLUSTER_VERSION_FIELD], _CLUSTER_VERSION).string("version")
         refuse_newer_etcd(f"entry {entry.position} of the log", version.decode(errors="replace"))
-    for number, body in found.items():
+    for number, body in fields.items():
         if number in KINDS:
-            return EtcdRequest(KINDS[number], body, found.get(_HEADER_FIELD, b""))
+            return EtcdRequest(KINDS[number], body, fields.get(_HEADER_FIELD, b""))
     return None
 
 

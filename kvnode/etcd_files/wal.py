@@ -116,22 +116,22 @@ class EtcdLog:
 
 def list_segments(folder: Path) -> list[Segment]:
     """Lists all segments, oldest first. Errors: CorruptionError if there is none, OSError."""
-    found = sorted(
+    segments = sorted(
         Segment(number=int(match[1], 16), first_index=int(match[2], 16), path=path)
         for path in folder.iterdir()
         if (match := _NAME.fullmatch(path.name))
     )
-    if not found:
+    if not segments:
         raise CorruptionError("the folder contains no etcd log", str(folder))
-    return found
+    return segments
 
 
 def segments_after(folder: Path, after: int) -> list[Segment]:
     """Lists the segments that may have entries after an index. Errors: CorruptionError, OSError."""
-    found = list_segments(folder)
+    listed = list_segments(folder)
     # Find the last segment that starts at or before `after`, whose term invariant 3 needs.
-    start = max((i for i, segment in enumerate(found) if segment.first_index <= after), default=0)
-    segments = found[start:]
+    start = max((i for i, segment in enumerate(listed) if segment.first_index <= after), default=0)
+    segments = listed[start:]
     if any(later.number != earlier.number + 1 for earlier, later in pairwise(segments)):
         raise CorruptionError("a segment of the log is missing", str(folder))
     return segments

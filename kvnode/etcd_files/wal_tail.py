@@ -81,7 +81,7 @@ class WalTail:
 
     def _maybe_next_segment(self) -> Segment | None:
         segments = wal.list_segments(self._folder)
-        return next((one for one in segments if one.number > self._segment.number), None)
+        return next((later for later in segments if later.number > self._segment.number), None)
 
     def _read_records(self, is_last: bool, is_stopped: bool) -> bool:
         """Returns whether the segment has no more records."""

@@ -66,10 +66,12 @@ class LiveChanges:
     def collect(self, changes: Iterable[ArchivedEvents]) -> None:
         """Reads and scans all changes. Errors: theirs, DecodeError, CorruptionError, OSError."""
         size_max = SPARE_BYTES
-        for one in changes:
-            self._history.scan_changes(one.data, one.first, one.last)
-            self._leases |= {id: ttl or self._leases.get(id, 0) for id, ttl in one.leases.items()}
-            self._append(one)
+        for events in changes:
+            self._history.scan_changes(events.data, events.first, events.last)
+            self._leases |= {
+                id: ttl or self._leases.get(id, 0) for id, ttl in events.leases.items()
+            }
+            self._append(events)
             if self._size > size_max:
                 self._shrink()
                 size_max = 2 * self._size + SPARE_BYTES
@@ -83,8 +85,8 @@ class LiveChanges:
         old = self._stored
         self._stored = []
         self._size = 0
-        for one in self._read(old):
-            self._append(one)
+        for events in self._read(old):
+            self._append(events)
 
     def _append(self, changes: ArchivedEvents) -> None:
         self._stored.append(_FileExtent(self._size, len(changes.data), changes.first, changes.last))

@@ -62,17 +62,17 @@ def check_formats() -> None:
     """
     major, minor, patch = map(int, re.findall(r"\d+", engine_version())[:3])
     try:
-        theirs = lmdb.version(lib_version=major)
+        package_version = lmdb.version(lib_version=major)
     except lmdb.Error:
-        theirs = lmdb.version()
-    their_major, their_minor, their_patch = theirs[:3]
-    same_series = (their_major, their_minor) == (major, minor)
-    both_released = max(patch, their_patch) < _DEVELOPMENT
-    if not same_series or not (both_released or patch == their_patch):
+        package_version = lmdb.version()
+    package_major, package_minor, package_patch = package_version[:3]
+    same_series = (package_major, package_minor) == (major, minor)
+    both_released = max(patch, package_patch) < _DEVELOPMENT
+    if not same_series or not (both_released or patch == package_patch):
         raise ConfigError(
             f"kvnode uses LMDB {major}.{minor}.{patch}, but the Python package lmdb uses LMDB "
-            f"{'.'.join(map(str, theirs))}, whose file format may differ: install both from their "
-            "wheels, or build both against the same liblmdb"
+            f"{'.'.join(map(str, package_version))}, whose file format may differ: install both "
+            "from their wheels, or build both against the same liblmdb"
         )
 
 

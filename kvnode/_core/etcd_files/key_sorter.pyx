@@ -104,7 +104,7 @@ cdef int read_into(kv_buf *buf, int fd, uint64_t offset, size_t size) except -1 
 cdef int sort_rows(kv_buf *rows) except -1 nogil:
     """Rows with the same key keep their order."""
     cdef kv_buf order = empty_buf()
-    cdef kv_buf other = empty_buf()
+    cdef kv_buf sorted_rows = empty_buf()
     cdef RowPointer row
     cdef size_t at = 0
     try:
@@ -115,11 +115,11 @@ cdef int sort_rows(kv_buf *rows) except -1 nogil:
         stable_sort(<RowPointer *>order.p, <RowPointer *>(order.p + order.n), &has_lower_key)
         for at in range(order.n // sizeof(RowPointer)):
             row = (<RowPointer *>order.p)[at]
-            append_bytes(&other, row, row.size)
-        rows[0], other = other, rows[0]
+            append_bytes(&sorted_rows, row, row.size)
+        rows[0], sorted_rows = sorted_rows, rows[0]
     finally:
         kv_buf_free(&order)
-        kv_buf_free(&other)
+        kv_buf_free(&sorted_rows)
 
 
 cdef bint load_row(Run *run, int fd) except -1 nogil:
@@ -202,9 +202,9 @@ cdef class KeySorter:
     cdef bint next(self, kv_slice *key, void *value) except -1 nogil:
         cdef Run *heap = <Run *>self.runs.p
         cdef Run *last
-        cdef bint found = False
-        while self.runs.n and (not found or kv_slice_cmp(key_of(current_row(heap)), key[0]) == 0):
-            found = True
+        cdef bint has_key = False
+        while self.runs.n and (not has_key or kv_slice_cmp(key_of(current_row(heap)), key[0]) == 0):
+            has_key = True
             kv_buf_clear(&self.row)
             append_bytes(&self.row, current_row(heap), current_row(heap).size)
             key[0] = key_of(<Row *>self.row.p)
@@ -217,7 +217,7 @@ cdef class KeySorter:
             else:
                 kv_buf_free(&last.rows)
                 self.runs.n -= sizeof(Run)
-        return found
+        return has_key
 
 
 cdef class KeyTable(KeySorter):

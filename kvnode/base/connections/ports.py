@@ -150,10 +150,11 @@ def reachable_zmq_urls(
     peers = valid_addresses(peer_urls)
     own = [parse_url(url, ("tcp",)) for url in listeners]
     on_one_machine = all(address.is_loopback for address in own + peers + clients)
-    found = set()
+    candidates = set()
     for address in own:
         hosts = [address.host]
         if address.host in ANY_HOSTS:
             hosts = [client.host for client in clients if not client.is_unix]
-        found |= {address._replace(host=host) for host in hosts if host not in ANY_HOSTS}
-    return tuple(sorted(zmq_endpoint(a) for a in found if on_one_machine or not a.is_loopback))
+        candidates |= {address._replace(host=host) for host in hosts if host not in ANY_HOSTS}
+    reachable = [address for address in candidates if on_one_machine or not address.is_loopback]
+    return tuple(sorted(map(zmq_endpoint, reachable)))

@@ -18,8 +18,8 @@ def host_of(address: SocketAddress) -> str:
     host: str = address[0]
     if ":" not in host:
         return host
-    found = IPv6Address(host.partition("%")[0])
-    return str(found.ipv4_mapped or found)
+    ipv6 = IPv6Address(host.partition("%")[0])
+    return str(ipv6.ipv4_mapped or ipv6)
 
 
 def maybe_host(text: str) -> str | None:

@@ -110,8 +110,8 @@ def _location_of(path: str | Path | Location, shared: bool) -> Iterator[Location
     if isinstance(path, Location):
         yield path
     elif shared:
-        with locate(path) as found:
-            yield found
+        with locate(path) as location:
+            yield location
     else:  # a node has checked its own folders
         with closing_fd(os.open(Path(path).parent, os.O_DIRECTORY)) as folder:
             yield Location(folder, Path(path).name, Path(path))

@@ -99,14 +99,14 @@ def locate(
     """
     with ExitStack() as opened:
         try:
-            found = _walk(Path(path), opened, follow_last, make_folders)
+            location = _walk(Path(path), opened, follow_last, make_folders)
         except OSError as error:
             error.filename = os.fspath(path)
             raise
         try:
-            yield found
+            yield location
         except OSError as error:
-            if error.filename == found.name:
+            if error.filename == location.name:
                 error.filename = os.fspath(path)
             raise
 
@@ -174,14 +174,14 @@ def _is_proc(folder: int) -> bool:
 
 def real_path(path: _PathName) -> Path:
     """Returns the path without links. Errors: those of `locate`."""
-    with locate(path) as found:
-        return found.path
+    with locate(path) as location:
+        return location.path
 
 
 def open_file(path: _PathName, flags: int, mode: int = 0o666) -> int:
     """Like `os.open`, and an opener for `open`. Errors: those of `locate`."""
-    with locate(path, follow_last=not flags & os.O_EXCL) as found:
-        return found.open(flags, mode)
+    with locate(path, follow_last=not flags & os.O_EXCL) as location:
+        return location.open(flags, mode)
 
 
 def touch_file(path: _PathName) -> None:
@@ -192,8 +192,8 @@ def touch_file(path: _PathName) -> None:
 
 def remove_file(path: _PathName) -> None:
     """Removes a file or a link, if it exists. Errors: those of `locate`."""
-    with suppress(FileNotFoundError), locate(path, follow_last=False) as found:
-        os.unlink(found.name, dir_fd=found.folder)
+    with suppress(FileNotFoundError), locate(path, follow_last=False) as location:
+        os.unlink(location.name, dir_fd=location.folder)
 
 
 @contextmanager

@@ -15,12 +15,12 @@ _UNLIMITED_BYTES = 1 << 60  # cgroup v1 shows about 2**63 if there is no limit
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Returns the lowest limit of this process's cgroup and its parents, or 0 if there is none."""
-    found = []
+    limits = []
     for folder in folders("memory", root):
         for name in _LIMIT_FILES:
             with suppress(OSError, ValueError):  # the value may be "max"
-                found.append(int((folder / name).read_text()))
-    return min((size for size in found if size < _UNLIMITED_BYTES), default=0)
+                limits.append(int((folder / name).read_text()))
+    return min((size for size in limits if size < _UNLIMITED_BYTES), default=0)
 
 
 def folders(controller: str, root: Path = Path("/")) -> list[Path]:
@@ -29,7 +29,7 @@ def folders(controller: str, root: Path = Path("/")) -> list[Path]:
         lines = (root / "proc/self/cgroup").read_text(errors="surrogateescape").splitlines()
     except OSError:
         return []
-    found = []
+    paths = []
     for line in lines:
         _, controllers, path = line.split(":", 2)
         if not controllers:  # cgroup v2
@@ -40,5 +40,5 @@ def folders(controller: str, root: Path = Path("/")) -> list[Path]:
             continue
         # A container may see its own cgroup at the mount point, under the host's path.
         own = PurePosixPath(path.lstrip("/"))
-        found += [mount / group for group in (own, *own.parents)]
-    return found
+        paths += [mount / group for group in (own, *own.parents)]
+    return paths

@@ -21,6 +21,6 @@ def available_bytes() -> int:
 
 def _read_bytes(name: str) -> int:
     with suppress(OSError):
-        if found := re.search(rf"{name}:\s+(\d+) kB", Path("/proc/meminfo").read_text()):
-            return int(found[1]) * KIB
+        if match := re.search(rf"{name}:\s+(\d+) kB", Path("/proc/meminfo").read_text()):
+            return int(match[1]) * KIB
     return 0

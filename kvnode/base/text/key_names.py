@@ -31,7 +31,7 @@ def name_of(key: bytes) -> str:
     text = key.replace(b"\\", b"\\\\").decode(errors="surrogateescape")
     if not (text.isprintable() and is_normalized("NFC", text)):
         text = "/".join(map(_spell_part, text.split("/")))
-    return _UNSEEN.sub(lambda found: _escaped(found[0]), text)
+    return _UNSEEN.sub(lambda match: _escaped(match[0]), text)
 
 
 def key_of(name: str) -> Key:

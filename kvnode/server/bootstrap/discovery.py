@@ -72,17 +72,17 @@ def by_dns(config: Config) -> list[DiscoveredMember]:
         for host, port in srv.lookup(f"{service}{suffix}", domain)
     ]
     own = resolve(config.initial_advertise_peer_urls)
-    found = [
+    members = [
         DiscoveredMember(name="", peer_urls=(url,), own=not own.isdisjoint(resolve([url])))
         for url in urls
     ]
-    if sum(member.own for member in found) != 1:
+    if sum(member.own for member in members) != 1:
         raise ConfigError(
             f"--discovery-srv {domain}: one record of _etcd-server-ssl{suffix} or "
             f"_etcd-server{suffix} has to be this member's --initial-advertise-peer-urls "
             f"{','.join(config.initial_advertise_peer_urls)}; there are {', '.join(urls) or 'none'}"
         )
-    return found
+    return members
 
 
 def hash_id(*parts: str) -> int:
@@ -134,8 +134,8 @@ def by_service(config: Config) -> list[DiscoveredMember]:
     with Client(endpoints, user=user, password=password, credentials=credentials) as client:
         while True:
             try:
-                if found := register(client, config):
-                    return found
+                if members := register(client, config):
+                    return members
                 failures = 0
                 if time.monotonic() >= log_at and repeats.should_log():
                     log.warning(
@@ -176,23 +176,23 @@ def register(client: Client, config: Config) -> list[DiscoveredMember]:
         client.put(own, ",".join(f"{config.name}={url}" for url in urls))
     if len(first) < wanted:
         return []
-    found = []
+    members = []
     for row in first:
         parts = [part.partition("=") for part in row.value.decode().split(",")]
         name, _, _ = parts[0]
         peer_urls = tuple(sorted(url for _, _, url in parts))
-        found.append(DiscoveredMember(name, peer_urls, own=row.key == own))
-    return found
+        members.append(DiscoveredMember(name, peer_urls, own=row.key == own))
+    return members
 
 
 def resolve(urls: Iterable[str]) -> set[tuple[str, int]]:
     """Returns every (address, port) that the URLs resolve to."""
-    found = set()
+    addresses = set()
     for address in (parse_url(url, SCHEMES) for url in urls):
         if not address.is_unix:
             try:
                 rows = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
             except socket.gaierror as error:
                 raise ConfigError(f"{address.host} has no address: {error.strerror}") from None
-            found |= {(str(host), address.port) for *_, (host, *_) in rows}
-    return found
+            addresses |= {(str(host), address.port) for *_, (host, *_) in rows}
+    return addresses

@@ -156,16 +156,16 @@ def _ask_to_join(
     while True:
         why = f"no member responded at {', '.join(peers)}"
         for _, cluster, table, _ in fetch_views(config, layout, peers):
-            found = table.holder_of(own)
-            if found is not None:
-                _refuse_if_started([table], found.id, config, layout)
+            own_row = table.holder_of(own)
+            if own_row is not None:
+                _refuse_if_started([table], own_row.id, config, layout)
                 adopt_format(layout, table)
-                own_name = found.name or config.name
+                own_name = own_row.name or config.name
                 founders = tuple(
-                    Founder(row.id, own_name if row.id == found.id else row.name, row.peer_urls)
+                    Founder(row.id, own_name if row.id == own_row.id else row.name, row.peer_urls)
                     for row in table.members.values()
                 )
-                return Identity(config.name, found.id, cluster, founders, joined=True)
+                return Identity(config.name, own_row.id, cluster, founders, joined=True)
             why = (
                 f"cluster {cluster:x} has no member at {', '.join(own)}: add it first, with "
                 f"`kvnode member add {config.name} --peer-urls={','.join(own)}`"
@@ -252,7 +252,7 @@ def create_identity(config: Config, layout: NodeLayout) -> Identity:
         return join_cluster(config, layout)
     identity = found_cluster(config)
     others = [founder for founder in identity.founders if founder.id != identity.member]
-    views = fetch_views(config, layout, [url for other in others for url in other.peer_urls])
+    views = fetch_views(config, layout, [url for founder in others for url in founder.peer_urls])
     tables = [view.table for view in views if view.cluster == identity.cluster]
     _refuse_if_started(tables, identity.member, config, layout)
     for table in tables:
@@ -313,14 +313,14 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
     founders = tuple(Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw["founders"])
     starts = bytes.fromhex(raw["starts"])
     if raw["name"] != config.name:
-        _check_new_name(config, raw["name"], [f for f in founders if f.id != member])
+        _check_new_name(config, raw["name"], [row for row in founders if row.id != member])
     return Identity(config.name, member, cluster, founders, raw["joined"], starts)
 
 
 def _check_new_name(config: Config, former: str, others: list[Founder]) -> None:
     """Logs a change of the name. Raises ConfigError if the flags are those of another member."""
     urls = set(config.initial_advertise_peer_urls)
-    if any(other.name == config.name and urls & set(other.peer_urls) for other in others):
+    if any(founder.name == config.name and urls & set(founder.peer_urls) for founder in others):
         raise ConfigError(
             f'{config.data_dir} belongs to member "{former}", but the name and the peer URL are '
             f'those of member "{config.name}": start with --name {former}, or choose another '
@@ -339,7 +339,7 @@ def write_identity(layout: NodeLayout, identity: Identity) -> None:
             "name": identity.name,
             "member": f"{identity.member:x}",
             "cluster": f"{identity.cluster:x}",
-            "founders": [[f"{f.id:x}", f.name, f.peer_urls] for f in identity.founders],
+            "founders": [[f"{row.id:x}", row.name, row.peer_urls] for row in identity.founders],
             "joined": identity.joined,
             "starts": identity.starts.hex(" ", START_BYTES),
         },

@@ -42,7 +42,7 @@ from kvnode.raft.configuration import (
     encode_configuration,
 )
 from kvnode.raft.errors import ConfigurationRefusedError
-from kvnode.raft.types import ENTRY_CONFIGURATION
+from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
 from kvnode.server.bootstrap.data_directory import lock_log, log_folder, refuse_etcd_dir
 from kvnode.server.bootstrap.identity import ban, read_identity_file, write_identity_file
 from kvnode.server.consensus.safeguards.old_copy_guard import StartFiles
@@ -108,7 +108,9 @@ class Survivor(NamedTuple):
         if self.banned:
             return True
         own = Started(incarnation_after(self.starts), record=False, starts=self.starts)
-        return not all(own.includes(other.known_starts.get(self.member, 0)) for other in others)
+        return not all(
+            own.includes(survivor.known_starts.get(self.member, 0)) for survivor in others
+        )
 
 
 @contextmanager
@@ -138,11 +140,11 @@ def stopped_log(path: str) -> Iterator[Log]:
             yield wal
 
 
-def entries_after(wal: Log, index: int) -> Iterator[tuple[int, int, int, bytes]]:
-    """Yields (index, term, type, data) of each entry after `index`. Errors: CorruptionError."""
+def entries_after(wal: Log, index: int) -> Iterator[Entry]:
+    """Yields each entry after `index`. Errors: CorruptionError."""
     while index < wal.last_index:
         entries = wal.entries(index + 1, wal.last_index + 1, MIB)
-        yield from entries
+        yield from map(Entry._make, entries)
         index += len(entries)
 
 
@@ -226,10 +228,10 @@ def recover(best: Survivor, others: Iterable[Survivor]) -> int:
     with stopped_log(best.path) as wal:
         if best.banned:
             _adopt_published_starts(layout, wal, best)
-        for other in others:
-            other_layout = NodeLayout(os.path.abspath(other.path))
-            with stopped_member(other_layout):
-                ban(other_layout, why)
+        for survivor in others:
+            survivor_layout = NodeLayout(os.path.abspath(survivor.path))
+            with stopped_member(survivor_layout):
+                ban(survivor_layout, why)
         index = become_sole_member(wal, best.member)
         if best.banned:  # Only now, because its votes can no longer harm the old cluster.
             ban(layout, why="")

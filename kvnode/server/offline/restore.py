@@ -70,24 +70,24 @@ def new_identity(flags: Mapping[str, str | None]) -> tuple[str, Identity]:
 
 
 @contextlib.contextmanager
-def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Path]]:
+def _unfinished_in(path: str, nested: Path, flag: str) -> Iterator[tuple[Path, Path]]:
     """Yields the folder at `path`, and the folder UNFINISHED in it, which is removed afterwards.
 
     Both are paths of open descriptors, so another user can't redirect them with a link.
-    The folder must be missing or empty, except that it may contain `other`, and what a node
+    The folder must be missing or empty, except that it may contain `nested`, and what a node
     leaves beside `member`. Errors: CallerError.
     """
-    with locate(path, make_folders=True) as found, contextlib.ExitStack() as stack:
-        folder = found.path
-        is_new = not found.status()
+    with locate(path, make_folders=True) as location, contextlib.ExitStack() as stack:
+        folder = location.path
+        is_new = not location.status()
         allowed = {UNFINISHED}
         if is_new:
-            os.mkdir(found.name, 0o700, dir_fd=found.folder)
-        if other.is_relative_to(folder):
-            allowed.update(other.relative_to(folder).parts[:1])
+            os.mkdir(location.name, 0o700, dir_fd=location.folder)
+        if nested.is_relative_to(folder):
+            allowed.update(nested.relative_to(folder).parts[:1])
         used = CallerError(f"{folder} exists and is not empty: choose another --{flag}")
         try:
-            held = stack.enter_context(locked_folder(found.open(os.O_DIRECTORY), str(folder)))
+            held = stack.enter_context(locked_folder(location.open(os.O_DIRECTORY), str(folder)))
         except NotADirectoryError:
             raise used from None
         try:
@@ -97,10 +97,10 @@ def _unfinished_in(path: str, other: Path, flag: str) -> Iterator[tuple[Path, Pa
             with work_folder(held, UNFINISHED) as work, _explaining_errors(folder, _path_of(work)):
                 yield _path_of(held), _path_of(work)
             if is_new:
-                found.sync_folder()
+                location.sync_folder()
         finally:
             if is_new and not os.listdir(held):
-                os.rmdir(found.name, dir_fd=found.folder)
+                os.rmdir(location.name, dir_fd=location.folder)
 
 
 def _path_of(fd: int) -> Path:

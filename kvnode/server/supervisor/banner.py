@@ -29,8 +29,8 @@ def command() -> str:
     script = os.path.abspath(os.path.join(os.path.dirname(sys.executable), "kvnode"))
     if not os.path.exists(script):
         return f"{shlex.quote(sys.executable)} -m kvnode"
-    found = shutil.which("kvnode")
-    if found is not None and os.path.realpath(found) == os.path.realpath(script):
+    on_path = shutil.which("kvnode")
+    if on_path is not None and os.path.realpath(on_path) == os.path.realpath(script):
         return "kvnode"
     near = os.path.relpath(script)
     return shlex.quote(script if near.startswith("..") else near)

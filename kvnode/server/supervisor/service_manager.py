@@ -29,8 +29,8 @@ class ServiceManager:
         if self.address.startswith("@"):  # an address in Linux's abstract namespace
             self.address = "\0" + self.address[1:]
         usec = environ.get("WATCHDOG_USEC", "")
-        ours = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
-        has_watchdog = self.address and ours and usec.isdigit()
+        is_for_this_process = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
+        has_watchdog = self.address and is_for_this_process and usec.isdigit()
         self.watchdog_seconds = int(usec) / 1e6 if has_watchdog else 0
         """The maximum time between heartbeats, or 0 if none are expected."""
         self.interval = INTERVAL_SECONDS

@@ -229,11 +229,11 @@ class Supervisor:
         os.close(write_fd)
         child.on_started(process, read_fd, self.poll)
 
-    def _release(self, role: str, *others: int) -> None:
+    def _release(self, role: str, *more_fds: int) -> None:
         """Runs in a new child, and closes the descriptors of the supervisor and other children."""
         self.poll.close()
         self.copy_requests.close()
-        for fd in (self.lock_fd, self.log_lock_fd, *others, self.signal_read, self.signal_write):
+        for fd in (self.lock_fd, self.log_lock_fd, *more_fds, self.signal_read, self.signal_write):
             os.close(fd)
         for process in self.copiers:
             os.close(process.pidfd)

@@ -42,5 +42,5 @@ class SymbolTable:
 
 def _without_types(symbol: str) -> str:
     """Removes what C++ adds to the name of a plain function: `_ZL4pumpPv` becomes `pump`."""
-    found = _CPP_FUNCTION.fullmatch(symbol)
-    return found["name_and_types"][: int(found["length"])] if found else symbol
+    match = _CPP_FUNCTION.fullmatch(symbol)
+    return match["name_and_types"][: int(match["length"])] if match else symbol
