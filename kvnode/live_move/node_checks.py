@@ -31,12 +31,7 @@ from kvnode.live_move.directory import MoveDirectory, Setup
 from kvnode.net.listening_sockets import remedy
 from kvnode.net.members import Member
 from kvnode.net.tls.certificate_names import names_of
-from kvnode.net.tls.certificates import (
-    Certificates,
-    PeerCertificates,
-    certificates_in,
-    self_signed,
-)
+from kvnode.net.tls.certificates import PeerCertificates, certificates_in, load_used
 from kvnode.net.tls.contexts import reason_of
 from kvnode.net.tls.handshake import TlsHandshake
 from kvnode.server.bootstrap.data_directory import log_folder
@@ -195,16 +190,11 @@ def _is_in_use(url: str, flag: str) -> bool:
 
 
 def _checked_certificates(config: Config) -> PeerCertificates:
-    for options in (config.client_tls, config.peer_tls):
-        if options.auto:
-            self_signed(options)
-    certificates = PeerCertificates(config.peer_tls)
-    problems = list(certificates.problems()) if config.peer_tls.cert_file else []
-    if config.client_tls.used:
-        problems += Certificates(config.client_tls).problems()
-    if problems:
-        raise ConfigError(problems[0])
-    return certificates
+    """Raises the first problem of any certificate. Returns those for connecting to members."""
+    for certificates in load_used(config.client_tls, config.peer_tls):
+        if problem := next(certificates.problems(), ""):
+            raise ConfigError(problem)
+    return PeerCertificates(config.peer_tls)
 
 
 def _check_own_name(certificates: PeerCertificates, own: Member) -> None:

@@ -300,14 +300,27 @@ def _try_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLContex
     return ""
 
 
-def check(kind: type[Certificates], options: TlsOptions) -> None:
-    """Raises ConfigError if the files can't be used, and logs a certificate that others would
-    refuse. With auto TLS, creates the files first."""
-    if options.auto:
-        self_signed(options)
-    certificates = kind(options)
-    for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
-        log.warning(problem)
+def load_used(clients: TlsOptions, members: TlsOptions) -> Iterator[Certificates]:
+    """Yields the certificates that a node will use. With auto TLS, creates their files first.
+
+    A peer certificate counts even without a listener for it, because outgoing connections present
+    it. Errors: ConfigError if the files can't be used.
+    """
+    for kind, options, is_used in (
+        (Certificates, clients, clients.used),
+        (PeerCertificates, members, bool(members.cert_file)),
+    ):
+        if is_used:
+            if options.auto:
+                self_signed(options)
+            yield kind(options)
+
+
+def check(clients: TlsOptions, members: TlsOptions) -> None:
+    """Logs each certificate that others would refuse. Errors: those of `load_used`."""
+    for certificates in load_used(clients, members):
+        for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
+            log.warning(problem)
 
 
 def _admits_by_ca_alone(members: TlsOptions) -> bool:

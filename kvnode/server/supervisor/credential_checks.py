@@ -17,10 +17,7 @@ def check_certificates(config: Config) -> None:
     if clients.used or members.cert_file:
         from kvnode.net.tls import certificates  # Loads OpenSSL.
 
-        if clients.used:
-            certificates.check(certificates.Certificates, clients)
-        if members.cert_file:  # It is also used for outgoing connections.
-            certificates.check(certificates.PeerCertificates, members)
+        certificates.check(clients, members)
         certificates.check_separation(clients, members)
     for options in (clients, members):
         if not options.used and (options.cert_file or options.requires_certificates):

@@ -21,7 +21,7 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.loadgen.connections import connections
 from kvnode.loadgen.target import Target
-from kvnode.net.tls.certificates import Certificates, PeerCertificates, SeparationWarning, check
+from kvnode.net.tls.certificates import PeerCertificates, SeparationWarning, check
 from kvnode.net.tls.contexts import new_context
 from kvnode.net.tls.handshake import CertificateError, TlsError, TlsHandshake
 from kvnode.server.supervisor.credential_checks import check_certificates
@@ -114,7 +114,7 @@ def start(own: Certificate, trusted: Path, prefix: str) -> None:
     config = load(
         f"--listen-{prefix or 'client-'}urls=https://127.0.0.1:1", *flags(own, trusted, prefix)
     ).config
-    check(*((PeerCertificates, config.peer_tls) if prefix else (Certificates, config.client_tls)))
+    check(config.client_tls, config.peer_tls)
 
 
 def about(own: Certificate, caplog: pytest.LogCaptureFixture) -> list[str]:
