@@ -1,6 +1,8 @@
 """The limits that users meet, or that several modules share. Other bounds are in their modules.
 
-Where a comment names a flag, the value is that flag's default.
+Where a comment names a flag, the value is that flag's default. A value that is "part of the log
+format" decides what an entry does. Members with different values would reach different states, so
+changing one needs a new format.
 """
 
 KIB = 1 << 10
@@ -115,7 +117,7 @@ LOAD_NAMES_MAX = 32  # that it tells apart for one user at one address
 LOAD_ROWS_PER_COLUMN = 100  # a report has the largest rows of each column
 RATE_LIMITS_MAX = 64
 RATE_LIMIT_DAYS_MAX = 365
-RATE_LIMIT_REQUEST_BYTES = 4 * KIB  # what a request takes in that queue, besides its message
+RATE_LIMIT_REQUEST_BYTES = 4 * KIB  # what a delayed request takes in memory, besides its message
 RATE_LIMIT_UNIT_BYTES = 16 * KIB  # this much data counts as one more request
 RATE_LIMIT_UNIT_WORK = 1000  # and so does this much work (_core/shared/work)
 # These calls cause work in the background, where no request counts it.

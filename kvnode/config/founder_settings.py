@@ -1,4 +1,4 @@
-"""The settings with which the members of a new cluster use their certificates. Caller: cert create.
+"""The settings with which the members of a new cluster use their certificates.
 
 They are an EnvironmentFile for deploy/kvnode.service. The names start with ETCD_, like the lines
 that `kvnode member add` prints. So those lines take effect when they are appended to a copy.

@@ -2,6 +2,9 @@
 
 The processes themselves take a fixed amount. If the rest is too small for all buffers at their
 usual sizes, each of them shrinks by the same factor. `GatewayBudget` divides the clients' part.
+
+For example, the processes of a node with one gateway and without TLS take 80 MiB. A limit of 512
+MiB leaves 432 MiB for buffers that usually take 2,136 MiB, so each gets about a fifth of its size.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ GATEWAY_BYTES = 16 * MIB
 CRYPTO_BYTES = 24 * MIB  # OpenSSL and the relay
 BUFFERS_BYTES_MIN = 48 * MIB
 TABLE_COPIES = 1.5  # a flushed table stays until its last reader has left it
-TABLES_BYTES_MAX = 1024 * MIB  # as they grow with the index; a crash replays up to this much
+TABLES_BYTES_MAX = 1024 * MIB  # memtables grow no further, because a crash replays their contents
 SPARE_PART = 2  # they leave half of the spare memory to the page cache, or to a defragmentation
 QUEUES = 6  # for the applier, for followers, and the entries in transit
 CLIENT_PART = 6  # one client may take a sixth of the memory for all clients
@@ -64,7 +67,11 @@ def buffers_within(size: int) -> BufferSizes:
 
 
 def table_growth_within(spare: int) -> int:
-    """Returns by how much the memtables may grow, if the plan leaves `spare` bytes free."""
+    """Returns by how much the memtables may grow, if the plan leaves `spare` bytes free.
+
+    A flush of random keys rewrites most of the key index, however small its memtable is. So a store
+    with a large index writes less if its memtables are larger, and are flushed less often.
+    """
     fitting = int(max(0, spare) / SPARE_PART / TABLE_COPIES) // MIB * MIB
     return min(fitting, TABLES_BYTES_MAX - MEMTABLE_BYTES_DEFAULT)
 
@@ -72,8 +79,16 @@ def table_growth_within(spare: int) -> int:
 class GatewayBudget:
     """Every threshold of a gateway's memory, in bytes. No other module scales a limit.
 
-    `deletes` is the memory for a delete, or 0 without a memory limit. docs/design/memory.md has
-    the rules. `make data-rewrite` copies each threshold and its comment into the reference.
+    `total` is the memory for all clients, and `client` that for one connection. `deletes` is the
+    memory for a delete, or 0 without a memory limit.
+
+    A gateway *charges* each client for its requests and its unread output. Near a limit, large work
+    waits, and at the limit it is refused. Libraries take memory that nobody is charged for. So a
+    *guard* also measures the growth of the process, and *evicts* (disconnects) the largest clients.
+    The thresholds are separate caps, and don't add up to `total`.
+
+    docs/design/memory.md has the rules. `make data-rewrite` copies each threshold and its comment
+    into the reference.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Turns parsed options into a valid `Config`: derives defaults, and checks options together.
 
-Caller: config/loader. Invariant: a Config from `complete` is valid, and has its data directory,
-initial cluster and native listeners. Only `Config.cluster_members` checks the initial cluster.
+Invariant: a Config from `complete` is valid, and has its data directory, initial cluster and native
+listeners. Only `Config.cluster_members` checks the initial cluster.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ def _fit_memory(config: Config, settings: Mapping[str, Any], machine_bytes: int)
             f"needs at least {least // limits.MIB} MiB: raise the limit of its container or unit. "
             "--memory-limit-bytes overrides the limit that the node assumes"
         )
-    # One client's share also bounds an atomic import, so a small machine alone must not lower it.
+    # Take one client's share before the machine's size is known. It also bounds an atomic import.
+    # Only a memory limit may make that fail, and not a small machine, which may have swap.
     client_bytes = config.buffers.client
     config = dataclasses.replace(config, machine_bytes=machine_bytes)
     buffers = config.buffers

@@ -2,7 +2,6 @@
 
 This covers all state except keys, leases and sessions, which `_core/etcd_files` converts.
 `small_buckets` exports from a store, and `fill_store` imports from a file.
-Callers: server/gateway/maintenance/snapshot_exports; server/offline/restore.
 
     meta             consistent_index, term  u64 BE: how far the log was applied
                      finishedCompactRev, scheduledCompactRev  the compaction, as a record's key

@@ -48,7 +48,8 @@ def etcd_folders(path: str, wal_dir: str = "") -> tuple[Path, Path]:
 def is_running(snap: Path, wal: Path) -> bool:
     """Returns whether an etcd has locked its database or its log. Errors: OSError.
 
-    It releases the first for a moment in a defragmentation, and the second for a new segment.
+    Either lock alone could miss a running etcd. It releases the database for a moment in a
+    defragmentation, and the log when it starts a new segment.
     """
     return _is_locked(snap / "db", fcntl.flock) or is_log_locked(wal)
 

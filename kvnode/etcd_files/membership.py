@@ -1,4 +1,4 @@
-"""Finds the members of a stopped etcd's cluster. Caller: etcd_files/data_directory.
+"""Finds the members of a stopped etcd's cluster.
 
 etcd 3.6 and later keep the members in the database. etcd 3.5 rebuilds them at each start, from the
 v2 store in its latest `.snap` file and the log after it. Its database has only a copy, which may be

@@ -1,6 +1,5 @@
 """Replays entries of etcd's log on kvnode's state machine.
 
-Callers: server/offline/restore, live_move/replica.
 An etcd entry holds one request and the name of its user. It becomes a group of the same user at the
 same index, so permissions, refusals and revisions match etcd's.
 

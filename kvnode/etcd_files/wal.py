@@ -1,6 +1,5 @@
 """Reads the log of a stopped etcd member, without modifying it.
 
-Callers: etcd_files/data_directory, and etcd_files/wal_tail for a running member.
 The folder has segments `<number>-<first index>.wal`, both in 16 hexadecimal digits. A segment is a
 sequence of records, numbers little-endian:
 

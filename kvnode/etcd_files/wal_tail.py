@@ -1,4 +1,4 @@
-"""Follows the log of a running etcd member, without modifying it. Caller: live_move/move_log.
+"""Follows the log of a running etcd member, without modifying it.
 
 etcd_files/wal describes the records.
 
@@ -101,6 +101,8 @@ class WalTail:
         if kind == wal.RECORD_ENTRY:
             entry = EtcdEntry.of(fields)
             self._require(entry.position - 1)
+            # etcd never truncates its files. If 7, 8 and 9 are followed by another 8, a new leader
+            # has replaced 8 and 9.
             while self.waiting and self.waiting[-1].position >= entry.position:
                 self.waiting.pop()
             if entry.position > self.index:
@@ -110,12 +112,15 @@ class WalTail:
             self._require(fields.integer("commit"))
             self._commit = max(self._commit, fields.integer("commit"))
         elif kind == wal.RECORD_SNAPSHOT and (index := fields.integer("index")) > self._commit:
-            # After a leader's snapshot, the commit index says nothing about entries of other terms.
+            # A leader's snapshot can replace waiting entries without rewriting them. The next
+            # commit index would then cover entries that were never committed. As in Raft, they are
+            # the leader's only if the one at the snapshot's index has the snapshot's term.
             self._require(index)
             if self.waiting[index - self.index - 1].term != fields.integer("term"):
                 raise LogGapError(index)
 
     def _require(self, index: int) -> None:
+        """Raises LogGapError unless all entries up to `index` have been read."""
         last = self.index + len(self.waiting)
         if index > last:
             raise LogGapError(last + 1)

@@ -1,4 +1,4 @@
-"""Reduces an archive's changes to those that make up the last state. Caller: etcd_files/buckets.
+"""Reduces an archive's changes to those that make up the last state.
 
 Only the last change tells which earlier ones are still needed. So the changes wait in a temporary
 file. Whenever that has doubled, the replaced ones are removed from it.

@@ -1,7 +1,5 @@
 """Opens an etcd database file: a snapshot with its checksum, or the file in a data directory.
 
-Callers: server/offline/restore, cli/etcdctl/snapshot, cli/pipeline/disk_usage, backup/.
-
 Invariant: `check` detects truncation and any changed byte.
 """
 

@@ -1,7 +1,6 @@
 """Reads a bbolt file page by page in bounded memory. See bolt_format.pxd for the format.
 
-Callers: importer.pyx and kvnode/etcd_files. The input is untrusted: it may be a truncated download
-or come from a disk that lost a sector.
+The input is untrusted: it may be a truncated download or come from a disk that lost a sector.
 
 Invariants:
 1. Every length and offset is checked before use. Damage only ever raises CorruptionError.
@@ -52,6 +51,8 @@ cdef tuple read_meta(int fd, path):
     """Returns (page size, pages, root page) from the newest valid meta page."""
     cdef const BoltMeta *meta
     valid = {}
+    # The first of the two meta pages may be torn. The second lies one page further, but only a meta
+    # page has the page size. So try each size.
     for page_bytes in (4096, 8192, 16384, 32768, 65536, 1024, 2048, 512):
         for at in (0, page_bytes):
             data = os.pread(fd, sizeof(BoltMeta), at + BOLT_HEAD_BYTES)

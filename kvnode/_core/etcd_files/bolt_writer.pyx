@@ -1,9 +1,9 @@
 """Writes a bbolt file in one pass from sorted entries. See bolt_format.pxd for the format.
 
-Caller: exporter.pyx. A page is written as soon as the next entry does not fit, and always before
-its parent, so only one page per level is in memory. The meta pages at the start of the file refer
-to its last page. A caller therefore adds everything twice: first to a writer that only counts
-pages, then to one that writes them.
+A page is written as soon as the next entry does not fit, and always before its parent, so only one
+page per level is in memory. The meta pages at the start of the file refer to its last page. A
+caller therefore adds everything twice: first to a writer that only counts pages, then to one that
+writes them.
 
 Invariants:
 1. Every page but the last of its level has at least two entries. Long entries use overflow pages.
@@ -162,6 +162,8 @@ cdef class BoltWriter:
             if level.count:
                 memcpy(body, level.heads.p, heads)
                 memcpy(body + heads, level.data.p, level.data.n)
+            # The offsets count from the start of the data, but bbolt counts from each entry's own
+            # header. That distance is known only now, with the number of headers.
             for i in range(level.count):
                 shift_offset(body + i * BOLT_HEAD_BYTES, height, heads - i * BOLT_HEAD_BYTES)
         self.next += 1 + overflow

@@ -1,7 +1,7 @@
 """Streams one snapshot of the database as an etcd database file.
 
-Caller: server/gateway/maintenance/snapshot_exports, in a separate thread. The input is a read
-transaction and the small buckets, which kvnode/etcd_files/buckets builds.
+A *bucket* is one table of such a file. The input is a read transaction and the small buckets, which
+kvnode/etcd_files/buckets builds. An export blocks, so a running node gives it a thread.
 
 Four buckets come from the store's trees:
 

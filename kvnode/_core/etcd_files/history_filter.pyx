@@ -1,7 +1,8 @@
 """Finds the records that a restore without history can leave out.
 
-Callers: etcd_files/without_history, the importer. They first show the filter all records in order
-(`scan_*`), and then ask which ones to keep.
+First show the filter all records in order (`scan_*`), and then ask which ones to keep. If a key was
+put at revisions 5 and 8, it is kept from 8 on. If it was then deleted at 9, it is kept from 10 on,
+so none of its records remains.
 
 Invariants:
 1. If a record is dropped, so are all older records of its key. So no deleted key comes back.
@@ -120,7 +121,8 @@ cdef class HistoryFilter:
         return 0
 
     cdef int scan(self, const KeyValue *kv, int64_t revision, bint deleted) except -1 nogil:
-        # A new key replaces nothing, unless the same revision has deleted it.
+        # A record of version 1 creates its key. It replaces nothing, so it needs no memory here.
+        # But if the same revision has deleted the key, `keep_from` must be lowered to keep it.
         if revision != self.newest:
             self.newest = revision
             self.newest_deletes = False

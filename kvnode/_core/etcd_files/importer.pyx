@@ -1,7 +1,7 @@
 """Imports the records, leases and sessions of an etcd database file into an empty store.
 
-Caller: kvnode/etcd_files/buckets, which handles the small buckets, during a restore or a move. See
-bolt_format.pxd and exporter.pyx for the file's format.
+kvnode/etcd_files/buckets imports the rest, such as users and alarms. See bolt_format.pxd and
+exporter.pyx for the file's format.
 
 Records keep their revisions, versions and leases. Each key's index entry and each record's
 predecessor are derived from the order of the records. A record's stamp is the one in its KeyValue
@@ -12,7 +12,8 @@ Invariants:
 2. Memory is bounded by one transaction of about SLICE_BYTES and one KeyTable. The import takes many
    transactions, so the caller must only publish the store once it is complete.
 3. The index of the short keys is written once, in key order. Records arrive in revision order, so
-   any part of them would change nearly every page of it.
+   their keys are scattered. If each transaction updated the index, each would rewrite nearly all
+   its pages, and the time would be quadratic. So the entries wait in a KeyTable (key_sorter.pyx).
 """
 
 from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
@@ -120,7 +121,7 @@ cdef class StampBucket:
 cdef class ChangeWalk:
     """Yields the events of an archive as if they were further records of the file."""
 
-    cdef object files  # an iterator of `Changes`, see etcd_files/without_history
+    cdef object files  # an iterator of `ArchivedEvents`, see etcd_files/without_history
     cdef object current  # owns the bytes of `message`
     cdef Fields message
     cdef int64_t first, last, revision

@@ -1,9 +1,12 @@
 # distutils: language = c++
 """Sorts more keys than fit into memory, with a temporary file. A key keeps only its newest value.
 
-Rows are appended to the file in *runs* of about RUN_BYTES. At the end, each run is sorted in its
-place, and all are merged. So until then, a row can be found by its offset. The last run never
-leaves memory.
+It is an external merge sort. Rows collect in memory, and are appended to the file in *runs* of
+about RUN_BYTES. The last run never leaves memory. At the end, each run is sorted in its place, and
+all are merged. For example, the runs (b=1, a=2) and (b=3) yield a=2 and b=3.
+
+Sorting a run before it is written would save a pass. But an import also needs each key's previous
+value while it adds rows. A KeyTable finds that by its offset, so no row may move before the end.
 
     row    u32 length of the row, u32 length of the key, the key, the value
 
@@ -72,6 +75,7 @@ cdef bool has_lower_key(RowPointer a, RowPointer b) noexcept nogil:
 
 
 cdef bool is_merged_later(const Run &a, const Run &b) noexcept nogil:
+    """Puts the lowest key on top of the heap. For equal keys, the older run comes first."""
     cdef int order = kv_slice_cmp(key_of(current_row(&a)), key_of(current_row(&b)))
     return order > 0 or (order == 0 and a.end > b.end)
 
@@ -171,6 +175,7 @@ cdef class KeySorter:
             memcpy(value_of(row), value, self.value_bytes)
 
     cdef int spill(self) except -1 nogil:
+        """Moves the rows in memory to the file, as one unsorted run."""
         cdef Run run = Run(self.file_bytes, self.file_bytes + self.newest.n, empty_buf(), 0)
         self.write(&self.newest, run.start)
         append_bytes(&self.runs, &run, sizeof(Run))
@@ -200,6 +205,7 @@ cdef class KeySorter:
         make_heap(<Run *>self.runs.p, <Run *>(self.runs.p + self.runs.n), &is_merged_later)
 
     cdef bint next(self, kv_slice *key, void *value) except -1 nogil:
+        """Takes all rows of the lowest key. They come oldest first, so the newest value remains."""
         cdef Run *heap = <Run *>self.runs.p
         cdef Run *last
         cdef bint has_key = False
@@ -245,6 +251,8 @@ cdef class KeyTable(KeySorter):
             at = (at + 1) % self.slot_count
         if self.slots[at].offset_plus_one > self.file_bytes:  # the row is still in memory
             return value
+        # The key is new, or its row is in the file. Append a copy instead of changing the file.
+        # The merge will prefer that newer row.
         self.key_count += value == NULL
         self.slots[at] = Slot(self.file_bytes + self.newest.n + 1, hash)
         self.add(key, value)

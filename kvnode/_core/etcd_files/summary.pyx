@@ -1,7 +1,7 @@
 """Computes the hash, revision and key count that `etcdutl snapshot status` reports.
 
-Callers: etcd_snapshot/database_file, backup/. The hash is a CRC-32C over each bucket's name,
-followed by its keys and values. The keys are sorted in a temporary file, to count them.
+The hash is a CRC-32C over each bucket's name, followed by its keys and values. The keys are sorted
+in a temporary file, to count them.
 """
 
 from libc.stdint cimport uint32_t
@@ -41,8 +41,9 @@ def summarize(BoltReader file not None, key_file):
                 if key.n < ETCD_REVISION_BYTES or decode_kv(value.p, value.n, &kv) != 0:
                     raise CorruptionError("the database has a malformed record", file.path)
                 revision = kv_load_be64(key.p)
-                is_live = key.n == ETCD_REVISION_BYTES
+                is_live = key.n == ETCD_REVISION_BYTES  # a deletion's name has one more byte
                 keys.add(kv.key, &is_live)
+    # A key has a record for each change. The sorter keeps the last, which says whether it exists.
     keys.sort()
     while keys.next(&key, &is_live):
         live_count += is_live

@@ -18,7 +18,7 @@ GRANTOR = b"\5"
 """Only for lease grants, which make no stamp: an address, a zero byte, and a certificate's name."""
 
 ClientIdentity = tuple[int, bytes, bytes, bytes]
-"""A user's number, and a connection's author, its address and the name that it gives itself."""
+"""(user's number, author, address, the name that the client gives itself)"""
 NO_CLIENT: ClientIdentity = (0, b"", b"", b"")
 
 

@@ -1,7 +1,8 @@
 """Finds the certificate authorities that the operating system trusts.
 
 OpenSSL looks only in the places that were compiled into it. The release archive's OpenSSL runs on
-any distribution, so it has none.
+any distribution, so its places don't exist, and it would trust nobody. This module tries the places
+of the common distributions instead.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""TLS settings, in the same form for client and peer connections.
-
-`config` creates them from the flags, and `net/tls/certificates` reads the files.
-"""
+"""TLS settings, in the same form for client and peer connections."""
 
 from __future__ import annotations
 

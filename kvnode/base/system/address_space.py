@@ -20,7 +20,8 @@ _LEAST_BYTES = SHARES * MIB
 
 
 class AddressSpaceError(ConfigError, DiskError):
-    """A file can't be mapped. That fails a job as a disk would, but only a setting can help."""
+    """A file can't be mapped. It is a DiskError, so that a job handles it like any failure of
+    its file. It is a ConfigError too, because trying again can't help, and only a setting can."""
 
     def __init__(self, what: str, size: int) -> None:
         super().__init__(

@@ -14,7 +14,8 @@ def is_journal(stream: TextIO) -> bool:
         status = os.fstat(stream.fileno())
     except OSError:
         return False
-    # A process also inherits the variable if its output was redirected.
+    # systemd sets the variable to the device and inode of the journal's socket. That it is set
+    # proves nothing, because a process also inherits it if its output was redirected to a file.
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 

@@ -1,6 +1,6 @@
 """Makes glibc's malloc return free memory to the system. With another C library, this does nothing.
 
-Callers: processes that run for long and handle large buffers: gateways, appliers and the archiver.
+malloc keeps freed memory for later. So a process that runs for long can stay large after one burst.
 """
 
 import ctypes

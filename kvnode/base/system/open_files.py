@@ -1,7 +1,7 @@
 """The limit on open files. Each connection of a client takes one file descriptor.
 
 A login shell has a soft limit of 1,024, for the sake of programs that call select(2). Like Go's
-runtime, a node raises it to the hard limit. Callers: the supervisor, the memory accounts.
+runtime, a node raises it to the hard limit.
 
 Invariant: clients don't keep the last descriptors. A gateway needs those to open a new database,
 to import a module, or to reach a process that has restarted. libzmq accepts connections without
@@ -36,6 +36,7 @@ def has_room_for_client() -> bool:
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     reserved = min(RESERVED_MAX, limit // 8)
     with suppress(OSError):
+        # The kernel hands out the lowest free number, so one call replaces counting the files.
         lowest_free = os.open("/", os.O_PATH)
         os.close(lowest_free)
         if lowest_free < limit - reserved:

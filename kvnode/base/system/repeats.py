@@ -5,7 +5,9 @@ from __future__ import annotations
 from kvnode.base.system.clock import monotonic_us
 
 REPEAT_US = 60_000_000
-WARNINGS_MAX = 100  # different ones in that time, because a stranger may choose their text
+WARNINGS_MAX = 100
+"""The most different warnings in that time. A stranger could otherwise fill the log and the memory,
+by making each one differ."""
 
 
 class Repeats:

@@ -6,7 +6,6 @@ deadlocked or waiting for a hung disk does neither. The watched thread pays noth
 
 An endless loop looks like work, so activity counts as progress only for BUSY_SECONDS_MAX.
 A request for its stacks wakes even a deadlocked thread, so that wake-up does not count.
-Callers: the monitors of stalls and of the start, the heartbeats, and the flusher.
 """
 
 from __future__ import annotations

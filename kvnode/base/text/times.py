@@ -1,4 +1,4 @@
-"""Reads and prints times and periods. Callers: the client, pipeline/, the commands, the console.
+"""Reads and prints times and periods.
 
     time      2027-01-05T12:00Z   2027-01-05T13:00:30.250+01:00   2027-01-05 12:00:00 UTC
     period    90s   15m   2h   7d   1h30m

@@ -1,9 +1,12 @@
 """Gets an identity for an empty data directory without an operator (--auto-join).
 
-The supervisor calls this before any other process runs. The node founds the cluster if the founding
-record allows it. Otherwise it asks the leader to remove the member that had its peer URLs, and to
-add it as a learner with a new ID. The leader promotes it when it has caught up. Until one of these
-succeeds, the node waits and logs why.
+A pod with an empty volume can't tell whether its cluster is new, or whether it has lost its data.
+The *founding record* tells: a Kubernetes ConfigMap that outlives all volumes.
+
+This runs before the node has other processes. The node founds the cluster if the record allows it.
+Otherwise it asks the leader to remove the member that had its peer URLs, and to add it as a learner
+with a new ID. The leader promotes it when it has caught up. Until one of these succeeds, the node
+waits and logs why.
 
 The requests go to the peer port, so they need a member's certificate and no user.
 

@@ -1,7 +1,6 @@
 """Checks the small files of a member, and decides whether others can replace its database.
 
-Callers: the supervisor, consensus, the applier, `kvnode verify`. docs/design/safeguards.md says
-what happens if each file is damaged.
+docs/design/safeguards.md says what happens if each file is damaged.
 """
 
 from __future__ import annotations

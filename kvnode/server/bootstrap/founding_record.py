@@ -1,7 +1,5 @@
 """The record that a cluster was founded, kept in a Kubernetes ConfigMap.
 
-Callers: server/bootstrap/auto_join, and the commands that restore or recover a cluster.
-
 The members create the ConfigMap themselves. It belongs to no release and to no volume, so it
 outlives an upgrade, a rollback, an uninstall and the loss of all volumes. Its data:
 

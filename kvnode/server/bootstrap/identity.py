@@ -350,6 +350,7 @@ def ban(layout: NodeLayout, why: str, old_copy: bool = False) -> None:
     """Makes every later start of this directory fail with this reason. Durability: on return.
 
     An empty reason lifts the ban. `recover --force` does that, but only for an `old_copy`.
+    The file and the messages call a banned directory "fenced".
     """
     write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
 

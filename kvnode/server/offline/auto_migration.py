@@ -1,4 +1,4 @@
-"""Converts etcd's data directory in place, for `serve --auto-migrate`. Caller: the supervisor.
+"""Converts etcd's data directory in place, for `serve --auto-migrate`.
 
     step                                                after a kill, the next start
     1. `migrate` builds .unfinished/migrated/member     begins again

@@ -1,4 +1,4 @@
-"""Defragments the database of a stopped node. Caller: cli/etcdctl/defrag.
+"""Defragments the database of a stopped node.
 
 The copy becomes the next generation, as in a running node (storage/generation).
 

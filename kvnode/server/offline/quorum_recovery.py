@@ -1,7 +1,7 @@
 """Recovers from a permanent loss of quorum, by making one survivor the only member.
 
-Consensus uses this for --force-new-cluster. `kvnode recover` also uses it to inspect the
-directories of stopped members.
+--force-new-cluster does that to the member that starts. `kvnode recover` first compares the
+directories of several stopped members. It *bans* all but the best, so that they never start again.
 
 The survivors cannot know which writes were lost: an entry was acknowledged once a majority had it,
 and that majority may be gone. The chosen survivor keeps its whole log, and all of it counts as

@@ -227,8 +227,9 @@ def restore(
 ) -> Identity:
     """Creates `data_dir` for a member of a new cluster that starts with the snapshot's state.
 
-    It drops the fence of a move. That fence kept two stores from taking writes at one moment, but
-    an archive restores from the same snapshot for a day after the fence was lifted.
+    It drops a fence, the alarm that stops writes during a move from or to etcd. Suppose that an
+    archiver takes its daily snapshot just then. Its changes don't include alarms, so every restore
+    of that day would get the fence without its lift, and would refuse all writes.
 
     bump: raises the revision by this much and compacts up to it; 0 does neither.
     upto: the revision to restore; 0 is the newest.
@@ -239,7 +240,9 @@ def restore(
     meta = read_meta(source.file)
     content = source.checksum() if check else source.digest()
     identity = _starting_with(identity, content.hex(), bump, upto)
-    if read_fences(source.file):  # Release 0.2 keeps them, so its members have another state.
+    if read_fences(source.file):
+        # Release 0.2 keeps the fence, so it restores another state from the same file. Another
+        # cluster ID keeps such a member out (invariant 3).
         identity = _starting_with(identity, "without fences")
     table = founders_of(identity)
     with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:

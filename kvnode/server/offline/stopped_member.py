@@ -1,4 +1,4 @@
-"""Lets a command change the files of a stopped member. Callers: defrag, quorum_recovery.
+"""Lets a command change the files of a stopped member.
 
 An operator runs these commands with sudo, also if the node runs as another user. That node could
 not open the files that root adds.

@@ -1,4 +1,4 @@
-"""Reports unusable certificates and keys before any child starts. Caller: the supervisor."""
+"""Reports unusable certificates and keys before any child starts."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ the relay if the node has a peer certificate, or else at the first connection to
 The children start concurrently: the applier and consensus open their files independently, and the
 gateways wait for both. The supervisor then prints the banner, and waits for signals and exits. On
 SIGTERM the gateways finish their requests, then consensus and the applier close their files
-cleanly, all within five seconds.
+cleanly, all within five seconds. Only the applier's last flush may take longer.
 
 Invariants:
   1. No child outlives the supervisor (PR_SET_PDEATHSIG in each child).
@@ -502,6 +502,8 @@ class Supervisor:
         }
 
     def _is_flushing(self) -> bool:
+        """Returns whether the applier has just made progress. On a slow disk, killing it at its
+        deadline would turn a clean stop into a crash, after which the log must be replayed."""
         progress_at = self.counters.get(APPLIER_LIVENESS) / 1e6
         return time.monotonic() < progress_at + FLUSH_SILENCE_SECONDS
 
@@ -571,7 +573,9 @@ def run(
         check_libzmq()
         if wait:
             for role in (*STOP_DEADLINES, "relay"):
-                _load_role(role)  # now, so that a missing library shows before the wait
+                # In a move, the wait ends when etcd has stopped. That is too late to find out that
+                # a library is missing.
+                _load_role(role)
             wait(config, manager)
         with monitor_own_start(manager, waits_for_members):
             node = Supervisor(config, manager, stacks)

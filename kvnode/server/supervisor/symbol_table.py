@@ -1,4 +1,4 @@
-"""Finds the function at an address of a binary. Caller: server/supervisor/stack_log."""
+"""Finds the function at an address of a binary."""
 
 from __future__ import annotations
 
