@@ -4,8 +4,6 @@
         client.put("greeting", "hello")
         print(client.get("greeting").value)
 
-Callers: applications, the command line, pipeline.
-
 `blocking` is imported on first use, so that a command that reads one key starts quickly.
 """
 

@@ -1,6 +1,6 @@
 """The load of a cluster: merges the reports of its gateways, and ranks the rows.
 
-Callers: `kvnode top` and the console. docs/reference/top.md explains the columns.
+docs/reference/top.md explains the columns.
 The node has escaped all texts, so they are safe to print.
 """
 

@@ -3,7 +3,6 @@
 These functions accept names instead of enum numbers. The encoding itself is in
 `_core/codec/messages`: a put takes 0.1 µs there and 3.5 µs in plain Python.
 The rarer requests are in `base/wire/protos`.
-Callers: the rest of the client, cli/, and applications that use `call`.
 
 Keys and values are bytes or str (sent as UTF-8).
 """

@@ -1,7 +1,6 @@
 """The results of a client's calls: small typed objects, with keys and values as bytes.
 
 Each of etcd's responses has a class, whose `decode` reads the wire format.
-Callers: the rest of the client, and the command line.
 
 The compiled decoder works from the annotations alone. Fields are numbered from 1 in order, except
 those that the class lists in `numbers`. `Unsigned` is a uint64, a Literal is an enum numbered from

@@ -1,4 +1,4 @@
-"""The parts of `help()` that many public functions share. Caller: `arguments.public`.
+"""The parts of `help()` that many public functions share.
 
 A docstring explains a parameter in a line that starts with "NAME:", and its errors in a paragraph
 that starts with "Errors:". Whatever it leaves out is taken from here.

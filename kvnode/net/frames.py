@@ -42,7 +42,6 @@ payload's type. G is a gateway, C consensus and A the applier.
     DAMAGED         A->C   text that describes corruption in the applier's data
     QUARANTINE      C->A   text that explains why the applier's data must be replaced
 
-
     SURVEY          G->C   Survey. Consensus passes it on to all gateways of its `member`.
     SURVEY_ANSWER   G->C   SurveyAnswer. Consensus passes it on to the gateway that has asked.
 """

@@ -1,7 +1,5 @@
 """Asks DNS on threads of its own, so that no loop waits for it, and logs when DNS is slow.
 
-net/peers/peer_sockets and the relay use it for the names of members.
-
 Invariants:
   1. Each lookup has its own thread, so a slow name delays no other. At most LOOKUPS_MAX run at a
      time, and one for each key.

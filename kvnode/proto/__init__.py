@@ -1,6 +1,6 @@
 """The protobuf schema of kvnode, and its messages as Python classes.
 
-Callers: api/, clients and tests. Frequent requests never become these objects, because
+Frequent requests never become these objects, because
 `_core/codec/kv_messages` works directly on their bytes.
 
 `tools/gen_proto.py` (run by `make setup`) compiles the .proto files in this folder into `rpc_pb2`,

@@ -1,7 +1,6 @@
 """Makes writes pay for the background work that they cause (docs/design/cleaning.md).
 
-Callers: flushes, freeing and defragmentation in the applier, which count bytes or time, and the
-lessor, which counts leases. The debt decides only when work is done, and never what a request
+The debt decides only when work is done, and never what a request
 returns. So it may differ between members, and a restart may forget it.
 
 Invariant: if the caller works while the debt `is_due`, a job with a backlog of B is done before

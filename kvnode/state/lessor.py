@@ -1,10 +1,9 @@
 """The lessor decides when leases expire and when their remaining time is checkpointed.
 
-It runs in the leader's consensus process, called by server/consensus/leases/expiry. Only a revoke
-in the log ends a lease, so the lessor just returns batches to propose. Its inputs are stored
-leases, lease events in apply order (`_core/lease/leases`), keep-alives and gateway heartbeats.
-Callers pass in the monotonic time in microseconds. The table of leases is
-`_core/lease/lease_clock`.
+It runs in the leader's consensus process. Only a revoke in the log ends a lease, so the lessor just
+returns batches to propose. Its inputs are stored leases, lease events in apply order
+(`_core/lease/leases`), keep-alives, gateway heartbeats, and the monotonic time in microseconds.
+The table of leases is `_core/lease/lease_clock`.
 
 Lease time is monotonic time minus pauses. A pause is a period in which keep-alives could not have
 arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives

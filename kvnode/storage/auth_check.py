@@ -2,7 +2,6 @@
 
 _core/auth/records defines their layouts. The store finds flipped bits by its checksums, so this
 looks for records that are lost or were written wrongly.
-Caller: storage/scrub.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Asks for a compacting copy of the current database, and waits for it.
 
 Role: the applier's side of a copy. The supervisor starts one copier (server/copier) for each
-connection to its socket. Callers: storage/generation and storage/snapshot/send.
+connection to its socket.
 
 A connection carries two packets. The applier sends `CopyRequest` with two descriptors: the empty
 file to fill, and a shared lock on the generation's use.lock. The copier answers with `CopyOutcome`.

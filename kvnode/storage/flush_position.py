@@ -2,7 +2,6 @@
 
 It tells how far the log may be cut without opening the database, which may be in use or damaged.
 A generation is complete only once it has this file.
-Callers: storage/flusher after each flush, and whoever creates a generation.
 
 Invariants:
   1. The file is written after the database is durable, so the database is never older.

@@ -5,7 +5,7 @@ in key order in one synced transaction, and records the position (storage/flush_
 applier goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page
 of the index once, however many of its keys have changed.
 storage/disk/disk_space has the estimates for F6 and F8.
-Caller: the applier. The simulator runs `Flusher` with its own `FlushTarget` and thread.
+The simulator runs `Flusher` with its own `FlushTarget` and thread.
 
 Invariants:
  F1 Tables reach the database whole, one at a time, and oldest first.

@@ -2,7 +2,7 @@
 
 Role: defragmentation copies the current database, and `install` adopts a snapshot received from
 another member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
-Caller: the applier, in the thread that writes the database. Defragmentation works like this:
+Call this module in the thread that writes the database. Defragmentation works like this:
 
     builder = GenerationBuilder(...)        # starts the copy; writes to `database` continue
     new = builder.open()                    # once builder.fileno() is readable

@@ -2,8 +2,7 @@
 
 Role: the file `QUARANTINE` next to CURRENT names a generation that must not be read or written. It
 exists, across restarts, from the moment corruption is found until another member's snapshot has
-replaced the database. Callers: the applier, the supervisor, gateways. It has a checksum
-(storage/disk/files), and three lines:
+replaced the database. It has a checksum (storage/disk/files), and three lines:
 
     the generation and its applied index
     the reason

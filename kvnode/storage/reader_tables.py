@@ -4,7 +4,7 @@ Role: every read transaction writes to the reader table, which LMDB normally map
 A write to a page that was written back waits for the disk, so a hanging disk would stop all reads,
 even of cached data. A node's processes therefore open databases through links in the run folder.
 The tables are anonymous memory files of the supervisor, which no other program can remove.
-Callers: the supervisor creates the files, and storage/store creates the links.
+The database's writer creates the links:
 
     RUN/data-00000001        -> DATA/member/state/00000001/data.mdb
     RUN/data-00000001-lock   -> /proc/SUPERVISOR/fd/N, or lock.mdb next to the database if all files

@@ -3,7 +3,6 @@
 LMDB does not detect flipped bits, so records have a CRC, and records that no client reads must be
 checked too. _core/state/fsck lists the checks. Only `verify` also compares counts across slices,
 and user records with each other (storage/auth_check).
-Callers: the applier between batches, `kvnode verify`.
 
 Invariants:
   1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries and the rest of

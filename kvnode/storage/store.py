@@ -1,7 +1,6 @@
 """Opens and closes the current generation: its database, and the memtables in front of it.
 
 storage/layout describes the files.
-Callers: the applier (open_for_write), gateways and consensus (open_for_read), tools.
 
 Invariants:
   1. The folder that CURRENT names is complete (storage/flush_position).

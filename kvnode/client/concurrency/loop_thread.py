@@ -1,7 +1,6 @@
 """The thread on which a blocking `Client` runs its `AsyncClient`.
 
 A caller puts a job into the thread's inbox, writes a byte to a pipe, and waits for a `PendingCall`.
-Callers: `Client`, and the classes in `blocking`.
 
 Invariants:
   1. A signal handler may raise, or call the client, anywhere in a calling thread. So that thread

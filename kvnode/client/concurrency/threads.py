@@ -2,8 +2,6 @@
 
 gevent turns threads into greenlets. asyncio allows one running loop in each real thread, so the
 client's loop needs a real thread, while its callers must wait without blocking other greenlets.
-
-Callers: `loop_thread`, the links.
 """
 
 from __future__ import annotations

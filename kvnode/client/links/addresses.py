@@ -1,7 +1,7 @@
 """The order in which a link tries the members: each address of each endpoint in turn.
 
 One DNS name may stand for several members. A frozen member still accepts TCP connections, so only
-the link can tell that an address has failed. Caller: `link`.
+the link can tell that an address has failed.
 
 Invariants:
   1. A name is looked up again each time that the link moves on to it.

@@ -1,7 +1,7 @@
 """A client's connection to etcd's gRPC API, with TLS and heartbeats.
 
 It moves bytes between an asyncio transport and `_core/client/grpc_calls`.
-Caller: grpc_link, which opens a new channel when this one is lost.
+A channel never reconnects. Once it is lost, its owner has to open a new one.
 
 Invariants:
   1. Every call gets a final status, even if the connection is lost or silent.

@@ -2,7 +2,7 @@
 
 It sends and delivers whole messages, which travel in pieces if they are long, and it detects a
 closed connection. It knows nothing about requests.
-Caller: `native_link`, which opens a new connection after any failure.
+After any failure, its owner has to open a new connection.
 
 Invariants:
   1. libzmq never reconnects by itself. The gateway would see a new client that has not sent HELLO.

@@ -1,6 +1,7 @@
 """The client's side of HELLO: its login, its deadline, and who waits for it.
 
-Caller: `native_link`, which repeats the handshake to open a session or to log in again.
+HELLO is the first message of a native connection. It is repeated on the same connection to open a
+session, or to log in again.
 """
 
 from __future__ import annotations

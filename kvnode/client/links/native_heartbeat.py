@@ -1,4 +1,4 @@
-"""Tells a lost gateway and a late response from a slow network. Caller: `native_link`.
+"""Tells a lost gateway and a late response from a slow network.
 
 Only the caller's deadline ends a transfer that is moving. A gateway is lost if nothing arrives from
 it, and a response is late if PONGs overtake it. See "Heartbeats" in docs/reference/protocol.md.

@@ -1,7 +1,7 @@
 """The open requests of a native link, and whether a failed write is not done or unknown.
 
 A request is queued, sent, and answered. It returns to the queue if it may be resent. This module
-has no connection and no clock. Caller: `native_link`, which decides when to send and to retry.
+has no connection and no clock. Its caller decides when to send and to retry.
 
 Invariants:
   1. A write gets its sequence number when it is first sent and keeps it for the session's lifetime.

@@ -1,6 +1,6 @@
 """The sequence numbers that make a session's writes execute exactly once.
 
-See "Sessions" in docs/reference/protocol.md. Caller: `native_requests`.
+See "Sessions" in docs/reference/protocol.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The state of a native link's connection, as two small state machines. Caller: `native_link`.
+"""The state of a native link's connection, as two small state machines.
 
 `Phase` says whether the connection accepts requests. `Departure` says whether the link wants to
 leave the member. They are independent: a link may have to log in again while it is leaving.

@@ -1,6 +1,6 @@
-"""A stream of the native protocol.
+"""A stream of the native protocol: a watch, a snapshot, or a range in parts.
 
-Caller: `native_link`, which owns the connection.
+It shares the link's connection, and ends when that is lost.
 """
 
 from __future__ import annotations

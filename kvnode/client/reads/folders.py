@@ -1,4 +1,4 @@
-"""Lists one level of a folder. Callers: the console, `kvnode ls`.
+"""Lists one level of a folder.
 
 Invariant: an entry costs at most about one read, however many keys it holds. No value is read.
 """

@@ -1,4 +1,4 @@
-"""Reads a member's /metrics. Callers: the console, the load generator, `kvnode check`."""
+"""Reads a member's /metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads a range of any size in pages of bounded size. Callers: pipeline, backup, make-mirror."""
+"""Reads a range of any size in pages of bounded size."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the stored events of a range up to now, through a watch that ends. Caller: operations.
+"""Reads the stored events of a range up to now, through a watch that ends.
 
 Only a progress notification can tell that no further event is stored, so the watch asks for them.
 """

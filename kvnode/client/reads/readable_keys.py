@@ -1,6 +1,7 @@
-"""Finds the keys that a user may read. Callers: the console, `kvnode ls`.
+"""Finds the keys that a user may read.
 
-A store refuses a whole range if one key in it is forbidden. So they read a folder in parts.
+A store refuses a whole range if one key in it is forbidden. So a user who may read only some of a
+folder has to read it in parts.
 """
 
 from __future__ import annotations

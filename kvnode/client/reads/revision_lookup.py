@@ -1,4 +1,4 @@
-"""Turns a time into a revision, by asking the store. Callers: operations, watch.
+"""Turns a time into a revision, by asking the store.
 
 A revision passes unchanged, without a request.
 """

@@ -1,7 +1,5 @@
 """Downloads a snapshot into a file.
 
-Callers: cli/etcdctl/snapshot, backup.
-
 Invariant: the file only appears under its name once it is complete, durable and verified.
 """
 

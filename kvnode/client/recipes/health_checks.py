@@ -1,4 +1,4 @@
-"""Tells whether a service is healthy, by a URL, a command or a function. Caller: registration."""
+"""Tells whether a service is healthy, by a URL, a command or a function."""
 
 from __future__ import annotations
 

@@ -1,7 +1,5 @@
 """Leases that renew themselves from a task on the client's loop, and report when they are lost.
 
-Callers: applications, locks, elections.
-
 A lease is *alive* while its holder can be sure that it exists: for the TTL of the last successful
 renewal, counted from when that renewal was sent. After that it may have expired. Renewals continue,
 and the lease can become alive again, because a cluster that was down restarts every TTL. A lease

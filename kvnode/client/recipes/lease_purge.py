@@ -1,4 +1,4 @@
-"""Revokes the leases of a user or an address, one page at a time. Caller: `kvnode lease purge`.
+"""Revokes the leases of a user or an address, one page at a time.
 
 Invariants:
 1. The cluster checks a lease's owner and keys again when it applies the revoke.

@@ -1,7 +1,5 @@
 """Locks and elections. They use the same keys as Go's clientv3 and etcdctl, so all can compete.
 
-Callers: applications, and the commands `lock` and `elect`.
-
 A client that wants the lock NAME puts the key NAME/LEASE, attached to a new lease whose ID in hex
 is LEASE. The oldest key holds the lock. Every other client waits until the key that was created
 just before its own is deleted. An election is a lock whose keys have values.

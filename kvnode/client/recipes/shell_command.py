@@ -1,7 +1,5 @@
 """Runs an operator's shell command with a time limit.
 
-Callers: health_checks, sidecar/rendered_files.
-
 Invariants:
   1. A command has a process group of its own. If it is too slow or is cancelled, the whole group is
      killed.

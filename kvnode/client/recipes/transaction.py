@@ -3,8 +3,6 @@
 A transaction object is one attempt. All its reads see the revision of its first read. Its writes
 are buffered until the commit: one etcd transaction that executes them if no key that was read has
 changed. Otherwise the function runs again.
-
-Callers: AsyncClient, Client.
 """
 
 from __future__ import annotations

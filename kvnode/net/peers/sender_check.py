@@ -1,4 +1,4 @@
-"""Decides from a frame's header whether a member accepts it. The simulator uses it too.
+"""Decides from a frame's header whether a member accepts it.
 
 A frame is refused if it is from another cluster, for another member, or in another format. Its
 sender receives REFUSED with the reason. A member that was removed, runs on an older copy of its

@@ -1,8 +1,8 @@
 """Loads the certificate files that etcd's TLS flags name, and decides which clients are accepted.
 
-`Certificates` serves the gateway's listeners, and `PeerCertificates` serves the relay. The
-supervisor calls `check` to report unusable files before it starts any process. `self_signed`
-implements --auto-tls and --peer-auto-tls.
+`Certificates` is for the client ports, and `PeerCertificates` for the connections between members.
+`check` reports unusable files before a node starts. `self_signed` implements --auto-tls and
+--peer-auto-tls.
 
 Invariant: if changed files can't be used, the previous certificates stay in use and a warning is
 logged.

@@ -1,7 +1,5 @@
 """The TLS handshake on an asyncio loop. Afterwards, _core/net/tls_transport takes over.
 
-Callers: the gateway's listener and the relay between members.
-
 Invariants:
   1. OpenSSL alone verifies the other side's chain, and its verdict is final.
   2. A certificate counts only if this handshake has verified it, so not in a resumed session.

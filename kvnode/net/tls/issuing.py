@@ -1,4 +1,4 @@
-"""Creates keys and certificates in memory. Callers: certificate_folder, and `self_signed`.
+"""Creates keys and certificates in memory.
 
 An `Authority` adds all extensions that RFC 5280 requires, since Python 3.13 checks them by default.
 

@@ -4,7 +4,7 @@ Role: receives entries from consensus, applies the committed ones in batches of 
 each, and sends the results to the gateways that proposed them. A thread flushes the memtables to
 LMDB. Freeing, scrubbing and defragmentation run between batches, and writes wait for the work
 that they owe (docs/design/cleaning.md).
-Started by: the supervisor. Owns: the write side of `member/state`.
+Owns: the write side of `member/state`.
 
 Invariants:
   1. Pending entries have no gap (server/applier/pending_entries).

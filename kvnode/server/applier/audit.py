@@ -2,7 +2,6 @@
 
 The authors are in the Raft log, so every member writes these lines when it applies the change. A
 member that replays its log after a crash writes some again, with the same `index`.
-Caller: server/applier/state_writer.
 
 Invariant: only the fields in _LINES are logged, so a line never has a password or its hash.
 """

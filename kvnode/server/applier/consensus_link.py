@@ -1,7 +1,5 @@
 """The applier's connection to consensus. It reconnects when consensus restarts.
 
-Callers: server/applier/applier, server/applier/quarantine.
-
 Invariants:
   1. `on_connect` runs first on each connection, and the first frame it sends is HELLO.
   2. No frame of a connection is delivered after that connection has closed.

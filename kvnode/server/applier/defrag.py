@@ -1,6 +1,6 @@
 """Defragmentation: copies the flushed database, catches the copy up from the log, and switches.
 
-Caller: server/applier/applier. storage/generation does the disk work.
+storage/generation does the disk work.
 
 Invariants:
   1. Writes can't outrun the build of the copy. Each byte written adds to a debt (state/debt), each

@@ -1,7 +1,4 @@
-"""Frees compacted records between batches, one slice per turn.
-
-Caller: server/applier/applier, when it is idle, and before a batch while writes owe freeing.
-"""
+"""Frees compacted records between batches, one slice per turn."""
 
 from __future__ import annotations
 

@@ -2,7 +2,6 @@
 
 Role: entries may arrive before they are committed. They wait here until a FEED frame carries a
 commit index that covers them. An entry is (index, term, bytes).
-Caller: server/applier/applier.
 
 Invariants, all asserted:
   H1. Pending entries have no gap. An entry with a pending index replaces that one and all after it.

@@ -5,7 +5,7 @@ database and applies nothing. Its HELLO reports the quarantine, so consensus req
 from the leader (server/consensus/safeguards/integrity) and sends INSTALL once it has arrived.
 The snapshot replaces the corrupt database, this process exits, and the supervisor starts a normal
 applier.
-Started by: server/applier/applier. Owns: `member/state`.
+Owns: `member/state`.
 
 Invariants:
   1. The corrupt database is never opened, because reading it could crash the process.

@@ -1,7 +1,4 @@
-"""Runs the scrubber (storage/scrub) between batches and reports corrupt data to consensus.
-
-Caller: server/applier/applier.
-"""
+"""Runs the scrubber (storage/scrub) between batches and reports corrupt data to consensus."""
 
 from __future__ import annotations
 

@@ -2,7 +2,6 @@
 
 Role: SNAPSHOT_MAKE flushes the memtable, so that the snapshot is recent, and starts a compacting
 copy. SNAPSHOT_MADE reports the name of the complete file, or index 0 if the copy has failed.
-Caller: server/applier/applier.
 """
 
 from __future__ import annotations

@@ -3,7 +3,6 @@
 Role: applies entries, also those that don't fit into a memtable, and counts how much freeing they
 owe. The machine is replaced after a transaction has failed, and when the database is defragmented
 or replaced by a snapshot, so callers must not keep a reference to it.
-Callers: server/applier/applier and its helpers.
 """
 
 from __future__ import annotations

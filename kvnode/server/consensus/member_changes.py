@@ -1,6 +1,6 @@
 """The leader's side of a membership change: checks it, proposes it, and responds once it applies.
 
-Caller: server/consensus/membership, which passes one request at a time.
+Pass one request at a time, because each is checked against a table with all earlier changes.
 
 Invariants:
   1. A new member starts as a learner and so can't endanger the quorum, unless --auto-promote is

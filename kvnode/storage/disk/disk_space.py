@@ -2,8 +2,6 @@
 
 Role: a node refuses writes before the disk is full, so that deletes and compaction still fit. See
 docs/design/disk-space.md.
-Callers: consensus (the log's disk), the applier (the database's disk), gateways (status), and
-everything that copies a database.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The log's real disk: files, syncs, the writer thread and a thread for background work.
 
-Callers: the server and the tools, which pass it to the log. storage/log/disk defines the interface;
-the simulator has another implementation.
+storage/log/disk defines the interface, and the simulator has another implementation.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The file `member/reserve`, which holds disk space for the time when the disk has filled up.
 
-Callers: the supervisor, which needs a few blocks to start and takes the space back later; the
-receiver of a snapshot; and the defragmentation of a stopped node.
+The ways out of a full disk need space themselves. So the file shrinks for a start, for a received
+snapshot, and for the defragmentation of a stopped node. It grows back when there is space.
 
 Invariants:
   1. No space is given up for flushes or the log. They would spend it on the writes that have

@@ -1,6 +1,6 @@
 """The format of a snapshot file: an LMDB database followed by a tail that identifies it.
 
-Role: layout only. Callers: storage/snapshot/send writes it, storage/snapshot/receive checks it.
+Role: layout only.
 
 The database comes first, so removing the tail turns a received file into a usable database.
 

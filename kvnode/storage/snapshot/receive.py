@@ -2,7 +2,7 @@
 
 Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
 verifies the complete file, and turns it into a complete generation.
-Caller: server/consensus/catch_up. One thread does the disk work, so heartbeats never wait for it.
+One thread does the disk work, so heartbeats never wait for it.
 A second thread syncs, so chunks don't wait for syncs.
 
     state/<index>-<term>.incoming/

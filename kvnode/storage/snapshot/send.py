@@ -1,7 +1,6 @@
 """Snapshots for other members: a compact copy of the current database, followed by a tail.
 
 Role: `SnapshotCopy` creates the file while writes continue. `OutgoingFile` reads it.
-Callers: server/applier/snapshots creates files; server/consensus/catch_up sends and removes them.
 
     state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 

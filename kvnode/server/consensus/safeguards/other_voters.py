@@ -2,7 +2,7 @@
 
 Crashes of the applier only suggest a damaged database. A quarantine would stop a cluster that needs
 this member, so the supervisor asks first (server/supervisor/quorum_question). The evidence is the
-report that each member sends to all others once a second. Callers: `integrity`, `report_listener`.
+report that each member sends to all others once a second.
 
 Invariants:
   1. A voter counts only if it has applied all that this member's applier was given. So an entry
