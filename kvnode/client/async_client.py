@@ -100,7 +100,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
         self._watch_stream: WatchStream | None = None
 
     def __repr__(self) -> str:
-        return f"<kvnode.AsyncClient {','.join(one.url for one in self.endpoints)}>"
+        return f"<kvnode.AsyncClient {','.join(endpoint.url for endpoint in self.endpoints)}>"
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(

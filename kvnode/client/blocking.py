@@ -46,8 +46,8 @@ class _InnerAttribute(Generic[T]):
         self._name = name
 
     def __get__(self, wrapper: Any, owner: type | None = None) -> T:
-        found: Any = self if wrapper is None else getattr(wrapper._inner, self._name)
-        return cast(T, found)
+        value: Any = self if wrapper is None else getattr(wrapper._inner, self._name)
+        return cast(T, value)
 
 
 class _Wrapper(Generic[Part]):

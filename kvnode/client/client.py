@@ -134,7 +134,7 @@ class Client:
         self._background = BackgroundLoop(repr(self), self._async.close)
 
     def __repr__(self) -> str:
-        return f"<kvnode.Client {','.join(one.url for one in self.endpoints)}>"
+        return f"<kvnode.Client {','.join(endpoint.url for endpoint in self.endpoints)}>"
 
     def __reduce__(self) -> NoReturn:
         self._async.__reduce__()

@@ -56,14 +56,14 @@ def parse_endpoints(endpoints: str | Sequence[str], tls: bool = False) -> list[E
     """
     texts = (endpoints if isinstance(endpoints, str) else ",".join(endpoints)).split(",")
     refuse_logins(texts)
-    found = [_parse(with_scheme(text.strip(), tls)) for text in texts if text.strip()]
-    if not found:
+    parsed = [_parse(with_scheme(text.strip(), tls)) for text in texts if text.strip()]
+    if not parsed:
         raise CallerError(
             "no endpoint given: use http://HOST:2379 (etcd's API) or tcp://HOST:2382 (kvnode's)"
         )
-    if len({one.scheme == "tcp" for one in found}) > 1:
+    if len({endpoint.scheme == "tcp" for endpoint in parsed}) > 1:
         raise CallerError("endpoints of one client must speak one protocol: all tcp://, or none")
-    return found
+    return parsed
 
 
 def refuse_logins(urls: Sequence[str]) -> None:
@@ -128,13 +128,13 @@ def discover(domain: str, name: str = "", *, insecure: bool = True) -> list[str]
     """
     from kvnode.net.srv import lookup
 
-    found = []
+    urls = []
     for scheme, service in (("https", "etcd-client-ssl"), ("http", "etcd-client")):
         if scheme == "https" or insecure:
-            found += [
+            urls += [
                 f"{scheme}://{host}:{port}"
                 for host, port in lookup(f"{service}-{name}" if name else service, domain)
             ]
-    if not found:
+    if not urls:
         raise CallerError(f"{domain} has no SRV records for etcd clients")
-    return found
+    return urls

@@ -70,9 +70,9 @@ class Result(metaclass=_Slots):
         decoders: dict[type[Result], ResultDecoder] = {}
         decoder = _decoder_of(cls, decoders)
         # Other threads see only finished decoders. Later calls go straight to the compiled code.
-        for one, finished in decoders.items():
-            one._decoder = finished
-            one.decode = finished.decode  # type: ignore[method-assign]
+        for result_type, finished in decoders.items():
+            result_type._decoder = finished
+            result_type.decode = finished.decode  # type: ignore[method-assign]
         return decoder.decode(data)  # type: ignore[no-any-return]
 
     def __eq__(self, other: object) -> bool:
@@ -635,7 +635,7 @@ def _kind_of(text: str, unfinished: dict[type[Result], ResultDecoder]) -> tuple[
         return KINDS[text], None
     if text.startswith("Literal"):
         return KINDS["choice"], tuple(text.split("'")[1::2])  # Python stores single quotes
-    found = globals()[text]
-    if isinstance(found, type):
-        return KINDS["message"], _decoder_of(found, unfinished)
-    return KINDS["one of"], tuple(_decoder_of(one, unfinished) for one in found.__args__)
+    annotation = globals()[text]
+    if isinstance(annotation, type):
+        return KINDS["message"], _decoder_of(annotation, unfinished)
+    return KINDS["one of"], tuple(_decoder_of(option, unfinished) for option in annotation.__args__)

@@ -234,11 +234,11 @@ def decode_hello_ok(message: bytes) -> HelloOk:
 
 def _decode_body(data: bytes, defaults: Hello | HelloOk, kind: MessageType) -> dict[str, Any]:
     """Returns the fields by name. Each has the type of its default: str, int or bool."""
-    found = kind.read(decode_fields(data[HEADER_BYTES:]))
+    received = kind.read(decode_fields(data[HEADER_BYTES:]))
     values: dict[str, Any] = {}
     for name, default in vars(defaults).items():
         if isinstance(default, str):
-            values[name] = found.string(name).decode("utf-8", "replace")
+            values[name] = received.string(name).decode("utf-8", "replace")
         else:
-            values[name] = type(default)(found.integer(name))
+            values[name] = type(default)(received.integer(name))
     return values

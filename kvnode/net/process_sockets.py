@@ -158,7 +158,7 @@ class Router(_MonitoredLinks):
         elif (pidfd := _watch(pid)) is not None:
             # The supervisor starts a process after its predecessor has exited, so this finds it.
             self.check_peers()
-            for peer in [peer for peer, (other, _) in self.processes.items() if other == pid]:
+            for peer in [peer for peer, (peer_pid, _) in self.processes.items() if peer_pid == pid]:
                 self.lose(peer)
             self.add(route, pid, pidfd)
 

@@ -121,8 +121,8 @@ class Resolver:
             self._troubled.discard(key)
         elif key not in self._troubled and len(self._troubled) < KEYS_MAX:
             self._troubled.add(key)
-            what = f"failed ({answer.failure})" if answer.failure else "answered"
+            outcome = f"failed ({answer.failure})" if answer.failure else "answered"
             log.warning(
-                f"DNS {what} after {seconds:.1f} s for {key!r}, which can delay the "
+                f"DNS {outcome} after {seconds:.1f} s for {key!r}, which can delay the "
                 "connections between members: check this machine's name server"
             )

@@ -49,7 +49,11 @@ class PendingWrite:
 
 
 def _changes_in(entries: Sequence[Entry]) -> list[tuple[Index, ConfigurationChange]]:
-    return [(e.index, decode_change(e.data)) for e in entries if e.type == ENTRY_CONFIGURATION]
+    return [
+        (entry.index, decode_change(entry.data))
+        for entry in entries
+        if entry.type == ENTRY_CONFIGURATION
+    ]
 
 
 class RaftLog:
@@ -137,9 +141,9 @@ class RaftLog:
         index = min(index, self.last_index)
         try:
             while index > 0:
-                found = self.term(index)
-                if found <= term:
-                    return index, found
+                own_term = self.term(index)
+                if own_term <= term:
+                    return index, own_term
                 if index >= self._run_starts[0]:
                     index = self._run_starts[bisect_right(self._run_starts, index) - 1]
                 index = Index(index - 1)

@@ -208,8 +208,8 @@ class Lessor:
 
     def take_clearing_checkpoint(self, ids: bytes) -> LeaseProposal | None:
         """Returns the checkpoint to propose before these keep-alives are answered, if any."""
-        found = self.clock.take_clears(ids)
-        return self._checkpoint_work([(lease, 0) for lease in found]) if found else None
+        leases = self.clock.take_clears(ids)
+        return self._checkpoint_work([(lease, 0) for lease in leases]) if leases else None
 
     # --- proposals
 

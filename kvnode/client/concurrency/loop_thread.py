@@ -187,7 +187,7 @@ class PendingCall(Generic[T]):
 
     async def _abandon(self, undo: Callable[[T], Awaitable[object]] | None) -> None:
         """Cancels the call. If it has succeeded anyway, `undo` gets its result."""
-        for future in [one for one, call in self._thread.running.items() if call is self]:
+        for future in [task for task, call in self._thread.running.items() if call is self]:
             future.cancel()
             await asyncio.wait([future])
         if undo is not None and self._outcome is not None:

@@ -58,7 +58,7 @@ class Addresses:
 
     def all_refused(self, refusals: Counter[str]) -> bool:
         """Whether each endpoint's URL has as many refusals as the endpoint has addresses."""
-        return all(refusals[one.url] >= self._count(one) for one in self.endpoints)
+        return all(refusals[endpoint.url] >= self._count(endpoint) for endpoint in self.endpoints)
 
     async def current(self) -> Endpoint:
         """Returns the address to connect to. Errors: OSError if the name can't be resolved."""
@@ -75,7 +75,9 @@ class Addresses:
                 assert error is not None
                 raise error
             # The address that has just failed comes last.
-            self._untried = sorted(self._known[endpoint], key=lambda one: one == self._last_failed)
+            self._untried = sorted(
+                self._known[endpoint], key=lambda address: address == self._last_failed
+            )
         return self._untried[0]
 
     def advance(self) -> None:

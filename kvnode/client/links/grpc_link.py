@@ -352,7 +352,7 @@ class GrpcLink(Link):
         except TimeoutError:
             raise self._count_connect_timeout(f"cannot connect in {timeout:g} s") from None
         self._connect_timeouts = 0
-        self._channels = [one for one in self._channels if not one.closed]
+        self._channels = [earlier for earlier in self._channels if not earlier.closed]
         self._channels.append(channel)
         return channel
 

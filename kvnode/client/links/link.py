@@ -268,13 +268,14 @@ class Link:
 
     def timeout_error(self, in_doubt: bool) -> PeerError:
         """Returns the error for a call that timed out. in_doubt: a write may be executed."""
-        urls = sorted(one.url for one in self._addresses.endpoints)
+        urls = sorted(endpoint.url for endpoint in self._addresses.endpoints)
         text = f"no response from {', '.join(urls)} in time; "
         reason = f": {self._last_error}" if self._last_error else ""
         if in_doubt:
             return UncertainError(f"{text}{IN_DOUBT}{reason}")
         if any(
-            one.scheme != "tcp" and one.port == NATIVE_PORT for one in self._addresses.endpoints
+            endpoint.scheme != "tcp" and endpoint.port == NATIVE_PORT
+            for endpoint in self._addresses.endpoints
         ):
             reason += f" ({NATIVE_PORT} is usually kvnode's native port, which needs tcp://)"
         return UnavailableError(f"{text}nothing was changed{reason}")

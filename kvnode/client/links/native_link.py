@@ -210,7 +210,8 @@ class NativeLink(Link):
             if self._has_unsent_work():
                 self._connect()
         elif self._state.phase is Phase.READY:
-            if requests.session.lost and not any(one.sequence for one in requests.sent.values()):
+            sent = requests.sent.values()
+            if requests.session.lost and not any(request.sequence for request in sent):
                 requests.replace_session()
             if requests.needs_session and requests.session.number == NO_SESSION:
                 self._start_handshake()

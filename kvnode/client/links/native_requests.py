@@ -151,7 +151,9 @@ class OpenRequests:
             batch = self._take_batch()
             if not batch:
                 return
-            items = [(one.id, one.kind, one.sequence, one.body) for one in batch]
+            items = [
+                (request.id, request.kind, request.sequence, request.body) for request in batch
+            ]
             send(native.encode_requests(session.number, session.advance(), items))
             for request in batch:
                 if request.sequence:

@@ -154,11 +154,11 @@ class SingleWrite:
         compared_at = 0
         guards = []
         if prev_kv or ignore_value or ignore_lease or self._lock:
-            found = await self._read(key)
-            compared_at = found.revision
-            guards = [RangeGuard(key, b"", found.count)]
-            if found.kvs:
-                stored = found.kvs[0]
+            current = await self._read(key)
+            compared_at = current.revision
+            guards = [RangeGuard(key, b"", current.count)]
+            if current.kvs:
+                stored = current.kvs[0]
                 value = stored.value if ignore_value else value
                 lease = stored.lease if ignore_lease else lease
             elif ignore_value or ignore_lease:
@@ -171,32 +171,32 @@ class SingleWrite:
     ) -> DeleteResult:
         """A leased key that is created between the read and the write stays: guards ignore it."""
         # With keys_only, etcd 3.7 and kvnode 0.1 would hide the leases.
-        found = await self._read(key, range_end)
-        size = sum(len(stored.key) + len(stored.value) for stored in found)
-        if found.more or size > PUBLISH_BYTES_MAX:
+        current = await self._read(key, range_end)
+        size = sum(len(stored.key) + len(stored.value) for stored in current)
+        if current.more or size > PUBLISH_BYTES_MAX:
             raise CallerError(
                 f"nothing was deleted, because at most {PUBLISH_CHANGES_MAX:,} keys and "
                 f"{PUBLISH_BYTES_MAX // MIB} MiB can share a message: {_WITHOUT}"
             )
-        header = found.header
-        if found:
-            unleased = len([stored for stored in found if not stored.lease])
+        header = current.header
+        if current:
+            unleased = len([stored for stored in current if not stored.lease])
             guards = [RangeGuard(key, range_end, unleased)] if range_end else []
-            keys = [stored.key for stored in found]
-            header = await self._publish({}, keys, found.revision, guards, message)
+            keys = [stored.key for stored in current]
+            header = await self._publish({}, keys, current.revision, guards, message)
         return DeleteResult(
-            header=header, deleted=found.count, prev_kvs=found.kvs if prev_kv else []
+            header=header, deleted=current.count, prev_kvs=current.kvs if prev_kv else []
         )
 
     async def _read(self, key: bytes, range_end: bytes = b"") -> RangeResult:
         """Reads keys, and checks that the lock was still held at that revision."""
         body = messages.range_request(key, range_end, limit=PUBLISH_CHANGES_MAX)
-        found: RangeResult = await self._request(Kind.RANGE, body)
+        current: RangeResult = await self._request(Kind.RANGE, body)
         if self._lock:
             holders = await self._request(Kind.RANGE, messages.range_request(self._lock.key))
-            if not any(one.create_revision == self._lock.revision for one in holders):
+            if not any(holder.create_revision == self._lock.revision for holder in holders):
                 raise LockLostError(self._lock.name)
-        return found
+        return current
 
     async def _publish(
         self,

@@ -30,12 +30,12 @@ async def last_revision(link: Link, when: When, timeout: float | None) -> int:
         return when
     body = protos.RevisionAtRequest.encode(time_ms=time_field(when))
     try:
-        found: RevisionAtResult = await link.request(Kind.REVISION_AT, body, timeout)
+        response: RevisionAtResult = await link.request(Kind.REVISION_AT, body, timeout)
     except RequestError as error:
         if error.code == Code.UNKNOWN_KIND:
             raise times_unknown() from None
         raise
-    return found.revision_at
+    return response.revision_at
 
 
 async def first_revision(link: Link, when: When, timeout: float | None) -> int:

@@ -15,17 +15,17 @@ _ANY_KEY = protos.RangeRequest.encode(key=b"\0", count_only=True)
 async def store_identity(link: Link, timeout: float | None) -> StoreIdentity:
     """Reads linearizably, and needs no permission on any key. Errors: those of `Link.call`."""
     try:
-        found: RevisionAtResult = await link.request(Kind.REVISION_AT, _NOW, timeout)
+        response: RevisionAtResult = await link.request(Kind.REVISION_AT, _NOW, timeout)
     except RequestError as error:
         if error.code != Code.UNKNOWN_KIND:
             raise
         return await _identity_of_etcd(link, timeout)
     return StoreIdentity(
-        cluster_id=found.header.cluster_id,
-        store_id=found.store_id,
-        from_upgrade=found.store_id_from_upgrade,
-        revision=found.revision_at,
-        now_ms=found.now_ms,
+        cluster_id=response.header.cluster_id,
+        store_id=response.store_id,
+        from_upgrade=response.store_id_from_upgrade,
+        revision=response.revision_at,
+        now_ms=response.now_ms,
     )
 
 

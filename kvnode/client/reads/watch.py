@@ -378,10 +378,10 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
     def _record_header(self, header: Header) -> None:
         """Records which store responded. Errors: StoreReplacedError if it is another cluster."""
         known = self._cluster_id
-        found = header.cluster_id
-        if known and found and known != found:
-            raise StoreReplacedError(f"its cluster ID has changed from {known:x} to {found:x}")
-        self._cluster_id = known or found
+        reported = header.cluster_id
+        if known and reported and known != reported:
+            raise StoreReplacedError(f"its cluster ID has changed from {known:x} to {reported:x}")
+        self._cluster_id = known or reported
         self._seen_revision = max(self._seen_revision, header.revision)
 
     def _end(self, error: BaseException | None = None) -> None:

@@ -269,11 +269,11 @@ class AsyncLock(ClientPart, WithoutTruth):
             except Exception:  # this includes the errors of a token function
                 await asyncio.sleep(PAUSE_SECONDS)
             with suppress(Exception):
-                found = await self._link.request(Kind.RANGE, range_request(self.key))
-                exists = found.kvs and found.kvs[0].create_revision == self.revision
+                current = await self._link.request(Kind.RANGE, range_request(self.key))
+                exists = current.kvs and current.kvs[0].create_revision == self.revision
                 if not exists:
                     break
-                held_at = found.revision
+                held_at = current.revision
         assert self._lease is not None
         if self._on_lost is not None and not self._lease.lost:
             self._link.loop.call_soon(self._on_lost, self)
@@ -314,10 +314,10 @@ class AsyncLeadership(AsyncLock):
         assert self._lease is not None
         write = put(key, value, lease=self._lease.id)
         while True:
-            found = await self._link.request(Kind.RANGE, range_request(key), timeout)
-            if not found.kvs or found.kvs[0].create_revision != self.revision:
+            current = await self._link.request(Kind.RANGE, range_request(key), timeout)
+            if not current.kvs or current.kvs[0].create_revision != self.revision:
                 raise LockLostError(self.name)
-            unchanged = mod_revision(key) == found.kvs[0].mod_revision
+            unchanged = mod_revision(key) == current.kvs[0].mod_revision
             if (await self._txn([held, unchanged], [write], timeout=timeout)).succeeded:
                 break
         self.value = as_bytes(value)

@@ -325,14 +325,14 @@ class AsyncMirror(MirrorView, AsyncResource):
 
     async def _load(self, timeout: float | None = None) -> Header:
         """Reads the range at one revision, applies the differences, and returns the header."""
-        found: dict[bytes, KeyValue] = {}
+        stored: dict[bytes, KeyValue] = {}
         key = self._key
         revision = 0  # the first page fixes it
         headers: list[Header] = []
         while True:
             body = range_request(key, self._range_end, limit=PAGE_KEYS, revision=revision)
             page = await self._link.request(Kind.RANGE, body, timeout)
-            found.update((kv.key, kv) for kv in page.kvs)
+            stored.update((kv.key, kv) for kv in page.kvs)
             headers.append(page.header)
             revision = headers[0].revision
             if not page.more:
@@ -341,10 +341,10 @@ class AsyncMirror(MirrorView, AsyncResource):
         # A replaced store may have another value at the same revision, so compare all fields.
         events = [
             Event(type="PUT", kv=kv, prev_kv=None)
-            for key, kv in found.items()
+            for key, kv in stored.items()
             if self._kvs.get(key) != kv
         ]
-        events += [_deletion(key, revision) for key in self._kvs.keys() - found.keys()]
+        events += [_deletion(key, revision) for key in self._kvs.keys() - stored.keys()]
         self._apply(events, revision)
         if self._stale:
             self._stale = False

@@ -85,8 +85,8 @@ class MirrorCache:
         data = b"%s%d\n%08x\n%s" % (_MAGIC, FORMAT, zlib.crc32(body), body)
         try:
             with (
-                locate(self.path, follow_last=False) as found,
-                atomic_file(found, shared=True) as file,
+                locate(self.path, follow_last=False) as location,
+                atomic_file(location, shared=True) as file,
             ):
                 file.write(data)
             self._failure = ""

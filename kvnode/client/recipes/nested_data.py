@@ -104,8 +104,8 @@ def _all_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> Iterator[str]
     shorter: list[bytes] = []  # the earlier keys that the current key starts with
     for key, value in pairs:
         name = key.removeprefix(prefix)
-        shorter = [other for other in shorter if key.startswith(other)]
-        parents = [other for other in shorter if key.startswith(other + b"/")]
+        shorter = [earlier for earlier in shorter if key.startswith(earlier)]
+        parents = [earlier for earlier in shorter if key.startswith(earlier + b"/")]
         is_unnamed = not name or (prefix and name.startswith(b"/"))
         if parents:
             fault = f"{log_text(parents[0])} has a value, so it cannot also be a folder"

@@ -40,10 +40,10 @@ _DNS_NAME = re.compile(r"(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
 def entry_for(name: str, address: str, dns: str, dns_path: str, ttl: int) -> dict[str, str]:
     """Returns the keys of an entry, with their values. Errors: ValueError."""
-    found = _ADDRESS.fullmatch(address)
-    if not found or not 0 < int(found["port"]) < 65536:
+    match = _ADDRESS.fullmatch(address)
+    if not match or not 0 < int(match["port"]) < 65536:
         raise ValueError(f"the address must be HOST:PORT or [IPV6]:PORT, not {address!r}")
-    host = found["ipv6"] or found["host"]
+    host = match["ipv6"] or match["host"]
     if not host.strip("0.:"):
         raise ValueError(f"others can't connect to {host}; give an address of this machine")
     if not name.strip("/"):
@@ -54,7 +54,7 @@ def entry_for(name: str, address: str, dns: str, dns_path: str, ttl: int) -> dic
             raise ValueError(f"{dns!r} is not a DNS name")
         labels = [*reversed(dns.rstrip(".").split(".")), re.sub(r"\W", "-", address).strip("-")]
         keys.append(f"/{dns_path.strip('/')}/{'/'.join(labels).lower()}")
-    value = {"Op": 0, "Addr": address, "host": host, "port": int(found["port"]), "ttl": ttl}
+    value = {"Op": 0, "Addr": address, "host": host, "port": int(match["port"]), "ttl": ttl}
     return dict.fromkeys(keys, json.dumps(value))
 
 
@@ -166,9 +166,9 @@ class AsyncRegistration(AsyncResource, WithoutTruth):
             due = list(self._entry)
         else:
             read = await self._txn([], [get(key) for key in self._entry])
-            for key, found in zip(self._entry, read.responses, strict=True):
-                holder = found.kvs[0].lease if found.kvs else 0
-                revision = found.kvs[0].mod_revision if found.kvs else 0
+            for key, current in zip(self._entry, read.responses, strict=True):
+                holder = current.kvs[0].lease if current.kvs else 0
+                revision = current.kvs[0].mod_revision if current.kvs else 0
                 if holder == self._lease.id:
                     continue
                 # Our last lease may have outlived an outage. A key without one would stay for ever.

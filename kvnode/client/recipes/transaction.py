@@ -51,8 +51,8 @@ class AsyncTransaction(ClientPart):
                 raise
             self.revision = self.revision or response.revision
             self._read[key] = response.kvs[0] if response.kvs else None
-        found = self._read[key]
-        return None if found is None else found.value
+        kv = self._read[key]
+        return None if kv is None else kv.value
 
     def put(self, key: Data, value: Data, lease: SupportsInt = 0) -> None:
         """Writes a key when the transaction commits. Errors: TypeError for a bad argument."""

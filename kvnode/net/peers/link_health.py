@@ -106,7 +106,9 @@ class LinkHealth:
 
     def on_round(self, own_urls: Sequence[str]) -> None:
         """Advances the time by a round. Call it before the round's PING is sent."""
-        self._quiet_rounds = {text: n - 1 for text, n in self._quiet_rounds.items() if n > 1}
+        self._quiet_rounds = {
+            text: rounds - 1 for text, rounds in self._quiet_rounds.items() if rounds > 1
+        }
         self._probes = 0
         if not self.reached:
             self._check_dials()

@@ -115,8 +115,9 @@ class _PeerConnections:
         self.urgent_monitor = _monitor(library, self.urgent)
         self.bulk_monitor = _monitor(library, self.bulk)
         self.health = LinkHealth(member, urls[:URLS_MAX])
+        without_lookup = [url for url in urls[:URLS_MAX] if url not in self.named]
         # The monitors must exist first, or they would miss these connections.
-        connect_all(self._sockets, [u for u in urls[:URLS_MAX] if u not in self.named], endpoints)
+        connect_all(self._sockets, without_lookup, endpoints)
         self._set_reached(reached=False)
         self.lost_us = 0  # when the connection closed; 0 once the next attempt has finished
 
@@ -465,8 +466,9 @@ class PeerSockets(SocketSet):
             self.send(member, PeerFrame.PING, _PROBE.encode())
 
     def _forget_silent_newcomers(self) -> None:
-        self._missed_pings = {m: self._missed_pings.get(m, 0) + 1 for m in self._newcomers}
-        if silent := [m for m, missed in self._missed_pings.items() if missed > NEWCOMER_ROUNDS]:
+        missed = {member: self._missed_pings.get(member, 0) + 1 for member in self._newcomers}
+        self._missed_pings = missed
+        if silent := [member for member in missed if missed[member] > NEWCOMER_ROUNDS]:
             for member in silent:
                 del self._newcomers[member]
             self.set_members(self._urls)
@@ -591,8 +593,8 @@ class PeerSockets(SocketSet):
     def _refuse(self, route: bytes, refusal: FrameRefusal) -> None:
         sender, why, kind = refusal
         self._warn(f"a peer that claims to be member {sender:x} is refused: {why}")
-        if (sockets := self._peers.get(sender)) is not None:
-            metrics.PEER_RECEIVE_FAILURES.add(1, sockets.series)
+        if (peer := self._peers.get(sender)) is not None:
+            metrics.PEER_RECEIVE_FAILURES.add(1, peer.series)
         if route:
             self._send_back(route, sender, kind, why.encode())
 

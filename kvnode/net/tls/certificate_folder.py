@@ -81,7 +81,7 @@ class CertificateFolder:
     def add_member(self, name: str, hosts: set[str]) -> None:
         """Creates what a member lacks, and the CAs if this is the first member."""
         for kind in (_SERVER, _PEER):
-            is_unused = not any(self._files(one) for one in _KINDS if one.ca == kind.ca)
+            is_unused = not any(self._files(sibling) for sibling in _KINDS if sibling.ca == kind.ca)
             if is_unused and not self._ca_path(kind.ca).exists():
                 self._key_for(self._ca_path(kind.ca), may_create=True)
             self._add(kind, name, hosts)
@@ -103,11 +103,11 @@ class CertificateFolder:
     def renew(self, names: Collection[str]) -> None:
         """Renews the certificates of these members and users. Without names, it renews all of
         them and the CAs. It needs no keys but those of the CAs."""
-        found = {path: kind for kind in _KINDS for path in self._files(kind)}
-        unknown = sorted(set(names) - {path.parent.name for path in found})
-        if unknown or not found:
+        kind_by_path = {path: kind for kind in _KINDS for path in self._files(kind)}
+        unknown = sorted(set(names) - {path.parent.name for path in kind_by_path})
+        if unknown or not kind_by_path:
             raise ConfigError(f"{self._path} has no member or user {', '.join(unknown)}".rstrip())
-        for path, kind in found.items():
+        for path, kind in kind_by_path.items():
             if names and path.parent.name not in names:
                 continue
             if not names:
@@ -217,7 +217,7 @@ def _contents(certificate: x509.Certificate) -> tuple[object, ...]:
 
 def _uses_of(certificate: x509.Certificate) -> tuple[x509.ObjectIdentifier, ...]:
     values = (extension.value for extension in certificate.extensions)
-    return next((tuple(one) for one in values if isinstance(one, x509.ExtendedKeyUsage)), ())
+    return next((tuple(value) for value in values if isinstance(value, x509.ExtendedKeyUsage)), ())
 
 
 def _read_key(path: Path) -> PrivateKey:

@@ -47,7 +47,7 @@ class _Extension:
 
 
 def _fields(signed: bytes, tag: bytes) -> list[asn1.TLV]:
-    return [one for one in asn1.decode_der(list[asn1.TLV], signed) if one.tag_bytes == tag]
+    return [field for field in asn1.decode_der(list[asn1.TLV], signed) if field.tag_bytes == tag]
 
 
 def issuer_of(signed: x509.Certificate | x509.CertificateRevocationList) -> bytes:
@@ -71,9 +71,12 @@ def names_of(certificate: x509.Certificate) -> Certificate:
     subject = asn1.encode_der(_fields(signed, SEQUENCE)[SUBJECT])
     parts = asn1.decode_der(list[asn1.SetOf[_Attribute]], subject)
     common = [
-        one.value for part in parts for one in part.as_list() if one.oid == x509.NameOID.COMMON_NAME
+        attribute.value
+        for part in parts
+        for attribute in part.as_list()
+        if attribute.oid == x509.NameOID.COMMON_NAME
     ]
-    texts = [bytes(one.data).decode(ENCODINGS.get(one.tag_bytes, "utf-8")) for one in common]
+    texts = [bytes(name.data).decode(ENCODINGS.get(name.tag_bytes, "utf-8")) for name in common]
     return {
         "subject": tuple((("commonName", text),) for text in texts),
         "subjectAltName": tuple(_alternative_names(signed)),

@@ -81,7 +81,9 @@ def expiries_of(options: TlsOptions) -> dict[str, float]:
     """Returns the earliest expiry in the "server", "ca" and "client" files, in seconds since 1970.
     Errors: OSError, ConfigError."""
     return {
-        kind: min(one.not_valid_after_utc.timestamp() for one in certificates_in(path))
+        kind: min(
+            certificate.not_valid_after_utc.timestamp() for certificate in certificates_in(path)
+        )
         for kind, path in _files(options).items()
         if kind in ("server", "ca", "client")
     }
@@ -169,23 +171,23 @@ class Certificates:
         flag = f"--{self.options.prefix or 'client-'}crl-file"
         try:
             data = Path(path).read_bytes()
-            lists = [x509.load_pem_x509_crl(one) for one in _PEM_CRL.findall(data)]
+            lists = [x509.load_pem_x509_crl(pem) for pem in _PEM_CRL.findall(data)]
             lists = lists or [x509.load_der_x509_crl(data)]
         except OSError as error:
             raise ConfigError(f"{flag} {path}: {error.strerror}") from None
         except ValueError:
             raise ConfigError(f"{flag} {path}: not a revocation list in DER or PEM") from None
         revoked: dict[bytes, set[int]] = {}
-        for each in lists:
-            revoked.setdefault(issuer_of(each), set()).update(one.serial_number for one in each)
+        for crl in lists:
+            revoked.setdefault(issuer_of(crl), set()).update(entry.serial_number for entry in crl)
         return revoked
 
     def renew(self) -> bool:
         """Reloads the files if they have changed. Returns True if there are new contexts."""
-        seen = self._file_states()
-        if seen == self.file_states:
+        states = self._file_states()
+        if states == self.file_states:
             return False
-        self.file_states = seen
+        self.file_states = states
         try:
             self._read()
         except (ConfigError, OSError) as error:
@@ -222,8 +224,8 @@ class Certificates:
             return
         for issuer, serials in self.revoked.items():
             # etcd looks only at the certificates that were sent. The others need the right issuer.
-            issued = [one for one in handshake.path if issuer_of(one) == issuer]
-            if any(one.serial_number in serials for one in (*handshake.sent, *issued)):
+            issued = [cert for cert in handshake.path if issuer_of(cert) == issuer]
+            if any(cert.serial_number in serials for cert in (*handshake.sent, *issued)):
                 raise CertificateError("its certificate was revoked")
         allowed = f"--{options.prefix or 'client-'}cert-allowed"
         if options.allowed_cn and common_name(certificate) not in options.allowed_cn:
@@ -248,7 +250,7 @@ class Certificates:
     def ambiguous_authorities(self) -> Iterator[str]:
         """Yields a warning if OpenSSL may select the wrong CA for others' certificates."""
         path = self.options.trusted_ca_file
-        names = [subject_of(one) for one in set(certificates_in(path))]
+        names = [subject_of(authority) for authority in set(certificates_in(path))]
         if len(set(names)) < len(names):
             yield (
                 f"--{self.options.prefix}trusted-ca-file {path} has two CAs with one name. Only "
@@ -377,20 +379,20 @@ class SeparationWarning:
             )
 
 
-def _have_same_key(one: x509.Certificate, other: x509.Certificate) -> bool:
+def _have_same_key(first: x509.Certificate, second: x509.Certificate) -> bool:
     """Returns whether two certificates are of one CA, which may be renewed or cross-signed."""
     try:
-        return one.public_key() == other.public_key()
+        return first.public_key() == second.public_key()
     except (UnsupportedAlgorithm, *UNREADABLE):
-        return one == other
+        return first == second
 
 
-def _vouches_for(trusted: x509.Certificate, other: x509.Certificate) -> bool:
-    """Returns whether the CA `other` is `trusted`, a renewal of it, or was signed by it."""
+def _vouches_for(trusted: x509.Certificate, authority: x509.Certificate) -> bool:
+    """Returns whether the CA `authority` is `trusted`, a renewal of it, or was signed by it."""
     try:
-        other.verify_directly_issued_by(trusted)
+        authority.verify_directly_issued_by(trusted)
     except (InvalidSignature, UnsupportedAlgorithm, *UNREADABLE):
-        return _have_same_key(trusted, other)
+        return _have_same_key(trusted, authority)
     return True
 
 

@@ -54,7 +54,7 @@ def _chains_of(tls: ssl.SSLObject) -> tuple[list[bytes], list[bytes]]:
         return tls.get_unverified_chain(), tls.get_verified_chain()
     inner = tls._sslobj  # type: ignore[attr-defined]
     sent, verified = (
-        [ssl.PEM_cert_to_DER_cert(one.public_bytes()) for one in chain or ()]
+        [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain or ()]
         for chain in (inner.get_unverified_chain(), inner.get_verified_chain())
     )
     return sent, verified
@@ -211,8 +211,8 @@ class TlsHandshake:
             raise CertificateError("it resumed a session instead of sending its certificate")
         sent, verified = _chains_of(self.tls)
         try:
-            self.sent = [x509.load_der_x509_certificate(one) for one in sent]
-            self.path = [x509.load_der_x509_certificate(one) for one in verified]
+            self.sent = [x509.load_der_x509_certificate(der) for der in sent]
+            self.path = [x509.load_der_x509_certificate(der) for der in verified]
             self.certificate = names_of(self.sent[0])
         except UNREADABLE as error:
             raise CertificateError(

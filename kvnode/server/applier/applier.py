@@ -395,9 +395,9 @@ class Applier:
         for peer, kind, payload in self.server.receive():
             if kind == GONE:
                 self.gateways = {
-                    incarnation: other
-                    for incarnation, other in self.gateways.items()
-                    if other is not peer
+                    incarnation: gateway
+                    for incarnation, gateway in self.gateways.items()
+                    if gateway is not peer
                 }
                 self.gateway_bits.pop(peer, None)
             elif kind == Frame.HELLO:

@@ -199,12 +199,16 @@ class MemberChangeProposer:
             report_limit("members")
             return Code.TOO_MANY_LEARNERS
         # Learners that will be promoted, and those that stay learners, have separate limits.
-        learners = [m for m in table.members.values() if m.learner and m.promote == auto_promote]
+        learners = [
+            member
+            for member in table.members.values()
+            if member.learner and member.promote == auto_promote
+        ]
         limit = LEARNERS_JOINING_MAX if auto_promote else config.max_learners
         if starts_as_learner and len(learners) >= limit:
             return Code.TOO_MANY_LEARNERS
         if self.members.net is None:  # A single member opens its peer port only now.
-            urls = {m.id: m.peer_urls for m in table.members.values()}
+            urls = {member.id: member.peer_urls for member in table.members.values()}
             try:
                 self.members.set_members({**urls, request.member: row.peer_urls})
             except ConfigError as error:
@@ -232,7 +236,7 @@ class MemberChangeProposer:
         """Check that the remaining voters keep a quorum. Return None if it is too early to tell."""
         if member.learner or not self.config.strict_reconfig_check:
             return Code.OK
-        rest = [m for m in table.voters() if m is not member]
+        rest = [voter for voter in table.voters() if voter is not member]
         quorum = len(rest) // 2 + 1
         if count_started(rest) < quorum:
             return Code.NOT_ENOUGH_STARTED
@@ -242,8 +246,12 @@ class MemberChangeProposer:
 
     def check_responding(self, voters: list[Member], quorum: int, since: float) -> Code | None:
         """Return OK if `quorum` of `voters` have responded after `since`, or None to wait."""
-        seen = self.members.last_seen
-        alive = [m for m in voters if m.id == self.node.id or seen.get(m.id, 0.0) > since]
+        last_seen = self.members.last_seen
+        alive = [
+            voter
+            for voter in voters
+            if voter.id == self.node.id or last_seen.get(voter.id, 0.0) > since
+        ]
         if len(alive) >= quorum:
             return Code.OK
         return Code.UNHEALTHY if self.loop.now - since > self.timeout else None

@@ -178,8 +178,8 @@ class Membership:
         table = self.table.members
         removed = self.table.removed
         self.old_copy_guard.forget(removed)
-        self.old_copy_guard.learn({m.id: m.incarnation for m in table.values()})
-        urls = {m.id: m.peer_urls for m in table.values()}
+        self.old_copy_guard.learn({row.id: row.incarnation for row in table.values()})
+        urls = {row.id: row.peer_urls for row in table.values()}
         # Without its database, a sole founder knows the later members only from the configuration.
         has_others = bool(removed) or len(self.node.configuration.members()) > 1
         self.members.set_members(urls, listen=self.context.config.auto_join or has_others)

@@ -73,7 +73,7 @@ class Proposals:
 
     def on_gone(self, peer: Peer) -> None:
         """Remove the proposals of a peer that has disconnected."""
-        self.keep(lambda other, _: other is not peer)
+        self.keep(lambda origin, _: origin is not peer)
 
     def check(self) -> None:
         """Assert that `size` matches the queue. For tests."""

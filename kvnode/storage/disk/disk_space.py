@@ -153,7 +153,9 @@ def sizes(store: LayeredStore) -> tuple[int, int, int]:
     """Returns the bytes in the database, and the bytes and index entries that the tables add."""
     with store.base.begin_read() as stored, store.begin_read() as latest:
         used = stored.used_bytes()
-        new_keys = sum(latest.entries(t) - stored.entries(t) for t in (TREE_KEYS, TREE_TAILS))
+        new_keys = sum(
+            latest.entries(tree) - stored.entries(tree) for tree in (TREE_KEYS, TREE_TAILS)
+        )
         return used, max(0, latest.used_bytes() - used), new_keys
 
 

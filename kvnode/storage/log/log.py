@@ -347,9 +347,11 @@ class Log:
             number, offset, size, end = span
             segment = self.segments[number - self.segments[0].number]
             data = self._read(segment, offset, size)
-            got = read_entries(data, offset, segment.seed, self.table, lo, end, segment.path)
-            out += got
-            bytes_max -= sum(len(entry[3]) for entry in got)
+            span_entries = read_entries(
+                data, offset, segment.seed, self.table, lo, end, segment.path
+            )
+            out += span_entries
+            bytes_max -= sum(len(entry[3]) for entry in span_entries)
             lo = end
             if lo < hi:
                 located = self.table.locate(lo)

@@ -81,19 +81,19 @@ def _corrupt(problem: str, path: str, offset: int = 0) -> CorruptionError:
 
 def list_segments(disk: Disk, folder: str) -> list[Segment]:
     """Return the segments in order without opening them. Raises CorruptionError for a gap."""
-    found = []
+    segments = []
     for name in disk.listdir(folder):
         if segment := parse_name(folder, name):
-            found.append(segment)
+            segments.append(segment)
         elif name.endswith(SUFFIX):
             advice = "move the file away if it is yours, or restore its original name"
             raise CorruptionError(f"not the name of a log segment; {advice}", f"{folder}/{name}")
-    found.sort(key=lambda segment: segment.number)
-    for earlier, later in itertools.pairwise(found):
+    segments.sort(key=lambda segment: segment.number)
+    for earlier, later in itertools.pairwise(segments):
         if later.number != earlier.number + 1:
             problem = f"the segments between {earlier.number} and {later.number} are missing"
             raise _corrupt(problem, later.path)
-    return found
+    return segments
 
 
 def index_before_log(disk: Disk, folder: str) -> int:

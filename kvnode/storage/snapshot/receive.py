@@ -186,10 +186,10 @@ class IncomingFolder:
         """Reads the file back and compares it with its tail."""
         tail = decode_tail(os.pread(self._fd, TAIL_BYTES, self.received - TAIL_BYTES))
         name = self.name
-        found = (tail.index, tail.term, tail.cluster, tail.file, tail.database_bytes)
+        actual = (tail.index, tail.term, tail.cluster, tail.file, tail.database_bytes)
         expected = (name.index, name.term, self.cluster, name.file, self.received - TAIL_BYTES)
-        if found != expected:
-            raise CorruptionError(f"snapshot of {found}, not {expected}", str(self.path))
+        if actual != expected:
+            raise CorruptionError(f"snapshot of {actual}, not {expected}", str(self.path))
         crc = 0
         at = 0
         while at < tail.database_bytes:
@@ -212,7 +212,7 @@ class IncomingFolder:
 
 def folders(root: Path) -> list[Path]:
     """Returns the folders of incoming snapshots."""
-    return [p for p in root.iterdir() if p.name.endswith(INCOMING) and p.is_dir()]
+    return [path for path in root.iterdir() if path.name.endswith(INCOMING) and path.is_dir()]
 
 
 def remove_obsolete(root: Path, applied: int) -> int:

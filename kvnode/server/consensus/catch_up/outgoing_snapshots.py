@@ -125,12 +125,12 @@ class OutgoingSnapshots:
         if not self.waiting:
             return
         now = self.now
-        found = self.newest_usable_file(max([self.floors.get(m, 0) for m in self.waiting]))
-        if found is not None:
+        file = self.newest_usable_file(max([self.floors.get(member, 0) for member in self.waiting]))
+        if file is not None:
             members = self.waiting
             self.waiting = set()
             for member in members:
-                self.start_transfer(member, found, now)
+                self.start_transfer(member, file, now)
             for member in members:
                 self.send_chunk(member)
         elif (
@@ -259,7 +259,7 @@ class OutgoingSnapshots:
 
     def drop(self, file: _SnapshotFile) -> None:
         """Delete a file and fail its transfers, so that Raft requests them again."""
-        for member in [m for m, (_, used) in self.transfers.items() if used is file]:
+        for member in [receiver for receiver, (_, used) in self.transfers.items() if used is file]:
             del self.transfers[member]
             self.meters.end(member, succeeded=False)
             self.node.report_snapshot(MemberID(member), delivered=False)

@@ -72,7 +72,7 @@ class DiskMonitor:
             for member in self.members.last_seen.keys() - {self.node.id}:
                 self.members.send(member, PeerFrame.DISK_FULL, full, urgent=True)
         now = self.members.loop.now
-        self.full_peers = {m: until for m, until in self.full_peers.items() if now < until}
+        self.full_peers = {peer: until for peer, until in self.full_peers.items() if now < until}
         self.check_quorum()
 
     def check_speed(self) -> None:

@@ -218,16 +218,16 @@ class IntegrityMonitor:
         hashes = {
             member: report.hashes for member, (_, report) in fresh.items() if not report.quarantined
         }
-        found = compare(hashes | {self.member: self.hashes}, self.node.configuration.voters)
-        metrics.HASH_COMPARISONS.add(found.compared)
-        for member, verdict in found.wrong.items():
+        comparison = compare(hashes | {self.member: self.hashes}, self.node.configuration.voters)
+        metrics.HASH_COMPARISONS.add(comparison.compared)
+        for member, verdict in comparison.wrong.items():
             self.send_verdict(member, verdict)
-        if not found.split:
+        if not comparison.split:
             self.split_since = None
         elif self.split_since is None:
             self.split_since = now
         elif now - self.split_since > SPLIT_SECONDS:
-            named = ", ".join(f"{member:x}" for member in found.split)
+            named = ", ".join(f"{member:x}" for member in comparison.split)
             self.raise_for_all(
                 NO_MEMBER, f"members {named} differ and no majority has either state"
             )

@@ -79,7 +79,7 @@ class StallMonitor:
         if is_late and node.role == Role.LEADER:
             metrics.HEARTBEAT_FAILURES.add()
         if self.may_campaign_early:
-            reached = [MemberID(m) for m in net.reached() if m in self.members.admitted]
+            reached = [MemberID(peer) for peer in net.reached() if peer in self.members.admitted]
             if reached and node.report_reached(reached):
                 self.may_campaign_early = False
         self.check_applier(now_us)
