@@ -26,7 +26,6 @@ Another process writes the copy (storage/database_copy).
 from __future__ import annotations
 
 import os
-import time
 from contextlib import closing, suppress
 from pathlib import Path
 from threading import Thread
@@ -35,19 +34,16 @@ from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir
-from kvnode.base.limits import MIB
 from kvnode.base.system import malloc
 from kvnode.storage import layout
 from kvnode.storage.database_copy import DatabaseCopy
 from kvnode.storage.disk.disk_space import require_space
-from kvnode.storage.disk.files import InUseError, lock_file, remove_durably
+from kvnode.storage.disk.files import InUseError, lock_file, remove_durably, truncate_slowly
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FLUSHED, seal
 from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
 
 NICE = 10
-FREE_BYTES = 16 * MIB
-FREE_PAUSE_SECONDS = 0.01
 
 
 class GenerationBuilder(Worker[bool]):
@@ -180,8 +176,6 @@ class RetiredGeneration:
             # Without this file the folder can't be mistaken for a usable generation.
             remove_durably(folder / FLUSHED)
             with suppress(OSError):
-                for size in range((folder / layout.DATA).stat().st_size, 0, -FREE_BYTES):
-                    os.truncate(folder / layout.DATA, max(0, size - FREE_BYTES))
-                    time.sleep(FREE_PAUSE_SECONDS)
+                truncate_slowly(folder / layout.DATA)
             self.old.remove(folder)
             malloc.trim()  # LMDB has freed megabytes of page lists and written pages

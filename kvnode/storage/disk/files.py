@@ -20,8 +20,12 @@ from pathlib import Path
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import REPLACE_MEMBER, CallerError, CorruptionError, DiskError
 from kvnode.base.files.atomic_file import atomic_file, fsync_dir, private
+from kvnode.base.limits import MIB
 
 log = logging.getLogger("storage")
+
+TRUNCATE_STEP_BYTES = 16 * MIB
+TRUNCATE_PAUSE_SECONDS = 0.01
 
 
 class DiskFullError(DiskError):
@@ -59,6 +63,18 @@ def remove_durably(path: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
         path.unlink()
         fsync_dir(path.parent)
+
+
+def truncate_slowly(file: Path | int) -> None:
+    """Empties a file, given by its path or descriptor, in small steps.
+
+    Freeing gigabytes at once holds up the file system's journal, and with it the log's syncs.
+    Blocking: at least 0.6 s per GiB. Errors: OSError.
+    """
+    for size in range(os.stat(file).st_size - TRUNCATE_STEP_BYTES, 0, -TRUNCATE_STEP_BYTES):
+        os.truncate(file, size)
+        time.sleep(TRUNCATE_PAUSE_SECONDS)
+    os.truncate(file, 0)
 
 
 def _with_checksum(content: bytes) -> bytes:

@@ -10,15 +10,12 @@ from __future__ import annotations
 
 import os
 import tempfile
-import time
 from io import FileIO
 
 from kvnode.base.limits import MIB
+from kvnode.storage.disk.files import truncate_slowly
 
 SYNC_BYTES = MIB
-# Freeing a large file at once holds up the file system's journal.
-FREE_BYTES = 16 * MIB
-FREE_PAUSE_SECONDS = 0.01
 
 
 class Spool:
@@ -57,6 +54,4 @@ class Spool:
         """Give the disk space back."""
         if self.file is not None:
             with self.file:
-                for size in range(self.size - FREE_BYTES, 0, -FREE_BYTES):
-                    self.file.truncate(size)
-                    time.sleep(FREE_PAUSE_SECONDS)
+                truncate_slowly(self.file.fileno())
