@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.codes import Kind
@@ -116,6 +116,14 @@ class ClusterLoad:
     keys: list[KeyLoad]
     limits: list[RateLimit]
     members: list[MemberAnswer]
+
+
+class _LimitKey(NamedTuple):
+    """What the copies of one rate limit on several gateways have in common."""
+
+    user: str
+    address: str
+    rate: int
 
 
 _Row = TypeVar("_Row", ClientLoad, KeyLoad)
@@ -247,11 +255,11 @@ def _with_leases(clients: list[ClientLoad], owners: list[ClientLoad]) -> list[Cl
 
 
 def _limits(answers: list[tuple[MemberAnswer, list[NamedFields]]]) -> list[RateLimit]:
-    copies: dict[tuple[str, str, int], list[tuple[str, NamedFields]]] = defaultdict(list)
+    copies: dict[_LimitKey, list[tuple[str, NamedFields]]] = defaultdict(list)
     for member, gateways in answers:
         for gateway in gateways:
             for row in _messages(gateway, "limits", protos.LimitInForce):
-                limit = _text(row, "user"), _text(row, "address"), row.integer("rate")
+                limit = _LimitKey(_text(row, "user"), _text(row, "address"), row.integer("rate"))
                 copies[limit].append((member.name, row))
     limits = []
     for limit in sorted(copies):

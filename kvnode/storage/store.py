@@ -128,6 +128,13 @@ def _check_counts(store: LmdbStore, txn: ReadTxn, path: Path) -> None:
         raise CorruptionError("the list of free pages exceeds the file", str(path))
 
 
+def _recover_from_killed_processes(database: LmdbStore) -> None:
+    database.reader_check()  # frees the slots of dead readers, which would pin their pages
+    # A writer that was killed in a commit may have made it durable but not yet visible.
+    # LMDB repairs that when the next one takes the write lock.
+    database.begin_write().abort()
+
+
 def lock_writer(root: Path) -> FileIO:
     """Makes this process the only writer until the returned file is closed. Errors: InUseError."""
     return files.lock_file(
@@ -188,10 +195,7 @@ class WritableDatabase:
         database = open_lmdb(self.folder, use, self.quota_bytes, via)
         with ExitStack() as on_error:
             on_error.callback(database.close)
-            database.reader_check()
-            # A writer that was killed in a commit may have made it durable but not yet visible.
-            # LMDB repairs that when the next one takes the write lock.
-            database.begin_write().abort()
+            _recover_from_killed_processes(database)
             memory_bytes = self.policy.memory_for(index_bytes(database))
             self.store = LayeredStore(
                 database, self.registry, self.generation, memory_bytes, random_u64()

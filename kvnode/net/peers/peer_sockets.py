@@ -234,6 +234,12 @@ def _monitor(library: Callable[[str], int | None], io: SocketIO) -> SocketIO:
     return monitor
 
 
+def _notice_new_connection(io: SocketIO) -> None:
+    """Queries a socket. Without that, it may not know of a new connection, and refuse to send."""
+    io.on_activity()
+    io.pending()
+
+
 def connect_all(
     sockets: Sequence[zmq.Socket[bytes]], urls: Sequence[str], endpoints: PeerEndpoints
 ) -> int:
@@ -461,8 +467,7 @@ class PeerSockets(SocketSet):
 
     def _probe_if_blocked(self, member: int, peer: _PeerConnections) -> None:
         if peer.health.take_probe():
-            peer.bulk.on_activity()
-            peer.bulk.pending()  # without a query, libzmq may not know of a new connection yet
+            _notice_new_connection(peer.bulk)
             self.send(member, PeerFrame.PING, _PROBE.encode())
 
     def _forget_silent_newcomers(self) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from kvnode.base.errors import DecodeError
 from kvnode.net.frames import ENTRY, Feed
 
-EncodedEntry = tuple[int, int, memoryview]
+EncodedEntry = tuple[int, int, memoryview]  # index, term, the entry with its header
 _FEED_HEAD = Feed.numbers
 
 

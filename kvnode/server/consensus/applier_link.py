@@ -29,14 +29,14 @@ from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.codec import entry_parts
 from kvnode.raft.types import Entry
 from kvnode.server.loop import Loop
-from kvnode.storage.log.log import Log
+from kvnode.storage.log.log import Log, RawEntry
 
 SEND_BYTES = 4 * MIB
 RETRY_SECONDS = 0.002
 DEFERRED_MAX = 32  # entries
 _FEED = Frame.FEED
 _FEED_HEAD = struct.Struct("<QQ")  # the commit index and its term, or zeros
-Entries = Sequence[tuple[int, int, int, bytes]]
+Entries = Sequence[RawEntry]
 
 
 class ApplierLink:

@@ -33,7 +33,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import uvloop
 from cryptography import x509
@@ -79,6 +79,13 @@ LINKS_MAX = 1024
 READ_BYTES = 65536
 
 
+class _RecentDial(NamedTuple):
+    """The latest dial of an address."""
+
+    next_pause: float  # seconds before the dial after it
+    dialed_at: float  # in the future while its own pause lasts
+
+
 class Relay:
     """Serves the sockets of a node's run `folder`. Errors: ConfigError for unusable files.
 
@@ -103,8 +110,7 @@ class Relay:
         self.addresses = Resolver(addresses_of)
         self.names = Resolver(names_of)
         self.failures = Repeats()
-        self.dials: dict[Address, tuple[float, float]] = {}
-        """The next pause and the time of the latest dial, while an address is dialed repeatedly."""
+        self.dials: dict[Address, _RecentDial] = {}
         self.refusals = Repeats()
 
     async def run(
@@ -261,13 +267,13 @@ class Relay:
         """
         now = self.loop.time()
         self.dials = {
-            dialed: (pause, latest)
-            for dialed, (pause, latest) in self.dials.items()
-            if now - latest < REDIAL_SECONDS_MAX
+            dialed: dial
+            for dialed, dial in self.dials.items()
+            if now - dial.dialed_at < REDIAL_SECONDS_MAX
         }
-        pause, _ = self.dials.get(address, (0, now))
+        pause = self.dials[address].next_pause if address in self.dials else 0
         next_pause = min(max(2 * pause, REDIAL_SECONDS_MIN), REDIAL_SECONDS_MAX)
-        self.dials[address] = next_pause, now + pause
+        self.dials[address] = _RecentDial(next_pause, dialed_at=now + pause)
         await asyncio.sleep(pause)
 
     async def _connect(self, local: socket.socket, address: Address) -> None:

@@ -10,6 +10,7 @@ import math
 import os
 from enum import IntEnum
 from pathlib import Path
+from typing import NamedTuple
 
 from kvnode._core.mvcc import counts
 from kvnode._core.storage.layered_store import LayeredStore
@@ -149,14 +150,22 @@ class RoomEstimate:
         return max(fitting, TABLE_BYTES_MIN)
 
 
-def sizes(store: LayeredStore) -> tuple[int, int, int]:
-    """Returns the bytes in the database, and the bytes and index entries that the tables add."""
+class StoreSizes(NamedTuple):
+    """What the database holds, and what its memtables will add to that."""
+
+    used_bytes: int
+    unflushed_bytes: int
+    new_keys: int  # entries of the key index
+
+
+def sizes(store: LayeredStore) -> StoreSizes:
+    """Compares the flushed database with the latest state."""
     with store.base.begin_read() as stored, store.begin_read() as latest:
         used = stored.used_bytes()
         new_keys = sum(
             latest.entries(tree) - stored.entries(tree) for tree in (TREE_KEYS, TREE_TAILS)
         )
-        return used, max(0, latest.used_bytes() - used), new_keys
+        return StoreSizes(used, max(0, latest.used_bytes() - used), new_keys)
 
 
 def reusable_bytes(store: LmdbStore) -> int:

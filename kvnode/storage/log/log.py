@@ -63,6 +63,8 @@ STATE_BYTES = 1024  # kept free after an entry for a few records of state
 _VOTE_BYTES = 8  # the data of a hard state; its term and commit index are in the header
 _OVERHEAD_BYTES = HEADER_BYTES + 7  # of a record, at most: its header and its padding
 
+RawEntry = tuple[int, int, int, bytes]  # index, term, type, data
+
 
 @dataclass(eq=False, repr=False)
 class _SubmittedWrite:
@@ -207,7 +209,7 @@ class Log:
 
     # Saving
 
-    def append(self, entries: Sequence[tuple[int, int, int, bytes]]) -> None:
+    def append(self, entries: Sequence[RawEntry]) -> None:
         """Encode entries (index, term, type, data) with consecutive indexes.
 
         The first index must be above the commit index and at most last_index + 1. Existing entries
@@ -331,7 +333,7 @@ class Log:
 
     # Reading and cutting
 
-    def entries(self, lo: int, hi: int, bytes_max: int) -> list[tuple[int, int, int, bytes]]:
+    def entries(self, lo: int, hi: int, bytes_max: int) -> list[RawEntry]:
         """Return entries lo..hi-1, up to `bytes_max` of data but at least one.
 
         The range must be within the log. Raises CorruptionError.
@@ -340,7 +342,7 @@ class Log:
         self._require_usable()
         assert self.table.first <= lo < hi <= self.table.last + 1, (lo, hi)
         self.submit()
-        out: list[tuple[int, int, int, bytes]] = []
+        out: list[RawEntry] = []
         while lo < hi:
             span = self.table.span(lo, hi, bytes_max)
             assert span is not None
