@@ -1,7 +1,7 @@
 """The protobuf schema of kvnode, and its messages as Python classes.
 
-Frequent requests never become these objects, because
-`_core/codec/kv_messages` works directly on their bytes.
+Frequent requests never become these objects, because `_core/codec/kv_messages` works directly on
+their bytes.
 
 `tools/gen_proto.py` (run by `make setup`) compiles the .proto files in this folder into `rpc_pb2`,
 `kv_pb2` and so on, which are not committed. They differ from protoc's output in two ways:

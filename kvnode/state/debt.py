@@ -1,7 +1,14 @@
 """Makes writes pay for the background work that they cause (docs/design/cleaning.md).
 
-The debt decides only when work is done, and never what a request
-returns. So it may differ between members, and a restart may forget it.
+A job that runs only in idle time never ends under a steady load. So each write adds to a debt, the
+job's progress reduces it, and the job goes first while the debt is too high. Each job chooses its
+own unit of work: bytes, microseconds or leases.
+
+For example, 100 MB of old records wait to be freed. A write of 1 MB then owes 2 MB of freeing. Even
+if that write becomes garbage too, the backlog has shrunk by 1 MB. It is gone after 100 such writes.
+
+The debt decides only when work is done, and never what a request returns. So it may differ between
+members, and a restart may forget it.
 
 Invariant: if the caller works while the debt `is_due`, a job with a backlog of B is done before
 writes have added more than B + `allowance` to it, plus one batch.

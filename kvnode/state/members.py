@@ -4,6 +4,10 @@ It holds what Raft's configuration does not: names, URLs, which learners are pro
 the ids of removed members, the format and the store ID. The applier stores the table in the
 database and applies each change. Consensus and the gateways read it.
 
+The *format* is the version of what members store and send. The *store ID* is a random number that
+tells this store from all others. The cluster ID can't do that, because it comes from flags.
+Applying must not use randomness, so the leader draws the ID, and a configuration change carries it.
+
 Invariants:
   1. The same changes in the same order give the same bytes (net/members).
   2. A removed id is never used again.
@@ -31,8 +35,11 @@ class MemberTable(NamedTuple):
     format: int = 0
     store_id: StoreID | None = None
     continues_etcd: bool = False
-    """Set from a live move until the store has its ID, so that backups keep their lineage. Only a
-    live move proves that etcd has ended here. Any other import may be a copy beside it."""
+    """Whether the store has replaced an etcd in a live move, and has no store ID yet.
+
+    Its ID is then marked `from_upgrade`, so that its backups count as the continuation of etcd's.
+    Only a live move proves that etcd has stopped. After any other import, etcd may still run.
+    """
 
     @classmethod
     def of(cls, members: Iterable[Member]) -> MemberTable:
@@ -64,6 +71,8 @@ class MemberTable(NamedTuple):
         """Returns the ID that the next change must bring, if any. That change names `format`."""
         if self.store_id is not None or max(self.format, format) < FORMAT_STORE_ID:
             return None
+        # A store that clients have known by its cluster ID alone is still the same store. That
+        # holds after an upgrade or a live move, but not for a new or restored store.
         has_served = self.continues_etcd or not self.awaits_store_id
         return StoreID(random.getrandbits(64) or 1, from_upgrade=has_served)
 
@@ -84,6 +93,7 @@ class MemberTable(NamedTuple):
         members = dict(self.members)
         removed = set(self.removed)
         store_id = self.store_id or context.store_id
+        # The change lists all members anew, as in a recovery from a lost quorum.
         if change.replace:
             store_id = None
             removed |= members.keys() - {member for _, member in change.changes}

@@ -1,9 +1,11 @@
 """Decides when the active memtable is frozen, and writes frozen tables to the database.
 
-Role: a table is frozen between two transactions, when it is large or old. A thread then writes it
-in key order in one synced transaction, and records the position (storage/flush_position). The
-applier goes on with a new table meanwhile. Flushing rarely is the point: a flush writes each page
-of the index once, however many of its keys have changed.
+A *memtable*, or table, holds recent changes in memory. Writes go to the *active* one, which is
+`store.tables[0]`. When that is large or old, it is *frozen* between two transactions, and a new one
+takes its place. A thread then *flushes* the frozen table: it writes it to LMDB in key order, in one
+synced transaction, and records the position (storage/flush_position). Flushing rarely is the point:
+a flush writes each page of the key index once, however many of its keys have changed.
+
 storage/disk/disk_space has the estimates for F6 and F8.
 The simulator runs `Flusher` with its own `FlushTarget` and thread.
 
@@ -92,9 +94,11 @@ class FlushPolicy:
     growth_bytes: int = 0
 
     def memory_for(self, index_bytes: int) -> int:
-        """Returns the memory for all tables in front of an index of this size.
+        """Returns the memory for all tables in front of a key index of this size.
 
-        A flush of random keys rewrites most of the index, so a table must be large in proportion.
+        A flush of random keys rewrites most of the index, however small its table is. With a fixed
+        table, an index of twice the size would halve the rate of writes. So the tables grow with
+        it: an index of 328 MiB gets 400 MiB more, if `growth_bytes` allows that.
         """
         wanted = GROWTH_FACTOR * max(0, index_bytes - SMALL_INDEX_BYTES)
         return self.memory_bytes + min(wanted, self.growth_bytes)
@@ -207,11 +211,13 @@ class LmdbFlushTarget:
         return True
 
     def check_space(self, error: DiskError) -> None:
-        # LMDB reports a short write as EIO, just like a failed sync.
         space = self.space
+        # LMDB reports a short write as EIO, just like a failed sync. So only the free space tells a
+        # full disk from a broken one.
         if self.store.map_full or space.free() >= space.reserve // FULL_PART:
             return
-        # No transaction can begin if the failed one may have reached a meta page.
+        # Cut off the pages that the failed write has appended (F7). That would be unsafe if it had
+        # reached a meta page, but in that case LMDB refuses to begin another transaction.
         with self.store.begin_write():
             size = (self.store.info()["last_page"] + 1) * self.store.page_bytes
             size = max(size, require_flushed(self.folder).file_bytes)
@@ -270,7 +276,7 @@ class Flusher:
         self._postponed_until = _NEVER
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
-        self._fitting_bytes = self.table_bytes
+        self._fitting_bytes = self.table_bytes  # the largest table whose flush fits (F6)
         self._room = RoomEstimate(target.space.reserve, target.page_bytes())
 
     def on_retiring(self, size: int) -> None:
@@ -304,9 +310,11 @@ class Flusher:
         return is_full or self._draining or self._is_postponed()
 
     def update_debt(self) -> WorkDebt:
-        """Returns what writes owe to the running flush by now.
+        """Returns how far writes are ahead of the running flush's pace (storage/flush_pace).
 
-        They owe nothing to one that hangs. They then fill the table, so that a leader is replaced.
+        A flush that hangs sets no pace. Otherwise a leader with a dead disk would go on applying a
+        trickle of writes, and look alive. Without a pace the table fills up, the applier stalls,
+        and the other members elect a new leader.
         """
         if self._pace is None or self.hangs():
             return WorkDebt()
@@ -326,7 +334,7 @@ class Flusher:
         return self.running and self.clock() > self._progress_at + HANG_SECONDS
 
     def drain(self) -> None:
-        """Makes writes wait until all tables are flushed, because one needs more room."""
+        """Makes writes wait until all tables are flushed, for a write that needs all memory."""
         self._draining = True
         self.request(self._on_drained)
 
@@ -414,17 +422,23 @@ class Flusher:
     def _active_bytes_max(self) -> int:
         limit = self.table_bytes
         if self.disk_full:
-            return limit  # a small table would only make writes wait sooner
+            # F6 no longer helps: a flush has failed already. A small table would only make writes
+            # wait sooner.
+            return limit
         if self.running:
+            # The active table may take what the frozen one leaves of TABLES_PART. That is normally
+            # half of the memory, instead of TABLE_PART.
             frozen_bytes = max(limit, self.store.tables[-1].used_bytes)
             limit = max(limit, int(TABLES_PART * self.store.memory_bytes) - frozen_bytes)
         return min(limit, self._fitting_bytes)
 
     def _look_at_progress(self) -> None:
+        """LMDB reports no progress, so this asks the kernel whether the flush thread has run."""
         now = self.clock()
         self._progress_at = self.activity.last_progress(self.thread.id, self._started_at, now)
 
     def _look_at_space(self) -> None:
+        """Measures the free space, and updates the table's limit (F6) and the disk's room (F8)."""
         now = self.clock()
         free = self.target.space.free()
         self._space_at = now + SPACE_SECONDS
@@ -437,7 +451,8 @@ class Flusher:
         policy = self.policy
         room = self._room
         used, unflushed, new_keys = disk_space.sizes(self.store)
-        # A running flush has taken space for changes that still count as unflushed.
+        # A running flush has taken disk space for changes that still count as unflushed, so they
+        # would count twice. The last estimate stays, unless the disk is nearly full.
         if not self.running or free < room.reserve // 2:
             reusable = target.reusable_bytes() + self.retiring_bytes
             room.estimate(free, reusable, target.deletion_bytes() + unflushed)
@@ -472,7 +487,8 @@ class Flusher:
 
     def _freeze(self) -> None:
         store = self.store
-        # If the index has shrunk, the table that is frozen now must still leave room for the next.
+        # The memory follows the size of the index. After a large delete, it could shrink below the
+        # size of the table that is frozen now, and leave nothing for the next one.
         needed = min(store.memory_bytes, int(store.tables[0].used_bytes / TABLE_PART))
         store.freeze(max(needed, self.policy.memory_for(self.target.index_bytes())))
         self.table_bytes = int(store.memory_bytes * TABLE_PART)

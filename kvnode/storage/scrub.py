@@ -4,6 +4,10 @@ LMDB does not detect flipped bits, so records have a CRC, and records that no cl
 checked too. _core/state/fsck lists the checks. Only `verify` also compares counts across slices,
 and user records with each other (storage/auth_check).
 
+A *pass* checks the whole store once. It consists of short *slices*, so that writes can run in
+between. The work clock (_core/shared/work) counts both work and time, so it keeps a slice short
+even if its pages have to come from the disk.
+
 Invariants:
   1. A slice reads at most SLICE_RANGE_BYTES of records, or SLICE_KEYS entries and the rest of
      their block, in one snapshot. The work clock ends it sooner. No pages stay pinned after it.
@@ -45,7 +49,10 @@ from kvnode.storage.flush_position import applied_position
 from kvnode.storage.store import open_lmdb
 
 SLICE_KEYS = 250
-# The rest after a slice, as a multiple of its time. The upper bound ends a small pass early.
+# The rest after a slice, as a multiple of its time: 5 ms are followed by 95 ms to 2.5 s. The lower
+# bound leaves the disk to the clients. It goes by time instead of bytes, because the kernel may
+# read 128 kB for an uncached record of 100 bytes. With the upper bound, a small store is checked
+# long before its period is over.
 REST_FACTOR_MIN = 19
 REST_FACTOR_MAX = 500
 REST_SECONDS_MAX = 10.0  # the process may have been frozen during the slice
@@ -76,8 +83,8 @@ class ScanTotals:
     """The counts of one pass."""
 
     records: int = 0
-    heads: int = 0
-    sparse: int = 0
+    heads: int = 0  # records that are the latest of their key
+    sparse: int = 0  # records that the history's index must list: every 64th version of a key
     record_bytes: int = 0
     keys: int = 0
     deleted_keys: int = 0
@@ -97,7 +104,8 @@ def _entry_count(store: Store) -> int:
 def _slices(
     store: Store, check: Callable[[bytes, int], CheckedSlice], at: bytes | None, limit: int
 ) -> Iterator[CheckedSlice]:
-    left = 2 * _entry_count(store)  # invariant 4
+    # Under steady writes, the end of a tree may move faster than this scan (invariant 4).
+    left = 2 * _entry_count(store)
     while at is not None and left >= 0:
         part = check(at, limit)
         yield part
@@ -168,6 +176,7 @@ class Scrubber:
             return []
         findings, entries = step
         seconds = self.clock() - started
+        # A slice that has done a thousandth of the pass gets a thousandth of the period.
         planned = self.period * entries / max(1, VISITS_PER_ENTRY * _entry_count(self.store))
         rest = max(planned - seconds, REST_FACTOR_MIN * seconds)
         self.rest_seconds = min(rest, REST_FACTOR_MAX * seconds, REST_SECONDS_MAX)

@@ -1,6 +1,9 @@
 """Opens and closes the current generation: its database, and the memtables in front of it.
 
-storage/layout describes the files.
+A *generation* is a numbered folder with one LMDB database. A defragmentation or a received snapshot
+creates the next one, and the file CURRENT names the one in use (storage/layout). *Memtables* hold
+the changes since the last flush, in shared memory. The *registry* lists them for all processes, and
+keeps them alive while the applier restarts.
 
 Invariants:
   1. The folder that CURRENT names is complete (storage/flush_position).
@@ -89,7 +92,8 @@ def open_lmdb(
         on_error.callback(use.close)
         flushed = layout.require_flushed(folder)
         _check_length(folder / DATA, flushed)
-        # LMDB can't remap while an export reads.
+        # The writer enlarges its map when that is full. A reader can't count on that: LMDB remaps
+        # only while the process has no transaction, and an export keeps one open for long.
         growth = _fixed_map_bytes(folder, quota_bytes) if readonly else map_bytes(quota_bytes)
         size = fitting_map_bytes(folder / DATA, growth)
         store = LockedDatabase(folder, size, readonly, create=False, via=via)

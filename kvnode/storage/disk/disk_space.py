@@ -1,6 +1,8 @@
 """Free disk space, the reserve that a node keeps, and estimates of what the database will need.
 
-Role: a node refuses writes before the disk is full, so that deletes and compaction still fit. See
+Deleting keys takes space before it frees any: a delete writes a tombstone for each key, and LMDB's
+file shrinks only by being copied. A node that had filled its disk could never empty it again. So it
+refuses new data while a delete of all keys, a compaction and a defragmentation still fit. See
 docs/design/disk-space.md.
 """
 
@@ -133,6 +135,7 @@ class RoomEstimate:
 
     def update_shortage(self, waiting: int) -> None:
         """Sets `is_short` if the entries that wait to be applied don't fit."""
+        # A shortage ends only with room to spare, or it would come and go with each write.
         spare = self.reserve // RECOVERY_PART if self.is_short else 0
         self.is_short = self.bytes - waiting < spare
 
@@ -142,8 +145,11 @@ class RoomEstimate:
         budget = (free - self.reserve // 2) // 2  # for each of two tables
         if pages_bytes is not None:
             budget = min(budget, pages_bytes)
+        # LMDB copies each page that it changes. At worst that is the whole database, or a page for
+        # each change. Both bounds hold, so the one that allows the larger table counts.
         if_all_is_copied = (budget - used) // NEW_FACTOR
         fitting = max(if_all_is_copied, budget // (NEW_FACTOR + self.copied_factor))
+        # The room to delete unflushed keys is not in `bytes` yet, so flush many new keys early.
         for_keys = max(self.bytes, self.reserve // RECOVERY_PART)
         if new_keys * KEY_BYTES_MAX > for_keys / 2:
             fitting = min(fitting, int(for_keys // ROOM_PART))

@@ -1,6 +1,8 @@
 """Snapshots for other members: a compact copy of the current database, followed by a tail.
 
-Role: `SnapshotCopy` creates the file while writes continue. `OutgoingFile` reads it.
+A member needs one if it lags further than the log reaches back, or if its database is damaged.
+`SnapshotCopy` creates the file while writes continue, and `OutgoingFile` reads it. The *tail* has
+the copy's checksum and its position in the log.
 
     state/outgoing/<file>/data.mdb         see storage/snapshot/file_format; `file` is hexadecimal
 
@@ -34,8 +36,9 @@ from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
 
 FOLDER = "outgoing"
 NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy host
-# A copy stays in the page cache if it is small and sent quickly. Linux writes back on its own
-# above a tenth of the free memory, or after 30 seconds.
+# A copy that is deleted soon need never reach the disk. But Linux writes it back by itself above a
+# tenth of the free memory, or after 30 seconds, and such a burst would stall the log's syncs. So a
+# copy stays in the page cache only well below both limits. Others are written back in small steps.
 CACHED_PART = 16
 CACHED_SECONDS = 15.0
 
