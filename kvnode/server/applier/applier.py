@@ -86,8 +86,9 @@ NEAR_QUOTA_REPORT_SECONDS = 0.02
 IDLE_SECONDS = 1.0
 BATCH_BYTES_MAX = 8 * MIB
 BATCH_PART = 16  # of the memory for tables, so that a batch normally fits
-# A batch waits this long for debts at most, or twice as long as the last batch took. The writes
-# that have caused a debt are already applied, so the wait may hit any client.
+# A batch waits this long for debts at most, or twice as long as the last batch took. A debt arises
+# only when its writes are applied, so the *next* batch waits for it. On a slow disk, a bulk load
+# can owe many seconds, and the next batch may be another client's single put.
 DEBT_WAIT_US = 500_000
 WINDOW_ROOM_PART = 4  # of the table's room during a flush, so that the open writes can't fill it
 SPACE_POLL_SECONDS = 0.2
@@ -260,6 +261,8 @@ class Applier:
 
     def end_turn(self) -> None:
         """Ends a turn: applies one batch unless writes owe other work, and starts a due flush."""
+        # Waiting for a slow flush still counts as alive. Waiting for a hung one does not, so that
+        # the cluster replaces a leader whose disk is dead.
         is_hung = self.stall_counted_at_us is not None and self.database.flusher.hangs()
         self.counters.set(APPLIER_LIVENESS, 0 if is_hung else self.loop.clock_us())
         if self.pending.due:
@@ -267,7 +270,13 @@ class Applier:
         self.poll_flush()
 
     def try_apply(self) -> None:
-        """Applies one batch, unless the tables are full or a debt has to be paid first."""
+        """Applies one batch, unless the tables are full or a debt has to be paid first.
+
+        A debt (state/debt) is background work that earlier writes have caused. In this order, the
+        batch waits for the pace of a running flush, for a defragmentation, and for freeing. All
+        three share one time limit (DEBT_WAIT_US). Only the wait for full memtables has none,
+        because the batch would not fit.
+        """
         flusher = self.database.flusher
         now_us = self.loop.clock_us()
         if self.waiting_since_us is None:
@@ -277,7 +286,9 @@ class Applier:
         if not must_wait and flusher.running:
             debt = flusher.update_debt()
             if debt.is_due and not may_wait:
-                debt.clear()  # the room is gone, and later writes can't bring it back
+                # Earlier writes have taken more of the table than the pace allowed. No wait brings
+                # that room back, so the pace starts over with what is left.
+                debt.clear()
             must_wait = debt.is_due
         if must_wait or self.stall_counted_at_us is not None:
             self.count_stall(continues=must_wait)

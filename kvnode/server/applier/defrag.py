@@ -1,11 +1,18 @@
 """Defragmentation: copies the flushed database, catches the copy up from the log, and switches.
 
-storage/generation does the disk work.
+LMDB reuses free pages, but never shrinks its file. Only a compact copy gives the space back, and
+writes continue while it is made. For example, the copy has the state at index 1,000, and the
+database is at 1,500 when the copier ends. The copy then fetches the entries up to 1,500 from
+consensus, and applies them. The database reaches 1,600 meanwhile. Now writes wait while the copy
+gets those too, and then it replaces the database.
+
+All of that is one *build*, and its result is a new *generation* (storage/generation). *Freeing*
+deletes the records that a compaction has made obsolete.
 
 Invariants:
-  1. Writes can't outrun the build of the copy. Each byte written adds to a debt (state/debt), each
-     byte copied or caught up reduces it, and writes wait while it is too high. So the build ends
-     before the log has grown by much more than the size of the database.
+  1. Writes are slowed down so that the copy can catch up. Each byte written adds to a debt
+     (state/debt), each byte copied or caught up reduces it, and `blocks_writes` is true while it is
+     too high. Whether writes wait or not, the switch happens only at the same applied index.
   2. During a build, the log is kept from the new generation's last flush.
   3. An abandoned or interrupted build leaves the current generation unchanged.
   4. The copy starts after a flush, so it holds nothing that was freed before the request.
@@ -14,6 +21,12 @@ Invariants:
   7. A build starts unasked only if the disk is nearly full and the copy at least halves the file.
   8. If the copy would not fit, the build first waits until compacted history has been freed.
   9. The copy frees as it catches up, but nothing that the current database still has.
+
+A build normally ends before the log has grown by much more than the size of the database. But
+that is no guarantee, because serving clients comes first. The applier lets a batch pass after half
+a second, or twice the time of the last batch, even while FINISHING. The debt stays, and the waits
+shrink the write window, so this member's gateways send less. Requests of several megabytes, or
+writes through other members, can still outrun a slow copy. The log then grows until they ease off.
 """
 
 from __future__ import annotations
@@ -70,7 +83,7 @@ class DefragPhase(Enum):
     FLUSHING = auto()  # the memtable is being written (invariant 4)
     COPYING = auto()  # the copier is running
     CATCHING_UP = auto()  # the log is being applied to the copy
-    FINISHING = auto()  # the same, but writes wait, so that this round is the last
+    FINISHING = auto()  # the same, but writes wait, so that the copy can reach the same index
     RETIRING = auto()  # the copy is in use; new requests wait until the old file is deleted
 
 
@@ -220,7 +233,11 @@ class Defragmenter:
             self.consensus.send(Frame.FETCH, Fetch(applied + 1, target).encode())
 
     def _waits_for_flush(self, copy: StateWriter) -> bool:
-        """The last round is not paced, because writes wait for it. Earlier ones leave it room."""
+        """Returns whether catching up has to pause for the flush of the copy's own memtable.
+
+        While CATCHING_UP, it keeps that flush's pace (storage/flush_pace), so the table has room
+        left. While FINISHING, clients are waiting, so it uses that room at full speed.
+        """
         flusher = copy.database.flusher
         is_paced = self.phase is DefragPhase.CATCHING_UP
         return flusher.must_wait() or (is_paced and not flusher.has_spare_room())
@@ -234,6 +251,7 @@ class Defragmenter:
             return
         entries = split_entries(payload)
         first_index, _, _ = entries[0]
+        # A FETCH may have been repeated, or may belong to an abandoned build.
         if first_index != self.copy.machine.applied_index + 1:
             return
         target = self.state.machine.applied_index

@@ -1,4 +1,17 @@
-"""Frees compacted records between batches, one slice per turn."""
+"""Frees compacted records between batches, one slice per turn.
+
+A compaction only declares old revisions unreadable. *Freeing* then deletes their records. That can
+be millions of them, and writes use the same thread. So it works in short transactions, the
+*slices*. A *pass* is all slices until nothing is left.
+
+Slices run whenever the applier is idle. Under a steady load it never is, and the database would
+grow until the quota is full. So each batch also adds to two debts (state/debt), and a slice goes
+before the next batch while either is due:
+
+    bytes   what the batch has stored (`StateWriter.freeing_debt`)
+    time    how long the batch took. Puts that a full quota refuses store nothing, but could keep
+            the applier too busy to make room for them.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +34,21 @@ UNFLUSHED_SLICES_MAX = 20
 BUSY_SECONDS = 0.05
 THROTTLED_RECORDS = 200
 THROTTLED_PAUSE_SECONDS = 0.004
-BUSY_PART = 10  # of a batch's time is charged, which gives freeing a sixth of a busy applier
+# A batch is charged a tenth of its time, and a debt doubles each charge. So 10 ms of writes owe
+# 2 ms of freeing, which gives freeing a sixth of a busy applier.
+BUSY_PART = 10
 ALLOWANCE_US = 1000  # about one slice
 
 
 @dataclass
 class LongReadTracker:
-    """Tracks the long reads on this node that freeing has to wait for."""
+    """Tracks the long reads on this node that freeing has to wait for.
+
+    A long read takes many transactions. If it reads revision 50, and a compaction to 80 arrives
+    meanwhile, freeing would delete records that it still needs. So each gateway publishes its
+    lowest such revision in the shared counters: HASHING for hashes of the store, and READING for
+    the rest.
+    """
 
     counters: SharedCounters
     loop: Loop
@@ -44,8 +65,11 @@ class LongReadTracker:
 
         A read is ignored after READING_SECONDS_MAX, or once writes have taken half of the room that
         the quota had left. It then fails as compacted, so that writes don't fail with NOSPACE.
-        A hash has no time limit. It waits for no client, and would only start again. But while
-        the node `needs_space`, writes may be refused until freeing goes on.
+
+        A hash has no time limit, because it starts again when freeing overtakes it. On a large
+        store with regular compactions, it would never end. But the limit does apply while the node
+        `needs_space`. A full store refuses writes, so they would never take half of the room, and
+        the store would stay full for the whole hash.
         """
         hashing = self._lowest_in(HASHING)
         lowest = min(filter(None, (self._lowest_in(READING), hashing)), default=0)
@@ -54,7 +78,9 @@ class LongReadTracker:
             self.until = self.loop.now + READING_SECONDS_MAX
             self.room_bytes_min = self.room_bytes() // 2
         elif lowest and self.room_bytes() < self.room_bytes_min:
-            self.room_bytes_min = math.inf  # the room that freeing now makes must not stop it
+            # Ignore this read for good. Otherwise freeing would make a little room, and then wait
+            # for the same read again.
+            self.room_bytes_min = math.inf
             return None
         if self.loop.now <= self.until:
             return lowest or None
@@ -99,6 +125,7 @@ class FreeingJob:
 
     def on_idle(self) -> bool:
         """Runs a slice. Returns whether the next one should follow immediately."""
+        # Deletions take room in the memtable too. During a flush, writes need it more.
         if not self.state.database.flusher.has_spare_room():
             self.loop.after(WAIT_POLL_SECONDS, self.loop.want_idle)
             return False

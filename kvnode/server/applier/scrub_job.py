@@ -1,4 +1,10 @@
-"""Runs the scrubber (storage/scrub) between batches and reports corrupt data to consensus."""
+"""Runs the scrubber (storage/scrub) between batches and reports corrupt data to consensus.
+
+The scrubber rereads all stored data, to find damage in records that no client reads. One *pass*
+over the store consists of short *slices*, and this job's timer runs them with the rests that the
+scrubber asks for. Once there is a finding, the job repeats its report, since consensus may be
+restarting.
+"""
 
 from __future__ import annotations
 
@@ -46,6 +52,7 @@ class ScrubJob:
             scrubber = self.scrubber = self.io.scrubber(database.store, self.period)
             self.next_pass_at = now + self.period
         findings = []
+        # Each pass has a scrubber of its own, so `passes` is 0 until this pass has ended.
         if not scrubber.passes and now >= self.next_slice_at:
             findings = scrubber.slice()
             self.next_slice_at = self.loop.clock_us() / 1e6 + scrubber.rest_seconds
@@ -56,8 +63,9 @@ class ScrubJob:
                 "stored data is damaged: a cluster member repairs itself; restore a single node",
                 extra={"fields": {"finding": str(finding), "path": str(database.folder)}},
             )
-        # Reading a record maps 16 pages around it, so the whole database would be resident in a
-        # minute.
+        # For each record that is read, the kernel maps 16 pages around it. Within a minute, the
+        # whole database would count as this process's resident memory. So they are unmapped
+        # regularly.
         if now >= self.release_at:
             self.release_at = now + RELEASE_SECONDS
             database.flusher.release_pages()

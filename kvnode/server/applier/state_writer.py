@@ -154,6 +154,7 @@ class StateWriter:
         return result
 
     def _bypass(self, transaction: Callable[[Machine], Result]) -> Result:
+        """Runs a transaction directly on LMDB, because it is too large for an empty memtable."""
         store = self.database.store
         flusher = self.database.flusher
         if flusher.policy.has_little_memory:

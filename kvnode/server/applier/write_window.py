@@ -1,10 +1,13 @@
 """Measures how many bytes of writes the applier gets through in WINDOW_SECONDS.
 
-A write in the log waits for all writes before it, and so does a linearizable read. So gateways keep
-only this *write window* open, and hold a bulk load's further writes back, where others can pass.
+A write in the log waits for all writes before it, and so does a linearizable read. If a bulk load
+has put 2 MB into the log, and the applier manages 200 kB a second, the next put waits ten seconds.
+So a gateway keeps only about a tenth of a second of writes unanswered: the *write window*. The rest
+of the load waits in the gateway, where other clients can pass it.
 
-The measured time includes page faults and the waits for debts. It leaves out the network and the
-log's syncs, because those don't get faster with fewer writes.
+The rate is a moving average: the bytes of the recent batches, divided by their time. That time
+includes page faults, and the waits for flushes and other background work. It leaves out the network
+and the log's syncs, because those don't get faster with fewer writes.
 """
 
 from __future__ import annotations
@@ -13,8 +16,9 @@ from kvnode.base.limits import KIB
 
 WINDOW_SECONDS = 0.1
 WINDOW_BYTES_MIN = 32 * KIB
-# A few quick writes don't show that many will be quick, because those may need uncached pages. This
-# is added to the measured time, so the window is at most ten times the recent writes.
+# A few quick writes don't show that many will be quick, because those may need uncached pages. One
+# put of 1 kB in 20 us would suggest a window of 5 MB. So this is added to the measured time. That
+# put then adds only 10 kB to the window, and a load can grow at most tenfold with each round trip.
 DOUBT_SECONDS = 0.01
 MEMORY_SECONDS = 0.25  # after a pause this long, earlier batches count half
 IDLE_SECONDS = 1.0
@@ -30,7 +34,10 @@ class WriteWindow:
         self._applied_at = 0.0
 
     def on_applied(self, size: int, seconds: float, now: float) -> None:
-        """Records that a batch of `size` bytes has ended, `seconds` after it became the next."""
+        """Records that a batch of `size` bytes has been applied.
+
+        `seconds` counts from when it was first in line, so it includes the batch's own wait.
+        """
         weight = MEMORY_SECONDS / (MEMORY_SECONDS + now - self._applied_at)
         self._applied_at = now
         self._bytes = weight * self._bytes + size
