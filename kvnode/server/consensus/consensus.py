@@ -3,6 +3,9 @@
 This module connects the parts in this folder and dispatches frames to them. `end_turn` drives
 Raft, with the steps of `entry_path`. A single voter runs the same code as a cluster.
 
+A *turn* is one iteration of the event loop. A *proposal* is a batch of requests that is to enter
+the log. A *Ready* is the work that Raft hands back: what to write, to send and to apply.
+
 Invariants:
   1. The log is opened after the applier has reported its applied index, because recovery checks
      that all applied entries are still there (`startup`).
@@ -13,6 +16,8 @@ Invariants:
      do not wait.
   5. A gateway's proposal is passed on before its deadline, to the leader that the gateway was told
      of, or else dropped. Only the gateway repeats it, because only that knows if a caller waits.
+     Otherwise a delete that timed out in a partition could run when that heals, and remove keys
+     that were written long after it (docs/design/deadlines.md).
 """
 
 from __future__ import annotations
@@ -278,6 +283,7 @@ class Consensus:
     def on_leader(self, leader: int) -> None:
         """Notify the gateways of a new leader, or of none. They resend their open requests."""
         self.leader = leader
+        # Only this process's own proposals wait for the next leader (invariant 5).
         self.proposals.keep(lambda peer, _: peer is None)
         self.leases.requests.on_leader()
         for peer in self.gateways:
@@ -289,7 +295,12 @@ class Consensus:
             log.info("this member has no leader")
 
     def on_reconnected(self, member: MemberID) -> None:
-        """Repeat what a broken connection may have lost, before any timer does."""
+        """Repeat what a broken connection may have lost, without waiting for a timeout.
+
+        A reset loses the frames in flight. One lost read index would hold up a gateway's reads for
+        an election timeout. Gateways look for lost requests after each LEADER frame, so they get
+        one although the leader is the same.
+        """
         self.node.report_reconnected(member)
         if member == self.leader:
             for peer in self.gateways:
@@ -363,6 +374,8 @@ class Consensus:
             elif not self.entries.in_flight or self.proposals.size >= GROUP_COMMIT_BYTES:
                 self.propose()
         self.take_readies()
+        # A *narrow* round confirms reads with only the quickest followers (raft/reads). If it takes
+        # longer than NARROW_ROUND_SECONDS, one of them may be down, so all members are asked.
         if not node.reads.narrow:
             self.widen_at = 0.0
         elif self.widen_at and self.loop.now >= self.widen_at:
@@ -370,7 +383,8 @@ class Consensus:
             node.send_heartbeats()
             self.take_readies()
         else:
-            # Nearly every round ends in time. A timer would still wake the loop afterwards.
+            # This is no timer, because nearly every round ends in time, and a timer would still
+            # wake the loop afterwards.
             self.widen_at = self.widen_at or self.loop.now + NARROW_ROUND_SECONDS
             self.loop.turn_within(self.widen_at - self.loop.now)
         if self.incoming_snapshots.wants_turn:

@@ -1,6 +1,7 @@
 """The steps that every log entry takes through consensus, on leaders and on followers.
 
-`Consensus.end_turn` (server/consensus/consensus) calls them, for single writes and large batches:
+A *Ready* is the work that Raft hands back: what to write, to send and to apply. The steps are the
+same for single writes and for large batches:
 
   1. `propose` merges the waiting proposals into one Raft entry. A follower calls `forward`.
   2. `handle` sends the messages of Raft's Ready, and `write` appends its entries to the log.

@@ -54,7 +54,7 @@ class MemberRequest:
     send: Callable[[bytes], object] | None = None  # None for this member's own requests
     token: int = 0  # identifies the request to its sender
     author: bytes = b""
-    deadline: float = inf  # its gateway's
+    deadline: float = inf  # after which it is dropped; its gateway has set it
     is_from_peer: bool = False  # another node has sent it to this one, as the leader
     term: int = 0  # of its entry, once it is in the log
     sent_to: int = 0  # the leader to which it was forwarded
@@ -240,6 +240,7 @@ class MemberChangeProposer:
         quorum = len(rest) // 2 + 1
         if count_started(rest) < quorum:
             return Code.NOT_ENOUGH_STARTED
+        # A member that is down adds nothing to the quorum, so its removal can't lose that.
         if not self.is_active(member.id):
             return Code.OK
         return self.check_responding(rest, quorum, since)

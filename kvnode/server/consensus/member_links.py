@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 
 ROUTES_MAX = 1000
 PING_SECONDS = 1.0
-ABSENT_SECONDS = 5.0  # of silence; by then a dead member has also lost its connections
+# A member counts as absent after this much silence. By then, ZeroMQ's heartbeats have also closed
+# the connections to a dead one.
+ABSENT_SECONDS = 5.0
 _MESSAGE = int(PeerFrame.MESSAGE)  # an enum is slow to look up and to hash
 Handler = Callable[[ReceivedFrame], None]
 T = TypeVar("T")
@@ -109,7 +111,11 @@ class MemberLinks:
             self.on_reconnected(MemberID(self.net.reconnected.pop()))
 
     def on_new_route(self, frame: ReceivedFrame) -> None:
-        """Report a member that has dialed again. Its responses may have been lost before."""
+        """Report a member that has dialed again. Its responses may have been lost before.
+
+        A *route* is ZeroMQ's ID of an incoming connection. So an unknown route shows that the
+        member has a new connection to this one.
+        """
         if len(self.routes) >= ROUTES_MAX:
             self.routes.clear()  # most are closed, and a needless report does no harm
         self.routes.add(frame.route)

@@ -1,7 +1,9 @@
 """Decides whether a newer format may be put in force, for `kvnode upgrade finish`.
 
-The member table can't tell, because a member may have gone back to the old version since it last
-reported. So the leader asks all members, in two rounds:
+A *format* is the version of what members store and send. After an upgrade, they all keep writing
+the old one, which is *in force*, so the old kvnode can come back. The new format may be put in
+force only if every member can read it. The member table can't tell, because a member may have gone
+back to the old version since it last reported. So the leader asks all members, in two rounds:
 
     check     Each member responds. The header of its frame has the newest format that it reads.
     record    Each member writes the new format into its data directory, and responds. From then on
@@ -114,11 +116,13 @@ class UpgradeRounds:
         obstacles = [_obstacle(row, round, newest) for row in rows]
         reasons = [obstacle for obstacle in obstacles if obstacle]
         if reasons:
-            if round.question.format != in_force:  # a check takes their records back
+            # Some members may have recorded the new format already, which locks their old version
+            # out. A check makes them record the format in force again.
+            if round.question.format != in_force:
                 self.start_round(request=None, table=table, format=in_force)
             return UpgradeDecision(newest, "; ".join(reasons))
 
-        if round.question.format == newest:
+        if round.question.format == newest:  # this was the second round
             return UpgradeDecision(newest)
         self.start_round(request, table, newest)
         return self.advance(request, table)

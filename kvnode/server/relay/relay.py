@@ -8,9 +8,10 @@ state but its open connections. When it dies, libzmq reconnects and waits for th
 
 Invariants:
   1. If a connection is refused or closes, libzmq's end closes at once. libzmq then reconnects, and
-     `PeerSockets.gone` works as it does without TLS. After any other failure, such as a timeout or
-     a rejected certificate, libzmq's end stays open until HOLD_SECONDS after the dial began. That
-     limits the retry rate, and adds no pause after a timeout, in which the network may heal.
+     sees that a member has exited just as it does without TLS (`PeerSockets.gone`). After any other
+     failure, libzmq's end stays open until HOLD_SECONDS after the dial began. So a certificate that
+     is rejected at once is tried only every 1.5 s. A dial that has timed out after 2 s is repeated
+     without that wait, so a member returns soon after a partition has healed.
   2. libzmq receives no byte from a member before its certificate is accepted.
   3. Reloaded files apply only to new connections. Established connections stay open.
   4. Handshakes run in threads, so strangers do not delay heartbeats.
@@ -19,7 +20,8 @@ Invariants:
   6. A lookup outlives the connection that needed it, and its answer serves the next attempt. So
      DNS may be slower than libzmq's limit for a handshake.
   7. Dials of one address back off to REDIAL_SECONDS_MAX for each of libzmq's sockets. The first
-     dial after a connection's end is not delayed, because a fast failover depends on it.
+     dial after a connection's end is not delayed, because its refusal shows that a leader has
+     exited. The others then elect a new one without waiting for the election timeout.
 """
 
 from __future__ import annotations

@@ -4,6 +4,11 @@ The leader holds the lessor's table, answers lease requests, and proposes revoca
 checkpoints. The applier reports how each batch changed the leases (server/applier/applier).
 Other members forward their requests (`routing`).
 
+The *table* has each lease's expiry time, and exists only in memory (state/lessor). A *checkpoint*
+puts the remaining times into the log, so that the next leader does not start each lease afresh. A
+*quorum round* is a round of heartbeats that confirms the leadership, as for a linearizable read.
+Without it, a deposed leader could promise time for a lease that its successor lets expire.
+
 A new leader loads the table once its applier has sent its first report and has applied the term's
 first entry. It reads one slice per turn from a read-only database, then closes the database so that
 it pins no generation. If there are no leases, it does not open the database. It opens it again
@@ -191,6 +196,7 @@ class LeaseKeeper:
         log.info("leases loaded", extra={"fields": fields})
 
     def _count_fitting(self, leases: list[int], keys_max: int) -> int:
+        """Return how many of the first `leases` have at most `keys_max` keys together."""
         try:
             with closing(self.read_database()) as store, store.begin_read() as txn:
                 return count_fitting(txn, leases, keys_max)
@@ -245,7 +251,12 @@ class LeaseKeeper:
         self._publish_counts()
 
     def _known_index(self) -> int:
-        """Return a log index up to which all lease events have arrived."""
+        """Return a log index up to which all lease events have arrived.
+
+        Only a batch that changes leases sends a frame, and the counter LEASES has the index of the
+        latest one. If that is 90, and its frame is here, nothing is missing up to the applied
+        index, even if that is 100.
+        """
         applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
         reported = self.reported_index or 0
         return max(applied, reported) if reported >= self.counters.get(LEASES) else reported
@@ -288,6 +299,8 @@ class LeaseKeeper:
             is_first_attempt = not request.waits_for_checkpoint
             values, needs_checkpoint = lessor.renew(ids, now, count=is_first_attempt)
             if needs_checkpoint:
+                # The log holds a shorter remaining time than this response would promise, and the
+                # next leader would go by the log. So that checkpoint has to be cleared first.
                 request.waits_for_checkpoint = True
                 work = lessor.take_clearing_checkpoint(ids)
                 if work is not None:

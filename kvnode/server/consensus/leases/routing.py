@@ -7,9 +7,11 @@ its own database has applied it.
 Invariants:
   1. A follower forwards a request each time that its gateway sends it, until its deadline. It never
      repeats one by itself, because only the gateway knows whether a caller still waits.
+     A late keep-alive would extend the lease of a client that may be dead by then.
   2. All requests are dropped when the leader changes. None waits for the next leader.
-  3. A member that has lost its leader still asks that one. Small frames pass a link that loses
-     entries (net/peers/link_health.py), and the clients' leases should not expire over that.
+  3. A member that has no leader sends its requests to the last one that it had. For example, a
+     wrong MTU drops only large packets. Raft then treats the link as cut (net/peers/link_health),
+     but keep-alives are small and still pass, so this member's clients keep their leases.
      This is safe, because only a leader responds, and only after a quorum has confirmed it.
 """
 
@@ -74,7 +76,7 @@ class LeaseRequests:
         self.members = members
         self.open: list[LeaseRequest] = []
         self.size = 0  # of the open requests, in bytes
-        self.by_token: dict[tuple[Peer | int, int], LeaseRequest] = {}  # and by origin
+        self.by_token: dict[tuple[Peer | int, int], LeaseRequest] = {}  # by (origin, token)
         self.last_number = 0
         self.last_leader = 0  # 0 if that was this member
         members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded

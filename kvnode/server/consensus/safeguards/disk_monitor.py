@@ -3,11 +3,16 @@
 The applier reports on the database's disk (storage/flusher). The gateways refuse new writes by the
 shared counters. docs/design/disk-space.md has the rules.
 
+A *shortage* says which writes are refused: SOME still allows those that free space, and ALL allows
+none. The log consists of preallocated files, the *segments*. So it may have *room* left in them
+when the disk has no *free* space.
+
 Invariants:
   1. Writes are refused on a member whose disk is full, and on all members once the voters that
      have space are no quorum. So a quorum can always delete and compact.
   2. A follower whose log has no room drops new entries, as a network might, and keeps running.
   3. Such a follower gets a snapshot instead, as soon as the leader's database fits on its disk.
+     The log can't help it, because the deletes that free space come after the puts that don't fit.
 """
 
 from __future__ import annotations

@@ -185,7 +185,11 @@ class IntegrityMonitor:
             self.members.send(member, PeerFrame.REPORT, report.encode(), urgent=True)
 
     def applied_for(self, member: int) -> int:
-        """Return the field `applied` of a report to `member`."""
+        """Return the field `applied` of a report to `member`.
+
+        In quarantine, it is the index that a repairing snapshot must reach. Otherwise it tells
+        `member` whether this one could go on without it (`other_voters`).
+        """
         if self.applier.quarantined:
             return self.applier.floor
         return NOT_WORKING if self.quarantine_reason else self.other_voters.applied_for(member)
