@@ -8,8 +8,8 @@ payload's type. G is a gateway, C consensus and A the applier.
     REFUSED         C->G   ProposalRefusal
     READ_INDEX      G->C   ReadIndex
     READ_INDEX_OK   C->G   ReadIndexOk
-    LEADER          C->G   Leader. Sent after HELLO and on each change. The gateway then sends its
-                           open proposals again.
+    LEADER          C->G   Leader. Sent after HELLO, on each change, and when the leader is
+                           connected again. The gateway then resends what may be lost.
     FEED            C->A   Feed
     RESULTS         A->G   result groups (`_core/codec/envelope`)
     HEAD            A->G   DatabaseHead

@@ -9,8 +9,8 @@ supervisor start without the protobuf library:
     3  the format in force (base/versions); absent until a new cluster has chosen it
     4  only in requests and changes: the author (base/connections/authors); absent for a node
     5  the store ID, from format 3 on
-    6  true if that ID was made at an upgrade or a live move. Without field 5, a moved store still
-       waits for it
+    6  true if the store had served before it got that ID: in format 2, or as etcd before a live
+       move. A moved store has this field even before it has field 5 (`continues_etcd`).
 
 Invariants:
   1. Equal tables have equal bytes: members and URLs are sorted, and empty fields are left out.

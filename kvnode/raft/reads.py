@@ -15,7 +15,8 @@ Invariants:
  D2 Batch numbers are never reused, so a late response can't match the wrong batch. After a restart
     they continue from a random value.
  D3 Whom a round asks never affects safety: it always needs a quorum of the current voters.
- R7 (see `state`) is asserted when a round starts.
+ R7 A leader answers reads only after it has committed an entry of its own term (see `state`).
+    Until then, its commit index may lack writes that its predecessor has acknowledged.
 """
 
 from kvnode.base.integer_types import Index, MemberID, Term
@@ -61,6 +62,8 @@ def start_round(r: RaftState, narrow: bool) -> None:
     for member, progress in r.progress.items():
         if narrow and member not in reads.quickest:
             continue
+        # Beyond `match`, the follower may lack entries, or hold different ones from an earlier
+        # leader. A higher commit index would tell it to commit those.
         commit = Index(min(progress.match, r.log.committed))
         try:
             commit_term = r.log.term(commit)

@@ -1,10 +1,14 @@
 """Judges the link to one peer from the events of its two connections, and logs what is wrong.
 
-Heartbeats are small, and have a connection of their own. So they can pass while entries don't, as
-with a wrong MTU, and Raft would keep a leader that can't replicate. The bulk connection shows that
-fault: libzmq closes it after 4 to 5 s without progress, while the urgent one stays open. The link
-is then *blocked*. It carries no Raft messages in either direction, so Raft sees an ordinary
-partition. A *probe* ends that: a PING on the bulk connection that fills a whole packet.
+Heartbeats and votes use the *urgent* connection, and entries the *bulk* one. A peer is *reached*
+while its urgent connection is open. A network with a wrong MTU drops only large packets. Heartbeats
+then pass while entries don't, and Raft would keep a leader that can't replicate. So:
+
+  - libzmq closes the bulk connection after 4 to 5 s without progress. The urgent one stays open.
+  - The link is now *blocked*: it carries no Raft messages in either direction. Raft sees an
+    ordinary partition, and elects another leader if it has to.
+  - A new bulk connection proves nothing, because its handshake may need only small packets. So it
+    carries a *probe*: a PING that fills a whole packet. The response to that ends the block.
 
 A slow link that keeps its connections is never blocked. If the bulk connection was only reset, the
 probe passes at once, and the block is too short for an election.
@@ -23,10 +27,15 @@ from collections.abc import Sequence
 
 log = logging.getLogger("peers")
 
-RECONNECT_ROUNDS = 3  # a working link is back sooner
-SILENT_ROUNDS = 7  # a frozen peer loses its connections sooner
+# A connection that is down for this long is a fault. After a mere reset, it is back sooner.
+RECONNECT_ROUNDS = 3
+# A frozen peer loses its connections within 5 s. One that is connected but silent for longer is
+# running. It responds over connections that it dials itself, so it probably can't dial this member.
+SILENT_ROUNDS = 7
 REPEAT_ROUNDS = 60
-ROUND_PROBES_MAX = 3  # a middlebox may reset each new connection for its probe
+# Each new bulk connection gets a probe at once. If a middlebox resets connections that carry large
+# frames, probes and dials would follow each other without a pause.
+ROUND_PROBES_MAX = 3
 SKEW_US_MAX = 1_000_000  # etcd warns at the same difference
 
 _REFUSES = (
@@ -131,6 +140,7 @@ class LinkHealth:
         self._bulk_down_rounds = 0 if self.works else self._bulk_down_rounds + 1
         if self._bulk_down_rounds >= RECONNECT_ROUNDS:
             self.blocked = True  # also if the bulk connection has never opened
+            # Blame the MTU only if the last small PING was answered.
             if not self._silent_rounds:
                 self._warn(_BLOCKED, ",".join(self.urls))
 

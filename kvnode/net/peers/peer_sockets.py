@@ -16,10 +16,12 @@ Invariants:
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added or moved meanwhile, because each PING
      has its sender's URLs. Otherwise it could never catch up while one of those is the leader.
-     Such a newcomer is forgotten when its PINGs stop, so made-up ones don't keep the slots.
-  6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq sees life only in complete
-     parts of a message, so a large payload is sent in parts.
-  7. A blocked link (link_health.py) carries no Raft message in either direction.
+     Such a *newcomer* is forgotten when its PINGs stop, so made-up ones don't keep the slots.
+  6. A connection that moves PART_BYTES in DEAD_MS stays open. libzmq counts only a complete part
+     of a message as a sign of life. It would cut off a part of 8 MB on a link of 1 MB/s, again and
+     again. So a large payload is sent in small parts.
+  7. A link that loses large frames is *blocked* (link_health.py): it carries no Raft message in
+     either direction. Otherwise heartbeats would keep a leader that can't replicate.
 
 `gone` collects members whose connection closed and whose port then refused the next one, which
 means that the process has exited. The caller empties it. A machine that vanishes is not detected.
@@ -85,7 +87,8 @@ ROUND_TRIP_US_MAX = 600_000_000
 _MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 _EVENT = struct.Struct("=H")
 _MESSAGE = int(PeerFrame.MESSAGE)
-# A probe is an ordinary PING, so every release answers it. The name fills even a jumbo packet.
+# A *probe* tests whether large frames pass. It is an ordinary PING, so every release answers it.
+# The made-up name fills even a jumbo packet, and the time 0 identifies its PONG.
 _PROBE = Ping(sent_us=0, table=encode_members([Member(1, "x" * 9000, ())]))
 
 
@@ -491,8 +494,9 @@ class PeerSockets(SocketSet):
         pong = Pong(ping.sent_us, wall_us()).encode()
         is_sent = self.send(frame.sender, PeerFrame.PONG, pong, urgent=True)
         if not is_sent and ping.sent_us == _PROBE.sent_us:
-            # This member may still be dialing after a reset. The next probe would come a second
-            # later, and a block of that length causes an election.
+            # After a reset, this member's own connection may not be back yet, so it responds on the
+            # sender's. Otherwise the sender would block the link until its next probe, a second
+            # later, and that is long enough to cause an election.
             self.reply(frame, PeerFrame.PONG, pong)
 
     def _urls_to_try(self, sender: Member) -> tuple[str, ...]:

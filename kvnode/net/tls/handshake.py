@@ -197,6 +197,8 @@ class TlsHandshake:
         except ssl.SSLError as error:
             if self.hello is None or reason_of(error) != "unsupported protocol":
                 raise
+            # The server has tried TLS 1.3 alone, which takes less memory (net/tls/contexts). This
+            # client needs TLS 1.2, so its hello is replayed to a new OpenSSL connection.
             hello = self.hello + data
             self.hello = None
             self.incoming = ssl.MemoryBIO()
