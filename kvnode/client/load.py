@@ -1,7 +1,9 @@
 """The load of a cluster: merges the reports of its gateways, and ranks the rows.
 
-docs/reference/top.md explains the columns.
-The node has escaped all texts, so they are safe to print.
+Each gateway counts only its own traffic, by client, by key and by prefix. A client may use several
+gateways, so the counts become rates, and the rows with the same names are added up.
+docs/reference/top.md explains the columns. The node has escaped all texts, so they are safe to
+print.
 """
 
 from __future__ import annotations
@@ -132,7 +134,10 @@ _Row = TypeVar("_Row", ClientLoad, KeyLoad)
 def ranked(rows: Iterable[_Row], column: str = "load") -> list[_Row]:
     """Sorts rows by a column of MODEST, the largest first.
 
-    A row's "load" is the factor by which it exceeds the usual row, in its most unusual column.
+    A row's "load" is the factor by which it exceeds the usual value, in its most unusual column.
+    The usual value is the column's median plus its MODEST value. If the median client makes 50
+    reads a second, one with 3,000 has the load 3,000 / (50 + 100) = 20. Without MODEST, a single
+    watch among clients that have none would outrank it.
     """
     rows = sorted(rows, key=repr)  # equal rows keep their places from one report to the next
     if not rows or column != "load":
@@ -245,7 +250,11 @@ def _added(total: _Row, row: _Row) -> _Row:
 
 
 def _with_leases(clients: list[ClientLoad], owners: list[ClientLoad]) -> list[ClientLoad]:
-    """A lease has no client's name. It gets one if its user has only one at its address."""
+    """Adds the counts of leases to the clients' rows.
+
+    The store knows a lease's user and address, but not the name of its client. If only one client
+    has that user and address, the leases count as its own. Otherwise they get a row without a name.
+    """
     names: dict[tuple[str, str], str] = {}
     for client in clients:
         owner = client.user, client.address
@@ -255,6 +264,7 @@ def _with_leases(clients: list[ClientLoad], owners: list[ClientLoad]) -> list[Cl
 
 
 def _limits(answers: list[tuple[MemberAnswer, list[NamedFields]]]) -> list[RateLimit]:
+    """Merges the gateways' copies of each rate limit, and finds the members that lack one."""
     copies: dict[_LimitKey, list[tuple[str, NamedFields]]] = defaultdict(list)
     for member, gateways in answers:
         for gateway in gateways:

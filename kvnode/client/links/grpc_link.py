@@ -3,14 +3,19 @@
 A call uses the current channel, or waits while `_prepare` connects and logs in for all waiting
 calls. If the call is refused or lost, `_on_failure` decides whether it is retried.
 
+A *channel* is one HTTP/2 connection. etcd's API can't recognize a repeated write. So if a write was
+sent and its response is lost, it is *in doubt*, and its caller gets UncertainError.
+
 Invariants:
   1. A write is resent only if it was certainly not executed: its connection accepted no more calls,
      or it was refused before it was proposed (no leader, an expired token).
-  2. Wherever a call waits, its deadline ends the wait. A long call only has to be sent by then.
+  2. Wherever a call waits, its deadline ends the wait. A *long* call, such as a defragmentation,
+     only has to be sent by then, because its work grows with the store.
   3. Addresses are tried in turn. The pause doubles after each failed round, up to
      `BACKOFF.longest`. Nothing is tried while no call is waiting.
   4. A member that misses one renewal of a lease is left. A short lease can't wait for heartbeats.
   5. Soon after a member had no leader, a serializable Range accepts any member that responds.
+     Otherwise it asks for a member with a leader, because one without may have outdated data.
 """
 
 from __future__ import annotations
@@ -138,6 +143,8 @@ class GrpcLink(Link):
             response: asyncio.Future[tuple[int, bytes]] = loop.create_future()
             call = channel.call(path, body, token + _LEADER if wants_leader else token, response)
             heard_at = channel.last_received
+            # A long call that is sent in time may take any time. A later attempt times out, or a
+            # member that refuses each one would be asked for ever.
             if deadline is not None and not (is_long and loop.time() < deadline):
                 self._deadlines.add(deadline, response)
             try:
@@ -159,6 +166,7 @@ class GrpcLink(Link):
             if isinstance(error, AppliedError):
                 raise error
             if isinstance(error, RequestError):
+                # An unknown internal error may have come after the write was executed.
                 unexplained = error.grpc in _FAILURES and not _is_refusal(error)
                 raise uncertain_if(in_doubt or (unexplained and not is_read), error)
             if error.code == Code.RATE_LIMITED:

@@ -3,6 +3,15 @@
 A request is queued, sent, and answered. It returns to the queue if it may be resent. This module
 has no connection and no clock. Its caller decides when to send and to retry.
 
+    session    The cluster remembers the outcome of each write by its session and sequence number.
+               So a write that is resent with the same number is executed only once.
+    window     how many of those outcomes the cluster remembers
+    credit     how many bytes of requests the gateway allows to be unanswered
+    in doubt   An attempt may have been executed, for example if its connection broke. If the write
+               then fails, its caller gets UncertainError.
+    long       The work grows with the store, as in a defragmentation, so no fixed timeout fits.
+               Such a request does not time out while a member has it.
+
 Invariants:
   1. A write gets its sequence number when it is first sent and keeps it for the session's lifetime.
      So sequence numbers are sent in order and without gaps, and stay below lowest open + window.
@@ -159,7 +168,9 @@ class OpenRequests:
                 if request.sequence:
                     request.repeats = True
                 if request.is_overdue:
-                    request.is_long = False  # or a member without a quorum would keep it for ever
+                    # A member without a quorum answers heartbeats, but refuses each attempt after
+                    # some seconds. If the deadline kept moving, this would be resent for ever.
+                    request.is_long = False
                 request.pongs = 0
                 request.attempts += 1
                 self.sent[request.id] = request

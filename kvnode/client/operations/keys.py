@@ -30,7 +30,11 @@ from kvnode.client.results import (
 
 
 def _decode_range(revision: When, response: bytes, count_only: bool = False) -> RangeResult:
-    """Decodes a RangeResponse. etcd ignores a time, and its current state must not pass for it."""
+    """Decodes a RangeResponse.
+
+    etcd does not know reads at a time, and would silently return the current keys. Only kvnode sets
+    `revision_at`, so a response without it is an error if `revision` is a time.
+    """
     result = (CountResult if count_only else RangeResult).decode(response)
     if not (isinstance(revision, int) or result.revision_at):
         raise times_unknown()

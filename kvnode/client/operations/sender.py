@@ -27,7 +27,12 @@ class RequestSender:
         return self._link.call(kind, body, self._timeout if timeout is None else timeout, repeats)
 
     async def _long_call(self, kind: Kind, body: bytes, timeout: float | None) -> bytes:
-        """For work that grows with the store. The client's timeout limits only its start."""
+        """Sends a request whose work grows with the store, such as a defragmentation.
+
+        Any default timeout would be too short at some size. So the client's timeout limits only the
+        wait for a member, and heartbeats find one that is lost. An explicit `timeout` limits the
+        whole call.
+        """
         if timeout is not None:
             return await self._link.call(kind, body, timeout)
         return await self._link.call(kind, body, self._timeout, is_long=True)

@@ -40,7 +40,8 @@ def receive(parts: Iterable[SnapshotPart], file: BinaryIO, progress: Progress = 
         file.write(blob)
         received += len(blob)
         progress("downloading", received, received + part.remaining_bytes)
-        # The stream ends with the checksum, which may or may not be a message of its own.
+        # The stream ends with the SHA-256 of all bytes before it, which may or may not be a message
+        # of its own. So the last 32 bytes wait in `tail`, and are hashed only if more follow.
         if len(blob) < _DIGEST_BYTES:
             blob = tail + blob
         else:

@@ -389,6 +389,7 @@ class AsyncMirror(MirrorView, AsyncResource):
         return header
 
     def _take(self) -> Contents:
+        """Returns the contents to save, and starts to wait for the next change."""
         self._changed.clear()
         if self.connected:
             self._current_at = time.time()

@@ -1,10 +1,22 @@
 """Turns keys into nested data: db/port with the value 5432 becomes {"db": {"port": 5432}}.
 
-The store keeps no types. So a value gets one only if it is in YAML_WORDS, or if an import of the
-result would write exactly the same bytes. It needs none of the extras.
+This reverses `kvnode import`, which turns a YAML or JSON file into keys. The store keeps only
+bytes, so the types have to be guessed. A value gets one only if an import of the result would write
+the same bytes again. So 5432 becomes a number, but the version 1.10 stays text: as a number, it
+would come back as 1.1. YAML_WORDS are the exception, because a program would take the text "False"
+for true.
+
+The list hosts: [a, b] can be stored in three forms:
+
+    json        one key, hosts, with the value ["a","b"]
+    numbered    the keys hosts/0 and hosts/1
+    padded      the same, with leading zeros in a longer list: hosts/00 to hosts/10
 
 An *exact* import leaves nothing to guess. Each value is JSON, and each name is escaped as in JSON
 Pointer (RFC 6901): {"a/b": "1"} is the key a~1b with the value "1", including the quotes.
+
+A *fault* is the reason why a key has no place in a tree, such as db/port if db has a value too.
+This module must work without the optional packages, so it uses no YAML parser.
 """
 
 from __future__ import annotations
@@ -24,7 +36,7 @@ YAML_WORDS = {
     for word in ("true", "false", "null")
     for spelling in (word, word.title(), word.upper())
 } | {"~": "null"}
-"""The JSON for YAML 1.2's spellings. Its empty null is missing, because that is also empty text."""
+"""The JSON for each of YAML 1.2's spellings. An empty value is null in YAML, but text here."""
 _DEPTH_MAX = 100
 _FAULTS_MAX = 20
 _EXACT_DEPTH_MAX = 150  # of a value; an import reads no deeper YAML
@@ -62,7 +74,7 @@ def unescape_name(name: bytes) -> bytes:
 
 
 def text_fault(name: bytes, value: bytes) -> str:
-    """The `FaultOf` of `nest`."""
+    """Returns why a name and its value are not text, or "" if they are."""
     try:
         name.decode()
         value.decode()
@@ -72,7 +84,7 @@ def text_fault(name: bytes, value: bytes) -> str:
 
 
 def exact_fault(name: bytes, value: bytes) -> str:
-    """The `FaultOf` of `nest` with `exact`."""
+    """Returns why an exact import can't have written a name and its value, or "" if it can."""
     if re.search(rb"~(?![01])", name):
         return "an exact name has ~0 in place of ~"
     try:
@@ -84,7 +96,11 @@ def exact_fault(name: bytes, value: bytes) -> str:
 
 
 def looks_exact(pairs: Pairs) -> bool:
-    """Returns whether all values are JSON, and there is a text in quotes or an escaped name."""
+    """Returns whether the keys seem to come from an exact import, and need `exact` to be read.
+
+    All values must be JSON. That alone says little, because port = 5432 is the same after either
+    import. So there must also be a text in quotes, or an escaped name.
+    """
     has_sign = False
     for key, value in pairs:
         if exact_fault(b"", value):
@@ -101,7 +117,9 @@ def tree_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> list[str]:
 
 
 def _all_faults(pairs: Pairs, prefix: bytes, fault_of: FaultOf) -> Iterator[str]:
-    shorter: list[bytes] = []  # the earlier keys that the current key starts with
+    # The earlier keys that the current key starts with. Looking at the previous key is not enough,
+    # because db-old sorts between db and db/port.
+    shorter: list[bytes] = []
     for key, value in pairs:
         name = key.removeprefix(prefix)
         shorter = [earlier for earlier in shorter if key.startswith(earlier)]
