@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import groupby, starmap
+from itertools import groupby
 from typing import NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
@@ -81,18 +81,28 @@ _LINES: dict[int, _LineFormat] = {
 Fields = dict[str, object]
 
 
-def log_requests(audited: Iterable[tuple[int, int, bytes, int, bytes, bytes]]) -> None:
+class AuditedRequest(NamedTuple):
+    """An item of `Machine.audited`."""
+
+    entry_index: int
+    kind: int
+    body: bytes
+    user: int
+    user_name: bytes
+    origin: bytes  # the author of the connection
+
+
+def log_requests(audited: Iterable[AuditedRequest]) -> None:
     """Logs `Machine.audited`. Equal lines, such as those of a purge, become one with a count."""
-    for (kind, fields), equal in groupby(starmap(_describe, audited)):
+    for (kind, fields), equal in groupby(map(_describe, audited)):
         count = len(list(equal))
         counted = {"count": count} if count > 1 or kind == Kind.LEASE_PURGE else {}
         log.info(_LINES[kind].message, extra={"fields": counted | fields})
 
 
-def _describe(
-    index: int, kind: int, body: bytes, user: int, name: bytes, origin: bytes
-) -> tuple[int, Fields]:
-    """Returns the kind and the fields of a line. `origin` is the author of the connection."""
+def _describe(audited: AuditedRequest) -> tuple[int, Fields]:
+    """Returns the kind and the fields of a line."""
+    index, kind, body, user, name, origin = audited
     line = _LINES[kind]
     fields: Fields = {}
     with suppress(DecodeError):  # a line must never stop the applier

@@ -99,7 +99,7 @@ class StateWriter:
         self.freeing_debt.charge(self.machine.written_bytes)
         if respond:
             if self.machine.audited:
-                audit.log_requests(self.machine.audited)
+                audit.log_requests(map(audit.AuditedRequest._make, self.machine.audited))
             for index, old, new, context in changes:
                 audit.log_members(index, old, new, context)
         return results, members is not None

@@ -6,14 +6,14 @@ import pytest
 
 from kvnode.base.codes import Kind
 from kvnode.base.wire import protos
-from kvnode.server.applier.audit import log_requests
+from kvnode.server.applier.audit import AuditedRequest, log_requests
 
 
 def test_the_leases_of_one_entry_share_a_line(caplog: pytest.LogCaptureFixture) -> None:
     bodies = [protos.LeasePurgeRequest.encode(ID=lease, user="ann") for lease in (1, 2, 3)]
     with caplog.at_level("INFO", "applier"):
         log_requests(
-            (index, Kind.LEASE_PURGE, body, 1, b"root", b"")
+            AuditedRequest(index, Kind.LEASE_PURGE, body, 1, b"root", b"")
             for index, body in zip((7, 7, 8), bodies, strict=True)
         )
     same = {"user-name": "ann", "with-keys": False, "author": "root", "author-kind": "user"}
