@@ -34,12 +34,12 @@ cdef class InterestSet:
         self.index.check()
         self.index.find(slice_of(key))
         names = set()
-        for interest in self.index.found:
+        for interest in self.index.matches:
             names.add(
                 (
                     bytes_of(interest.key),
                     None if interest.kind == SINGLE_KEY else bytes_of(interest.end),
                 )
             )
-        assert <size_t> len(names) == self.index.found.size()
+        assert <size_t> len(names) == self.index.matches.size()
         return names

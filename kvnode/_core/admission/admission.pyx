@@ -119,12 +119,12 @@ cdef class Admission:
         cdef RangeReader reader
         if need in (NEED_KEYS, NEED_WATCH, NEED_TOKEN):
             return self.admit_credentials(user, need)
-        found = self.newest() if self.newest is not None else CODE_UNAVAILABLE
-        if found == CODE_QUARANTINED:
+        reader_or_code = self.newest() if self.newest is not None else CODE_UNAVAILABLE
+        if reader_or_code == CODE_QUARANTINED:
             return CODE_OK if need == NEED_USER else CODE_QUARANTINED
-        if not isinstance(found, RangeReader):
+        if not isinstance(reader_or_code, RangeReader):
             return CODE_UNAVAILABLE if self.auth_enabled else CODE_OK
-        reader = found
+        reader = reader_or_code
         self.use_snapshot(reader)
         return grants_need(&self.grants, &reader.store.ops, reader.txn, user, need)
 
@@ -142,9 +142,9 @@ cdef class Admission:
             return CODE_OK  # each watch is refused, but the stream stays open
         # Authentication may have been turned off since the last read.
         count_work(WORK_PYTHON // 4)
-        found = self.newest() if self.newest is not None else CODE_UNAVAILABLE
-        if isinstance(found, RangeReader):
-            self.use_snapshot(found)
+        reader_or_code = self.newest() if self.newest is not None else CODE_UNAVAILABLE
+        if isinstance(reader_or_code, RangeReader):
+            self.use_snapshot(reader_or_code)
             if not self.auth_enabled:
                 return CODE_OK
         return CODE_USER_EMPTY if user == USER_NOBODY else CODE_INVALID_AUTH_TOKEN
@@ -179,9 +179,9 @@ cdef class Admission:
     cdef uint32_t user_of_name(self, bytes name) noexcept:
         """Returns the user of a certificate, or USER_UNRESOLVED if none is known here yet."""
         cdef uint32_t user
-        found = self.names.get(name)
-        if found is not None:
-            return found
+        cached_user = self.names.get(name)
+        if cached_user is not None:
+            return cached_user
         if len(self.names) >= CACHED_MAX:
             self.names = {}
         user = self.user_of(b"", name)

@@ -332,7 +332,7 @@ class AuthChange:
         )
         new = [(field, value) for field, value in fields if value]
         ranges = [key_range(permission) for permission in permissions]
-        replaced = [at for at, other in enumerate(ranges) if other == (key, end)]
+        replaced = [at for at, granted in enumerate(ranges) if granted == (key, end)]
         if self.format < FORMAT_GRANT_REPLACES:
             first = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
             replaced = [first] if first in replaced else []

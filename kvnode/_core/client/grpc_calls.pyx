@@ -243,8 +243,8 @@ cdef class GrpcCall:
 
 
 cdef inline GrpcCall call_of(nghttp2_session *session, int32_t stream_id):
-    cdef void *found = nghttp2_session_get_stream_user_data(session, stream_id)
-    return None if found == NULL else <GrpcCall> found
+    cdef void *user_data = nghttp2_session_get_stream_user_data(session, stream_id)
+    return None if user_data == NULL else <GrpcCall> user_data
 
 
 cdef int cb_header(

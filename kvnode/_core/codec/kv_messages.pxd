@@ -149,9 +149,9 @@ cdef struct BatchIter:
     const uint8_t *p
     const uint8_t *end
 
-cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil
+cdef void batch_iter(BatchIter *items, const uint8_t *p, size_t n) noexcept nogil
 # Returns 1 and sets *item, 0 at the end, or -1 if malformed. Other fields are skipped.
-cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil
+cdef int next_in_batch(BatchIter *items, kv_slice *item) noexcept nogil
 
 # --- encoders -----------------------------------------------------------------------------------
 

@@ -299,16 +299,16 @@ cdef int decode_txn(const uint8_t *p, size_t n, TxnReq *out, kv_arena *arena) no
 
 # --- batches ------------------------------------------------------------------------------------
 
-cdef void batch_iter(BatchIter *it, const uint8_t *p, size_t n) noexcept nogil:
-    it[0] = BatchIter(p, p + n)
+cdef void batch_iter(BatchIter *items, const uint8_t *p, size_t n) noexcept nogil:
+    items[0] = BatchIter(p, p + n)
 
 
-cdef int next_in_batch(BatchIter *it, kv_slice *item) noexcept nogil:
-    cdef Fields fields = fields_of(it.p, it.end - it.p)
-    cdef int found = next_repeated(&fields, FIELD_PUT_BATCH_PUTS)  # the same in a TxnBatch
-    it.p = fields.reader.p
+cdef int next_in_batch(BatchIter *items, kv_slice *item) noexcept nogil:
+    cdef Fields fields = fields_of(items.p, items.end - items.p)
+    cdef int has_item = next_repeated(&fields, FIELD_PUT_BATCH_PUTS)  # the same in a TxnBatch
+    items.p = fields.reader.p
     item[0] = fields.data
-    return -1 if fields.reader.bad else found
+    return -1 if fields.reader.bad else has_item
 
 
 # --- encoders -----------------------------------------------------------------------------------

@@ -119,17 +119,17 @@ cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
 
 
 cdef uint64_t measure_removal(
-    const Estimator *estimator, const IndexIter *it, uint64_t *size
+    const Estimator *estimator, const IndexIter *index_iter, uint64_t *size
 ) except? 0:
     """Adds a key's removal and events to *size. Returns how often those copy its record."""
     cdef InterestIndex watched = <InterestIndex>estimator.watched
-    cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + it.key.n)
-    size[0] += BYTES_PER_KEY + KEY_COPIES * it.key.n
-    watched.find(it.key)
-    count_work(watched.found.size())
-    if not watched.found.empty():
+    cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + index_iter.key.n)
+    size[0] += BYTES_PER_KEY + KEY_COPIES * index_iter.key.n
+    watched.find(index_iter.key)
+    count_work(watched.matches.size())
+    if not watched.matches.empty():
         size[0] += event_bytes
-    for interest in watched.found:
+    for interest in watched.matches:
         if interest.prevs:  # the event is encoded once more, with prev_kv
             size[0] += event_bytes
             return EVENT_COPIES
@@ -137,19 +137,25 @@ cdef uint64_t measure_removal(
 
 
 cdef int measure_key(
-    const Estimator *estimator, const IndexIter *it, const Scan *scan, uint64_t *size
+    const Estimator *estimator, const IndexIter *index_iter, const Scan *scan, uint64_t *size
 ) except? -1:
     """Adds the iterator's key, which is live, to *size. Returns REC_*."""
     cdef uint64_t kv_copies = RESPONSE_COPIES if scan.returns_values else 0
     cdef Record record
     cdef int rc
     if scan.deletes:
-        kv_copies += measure_removal(estimator, it, size)
+        kv_copies += measure_removal(estimator, index_iter, size)
     elif not scan.returns_values:
-        size[0] += RESPONSE_COPIES * (BYTES_PER_BARE_KEY + it.key.n)
-    cdef uint64_t kv_bytes = entry_kv_bytes(it.key.n, &it.entry)
+        size[0] += RESPONSE_COPIES * (BYTES_PER_BARE_KEY + index_iter.key.n)
+    cdef uint64_t kv_bytes = entry_kv_bytes(index_iter.key.n, &index_iter.entry)
     if kv_copies and kv_bytes == 0:
-        rc = read_head(it.ops, it.txn, it.entry.mod_main, it.entry.mod_sub, &record)
+        rc = read_head(
+            index_iter.ops,
+            index_iter.txn,
+            index_iter.entry.mod_main,
+            index_iter.entry.mod_sub,
+            &record,
+        )
         if rc != REC_OK:
             return required(rc)
         kv_bytes = record.kv_bytes
@@ -162,20 +168,20 @@ cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except
     cdef DeleteEstimate *estimate = estimator.estimate
     cdef kv_slice start = kv_slice(estimate.next_key.data(), estimate.next_key.size())
     cdef uint64_t keys = 0
-    cdef IndexIter it
-    iter_init(&it, estimator.ops, estimator.txn, start, scan.range_end)
-    cdef int rc = iter_next(&it)
+    cdef IndexIter index_iter
+    iter_init(&index_iter, estimator.ops, estimator.txn, start, scan.range_end)
+    cdef int rc = iter_next(&index_iter)
     while rc == REC_OK:
-        if entry_is_live(&it.entry):
-            rc = measure_key(estimator, &it, scan, size)
+        if entry_is_live(&index_iter.entry):
+            rc = measure_key(estimator, &index_iter, scan, size)
             keys += 1
-        rc = rc or (iter_next(&it) if keys < scan.keys_max else <int>REC_NONE)
+        rc = rc or (iter_next(&index_iter) if keys < scan.keys_max else <int>REC_NONE)
         if work_clock() >= estimator.until:
             break
     estimate.next_key.clear()
     if rc == REC_OK:
-        estimate.next_key.assign(it.key.p, it.key.p + it.key.n)
-    iter_close(&it)
+        estimate.next_key.assign(index_iter.key.p, index_iter.key.p + index_iter.key.n)
+    iter_close(&index_iter)
     if rc not in (REC_OK, REC_NONE):
         return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
     return ESTIMATE_PAUSED if work_clock() >= estimator.until else CODE_OK

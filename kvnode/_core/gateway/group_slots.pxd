@@ -14,12 +14,12 @@ cdef struct GroupSlot:
     uint64_t sequence  # in the gateway's own session; 0 for a client's session
     uint64_t since_ns  # when its proposal was started
     bint counted_as_failed  # so the metrics and the slow log ignore its results
-    RequestHandle one  # if count is 1
+    RequestHandle single  # if count is 1
     RequestHandle *many  # otherwise
 
 
 cdef inline RequestHandle *requests_of(GroupSlot *slot) noexcept:
-    return slot.many if slot.many != NULL else &slot.one
+    return slot.many if slot.many != NULL else &slot.single
 
 
 cdef class GroupSlots:
@@ -35,4 +35,4 @@ cdef class GroupSlots:
         return slot if slot.count and slot.number == number else NULL
     cdef void remove(self, GroupSlot *slot) noexcept
     cdef int grow(self) except -1
-    cdef int list_used(self, vector[GroupSlot *] &found) except -1
+    cdef int list_used(self, vector[GroupSlot *] &used_slots) except -1

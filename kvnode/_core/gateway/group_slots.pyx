@@ -45,7 +45,7 @@ cdef class GroupSlots:
             self.next_number += 1
         cdef GroupSlot *slot = &self.table[self.next_number & self.mask]
         if count == 1:
-            slot.one = refs[0]
+            slot.single = refs[0]
         else:
             slot.many = <RequestHandle *> malloc(count * sizeof(RequestHandle))
             if slot.many == NULL:
@@ -76,16 +76,16 @@ cdef class GroupSlots:
         self.mask = mask
         return 0
 
-    cdef int list_used(self, vector[GroupSlot *] &found) except -1:
+    cdef int list_used(self, vector[GroupSlot *] &used_slots) except -1:
         """Finds the slots in use, newest first, and asserts invariants 2 and 3. For tests."""
         cdef uint32_t age = 0
         cdef GroupSlot *slot
         assert self.used * 2 <= self.mask + 1
-        while found.size() < self.used:
+        while used_slots.size() < self.used:
             assert age <= self.mask, "fewer slots are in use than are counted"
             age += 1
             slot = &self.table[(self.next_number - age) & self.mask]
             if slot.count:
                 assert self.find(slot.number) == slot
-                found.push_back(slot)
+                used_slots.push_back(slot)
         return 0

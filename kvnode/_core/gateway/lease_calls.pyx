@@ -334,7 +334,7 @@ cdef class LeaseCalls(MethodHandler):
 
     cdef int admit_keep_alives(self, LeaseBatch batch, RangeReader reader) except -1:
         """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
-        cdef vector[LeaseRequest] requests, served_users
+        cdef vector[LeaseRequest] requests, of_served_users
         cdef unordered_map[uint32_t, uint64_t] work  # by user
         cdef uint64_t before, until = work_clock() + QUEUE_WORK
         cdef int code
@@ -355,10 +355,10 @@ cdef class LeaseCalls(MethodHandler):
                 self.open_count -= 1
                 self.refuse(request, code)
             elif work[request.user]:
-                served_users.push_back(request)  # these go last in the next turn
+                of_served_users.push_back(request)  # these go last in the next turn
             else:
                 self.queued[KEEP_ALIVE].push_back(request)
-        for request in served_users:
+        for request in of_served_users:
             self.queued[KEEP_ALIVE].push_back(request)
         return 0 if self.queued[KEEP_ALIVE].empty() else self.request_turn()
 
@@ -369,10 +369,10 @@ cdef class LeaseCalls(MethodHandler):
         a user who has a listing in progress.
         """
         cdef vector[LeaseRequest] requests
-        cdef LeaseBatch other
+        cdef LeaseBatch open_batch
         cdef bint is_requested = False
-        for other in [*self.sent.values(), *self.replied.values()]:
-            if other.method == LEASES:
+        for open_batch in [*self.sent.values(), *self.replied.values()]:
+            if open_batch.method == LEASES:
                 is_requested = True
         requests.swap(batch.requests)
         for request in requests:

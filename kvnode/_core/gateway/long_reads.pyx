@@ -547,10 +547,10 @@ cdef class LongReads:
 
     def refuse_all(self, int code) -> None:
         """Ends all reads with `code`, even in the middle of a message."""
-        cdef deque[LongRead *] todo
-        todo.swap(self.reads)
+        cdef deque[LongRead *] refused
+        refused.swap(self.reads)
         self.sort_bytes = 0
-        for read in todo:
+        for read in refused:
             self.end(read, code)
 
     cdef int cancel(

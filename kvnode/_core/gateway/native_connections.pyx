@@ -333,11 +333,11 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint flush(self) except? True:
         """Sends the batches. Returns True if the socket refused one, or if requests or streams
         are waiting for libzmq to send earlier responses, which it does not report."""
-        cdef vector[ClientConnection *] todo
+        cdef vector[ClientConnection *] flushing
         cdef bint retry = False
         cdef bint is_queued
-        todo.swap(self.active)
-        for conn in todo:
+        flushing.swap(self.active)
+        for conn in flushing:
             if in_use(conn) and (conn.responses or conn.long_out.n):
                 if not conn.blocked:
                     conn.blocked_us = self.now_us

@@ -427,25 +427,25 @@ cdef class Proposer:
 
         The clients that have waited longest go first. Returns whether another turn is needed.
         """
-        cdef vector[Account *] todo
+        cdef vector[Account *] backlogged
         cdef vector[Refusal] refusals
         cdef int i
         cdef bint progressed = False
         cdef uint64_t until = work_clock() + QUEUE_WORK
         self.scans_wait = False
-        self.accounts.start_turn(todo)
+        self.accounts.start_turn(backlogged)
         self.window_sharers = self.held_clients
         self.held_clients = 0
         for i in range(2):  # reads and writes go first in turn, because they share the work
             if (self.accounts.turn + i) % 2:
-                stable_sort(todo.begin(), todo.end(), &has_waited_longer)
-                for account in todo:
+                stable_sort(backlogged.begin(), backlogged.end(), &has_waited_longer)
+                for account in backlogged:
                     progressed |= self.release_client(account, READS, until, refusals)
             else:
-                stable_sort(todo.begin(), todo.end(), &has_waited_longer_to_write)
-                for account in todo:
+                stable_sort(backlogged.begin(), backlogged.end(), &has_waited_longer_to_write)
+                for account in backlogged:
                     progressed |= self.release_writes(account, until, refusals)
-        for account in todo:
+        for account in backlogged:
             self.accounts.put_back(account)
         for refusal in refusals:  # last, because a response may close its client's account
             self.writers.of(&refusal.ref).refuse(&refusal.ref, refusal.code)
@@ -545,10 +545,10 @@ cdef class Proposer:
         """Runs one slice of `estimate_step`. A user without permission learns nothing from it."""
         cdef kv_slice body = kv_slice(waiting.body.data(), waiting.body.size())
         cdef int code
-        found = self.admission.newest()
-        if not isinstance(found, RangeReader):
-            return found  # the code that says why there is no snapshot
-        cdef RangeReader reader = found
+        reader_or_code = self.admission.newest()
+        if not isinstance(reader_or_code, RangeReader):
+            return reader_or_code  # the code that says why there is no snapshot
+        cdef RangeReader reader = reader_or_code
         if not estimate_has_started(&waiting.estimate):
             count_work(body.n // DECODED_PER_WORK)
             self.admission.use_snapshot(reader)

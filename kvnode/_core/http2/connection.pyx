@@ -151,8 +151,8 @@ cdef int cb_error(
     """
     count_work(WORK_PYTHON + n // DECODED_PER_WORK)
     try:
-        _, found, rest = text[:n].partition(b"name: [:authority], value: [")
-        if found:
+        _, marker, rest = text[:n].partition(b"name: [:authority], value: [")
+        if marker:
             connection_errors.report_authority(rest.removesuffix(b"]"), (<Connection> user).peer)
         return 0
     except BaseException as error:

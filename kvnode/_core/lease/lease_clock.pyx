@@ -115,8 +115,8 @@ cdef class LeaseClock:
         return self.slots.size()
 
     cdef LeaseSlot *find(self, int64_t id) noexcept nogil:
-        cdef unordered_map[uint64_t, LeaseSlot].iterator it = self.slots.find(mix(id))
-        return &dereference(it).second if it != self.slots.end() else NULL
+        cdef unordered_map[uint64_t, LeaseSlot].iterator position = self.slots.find(mix(id))
+        return &dereference(position).second if position != self.slots.end() else NULL
 
     cdef int add(
         self, int64_t id, int64_t ttl, int64_t persisted, int64_t left, int64_t now
@@ -144,12 +144,12 @@ cdef class LeaseClock:
             schedule(&self.checkpoint_times, now + self.checkpoint_us, &slot)
 
     cdef int remove(self, int64_t id) except -1:
-        cdef unordered_map[uint64_t, LeaseSlot].iterator it = self.slots.find(mix(id))
-        if it != self.slots.end():
-            self.add_to_listing(&dereference(it).second)
-            if it == self.unvisited:
+        cdef unordered_map[uint64_t, LeaseSlot].iterator position = self.slots.find(mix(id))
+        if position != self.slots.end():
+            self.add_to_listing(&dereference(position).second)
+            if position == self.unvisited:
                 postincrement(self.unvisited)
-            self.slots.erase(it)
+            self.slots.erase(position)
 
     def clear(self):
         """Forgets all leases."""
@@ -238,13 +238,13 @@ cdef class LeaseClock:
         """Returns the leases that need a clearing checkpoint, and marks it as proposed."""
         cdef size_t i
         cdef LeaseSlot *slot
-        found = []
+        to_clear = []
         for i in range(len(ids) // NUMBER_BYTES):
             slot = self.find(kv_load_u64(slice_of(ids).p + NUMBER_BYTES * i))
             if slot != NULL and slot.persisted and not slot.revoking and not slot.clearing:
                 slot.clearing = True
-                found.append(slot.id)
-        return found
+                to_clear.append(slot.id)
+        return to_clear
 
     def times(self, bytes ids not None, int64_t now):
         """Returns (remaining, granted) seconds for each lease, or (-1, 0) if it is missing."""
@@ -307,15 +307,15 @@ cdef class LeaseClock:
     def take_expired(self, int64_t now, Py_ssize_t count_max):
         """Returns the expired leases, and marks their revokes as proposed."""
         cdef LeaseSlot *slot
-        found = []
-        while has_due(&self.expiries, now) and len(found) < count_max:
+        expired = []
+        while has_due(&self.expiries, now) and len(expired) < count_max:
             slot = self.pop(&self.expiries)
             if slot != NULL and slot.expiry > now:
                 schedule(&self.expiries, slot.expiry, slot)
             elif slot != NULL:
                 slot.revoking = True
-                found.append(slot.id)
-        return found
+                expired.append(slot.id)
+        return expired
 
     def not_proposed(self, ids):
         """Makes revokes or clearing checkpoints due again after their proposal was refused.
@@ -337,8 +337,8 @@ cdef class LeaseClock:
         """Returns (id, remaining seconds) for the long leases whose checkpoint is due."""
         cdef int64_t left
         cdef LeaseSlot *slot
-        found = []
-        while has_due(&self.checkpoint_times, now) and len(found) < count_max:
+        checkpoints = []
+        while has_due(&self.checkpoint_times, now) and len(checkpoints) < count_max:
             slot = self.pop(&self.checkpoint_times)
             if slot == NULL or slot.revoking:
                 continue
@@ -346,20 +346,20 @@ cdef class LeaseClock:
             if 0 < left < (slot.persisted or slot.ttl):
                 # Set before the checkpoint is applied, so that a keep-alive in between clears it.
                 slot.persisted = left
-                found.append((slot.id, left))
+                checkpoints.append((slot.id, left))
             if slot.ttl * SECOND_US > self.checkpoint_us:
                 schedule(&self.checkpoint_times, now + self.checkpoint_us, slot)
-        return found
+        return checkpoints
 
     def all_checkpoints(self, int64_t now):
         """Returns (id, remaining seconds) for every lease that has used a second or more."""
         cdef int64_t left
-        found = []
+        checkpoints = []
         for item in self.slots:
             left = max(seconds_up(item.second.expiry - now), 1)
             if not item.second.revoking and left < (item.second.persisted or item.second.ttl):
-                found.append((item.second.id, left))
-        return found
+                checkpoints.append((item.second.id, left))
+        return checkpoints
 
     def check(self):
         """Asserts invariant 1. For tests."""

@@ -212,9 +212,9 @@ cdef bint has_keys(const kv_store *ops, void *txn, int64_t lease) except -1 nogi
         lease_entry(start, lease, main=0, sub=0),
         lease_entry(end, lease, UINT64_MAX, UINT32_MAX),
     )
-    cdef bint found = scan_next(&scan)
+    cdef bint has_key = scan_next(&scan)
     must(scan_close(&scan))
-    return found
+    return has_key
 
 
 def owned_leases(RangeReader reader not None, bytes user, bytes address, int64_t start):

@@ -43,19 +43,19 @@ cdef inline KeyValueFields decode_record(kv_slice key_value) noexcept:
 
 cdef inline kv_slice bytes_at(kv_slice message, int number) noexcept:
     """Returns a field of a message. Its pointer is NULL if the field is absent."""
-    cdef kv_slice found = kv_slice(NULL, 0)
+    cdef kv_slice value = kv_slice(NULL, 0)
     cdef Fields fields = fields_of(message.p, message.n)
-    while found.p == NULL and next_field(&fields):
-        read_bytes(&fields, number, &found)
-    return found
+    while value.p == NULL and next_field(&fields):
+        read_bytes(&fields, number, &value)
+    return value
 
 
 cdef inline int64_t int_at(kv_slice message, int number) noexcept:
-    cdef int64_t found = 0
+    cdef int64_t value = 0
     cdef Fields fields = fields_of(message.p, message.n)
-    while not found and next_field(&fields):
-        read_int(&fields, number, &found)
-    return found
+    while not value and next_field(&fields):
+        read_int(&fields, number, &value)
+    return value
 
 
 cdef inline int64_t header_revision(kv_slice response) noexcept:

@@ -97,11 +97,11 @@ cdef int fail(LogWriterState *state, const char *call) noexcept nogil:
 
 
 cdef void wake_caller(LogWriterState *state) noexcept nogil:
-    cdef uint64_t one = 1
+    cdef uint64_t increment = 1
     pthread_mutex_lock(&state.lock)
     state.wakeups += 1
     pthread_mutex_unlock(&state.lock)
-    write(state.event_fd, &one, 8)
+    write(state.event_fd, &increment, 8)
 
 
 cdef void set_due(LogWriterState *state, uint64_t due_ns) noexcept nogil:

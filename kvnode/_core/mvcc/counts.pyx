@@ -247,26 +247,26 @@ cdef int block_copy(KeyCounter *counter, void *txn, kv_slice key, BlockCopy *cop
 
 
 cdef void iter_block(
-    IndexIter *it, const kv_store *ops, void *txn, const Block *block
+    IndexIter *index_iter, const kv_store *ops, void *txn, const Block *block
 ) noexcept nogil:
     # The index takes "\0" as the lowest start and as no end. No block ends at the key "\0".
     cdef kv_slice zero = kv_slice(<const uint8_t *>b"\0", 1)
     cdef kv_slice start = block.lower if block.lower.n else zero
     cdef kv_slice end = block.upper if block.upper.n else zero
-    iter_init(it, ops, txn, start, end)
+    iter_init(index_iter, ops, txn, start, end)
 
 
 cdef int tally_index(
     const kv_store *ops, void *txn, const Block *block, KeyTally *tally
 ) noexcept nogil:
-    cdef IndexIter it
-    iter_block(&it, ops, txn, block)
+    cdef IndexIter index_iter
+    iter_block(&index_iter, ops, txn, block)
     tally[0] = KeyTally(live=0, entries=0)
-    cdef int rc = iter_next(&it)
+    cdef int rc = iter_next(&index_iter)
     while rc == REC_OK:
-        tally_add(tally, live=1 if entry_is_live(&it.entry) else 0, entries=1)
-        rc = iter_next(&it)
-    iter_close(&it)
+        tally_add(tally, live=1 if entry_is_live(&index_iter.entry) else 0, entries=1)
+        rc = iter_next(&index_iter)
+    iter_close(&index_iter)
     return REC_OK if rc == REC_NONE else rc
 
 
@@ -335,21 +335,24 @@ cdef int add_changes(
 
     Returns REC_NONE if it got to the end, and REC_OK if it stopped at the work clock's `until`.
     """
-    cdef ChangeIter it
-    changes_open(&it, ops, txn, at[0])
-    cdef int rc = changes_next(&it)
+    cdef ChangeIter change_iter
+    changes_open(&change_iter, ops, txn, at[0])
+    cdef int rc = changes_next(&change_iter)
     while rc == REC_OK:
-        if is_after(&it.change, upto):
+        if is_after(&change_iter.change, upto):
             rc = REC_NONE
             break
-        if kv_slice_cmp(it.key, block.lower) >= 0 and is_below(it.key, block.upper):
-            tally_add(&block.tally, it.change.live, it.change.entries)
-        at[0] = RecordPosition(it.change.main, it.change.sub)
+        if (
+            kv_slice_cmp(change_iter.key, block.lower) >= 0
+            and is_below(change_iter.key, block.upper)
+        ):
+            tally_add(&block.tally, change_iter.change.live, change_iter.change.entries)
+        at[0] = RecordPosition(change_iter.change.main, change_iter.change.sub)
         # Stopping inside a chunk would make the next call read it again.
-        if it.rest.n == 0 and work_clock() >= until:
+        if change_iter.rest.n == 0 and work_clock() >= until:
             break
-        rc = changes_next(&it)
-    changes_close(&it)
+        rc = changes_next(&change_iter)
+    changes_close(&change_iter)
     return rc
 
 
@@ -391,23 +394,23 @@ cdef bint cut_front(KeyCounter *counter, void *txn, BlockCopy *rest) except -1 n
     cdef Block front = empty_block(rest.block.lower)
     cdef kv_slice previous = no_key()
     cdef size_t shared = 0
-    cdef IndexIter it
-    iter_block(&it, counter.ops, txn, &rest.block)
-    while exists(iter_next(&it)):
+    cdef IndexIter index_iter
+    iter_block(&index_iter, counter.ops, txn, &rest.block)
+    while exists(iter_next(&index_iter)):
         if previous.n:
-            while shared < previous.n and previous.p[shared] == it.key.p[shared]:
+            while shared < previous.n and previous.p[shared] == index_iter.key.p[shared]:
                 shared += 1
-            front.upper = copy_to(space, kv_slice(it.key.p, shared + 1))
+            front.upper = copy_to(space, kv_slice(index_iter.key.p, shared + 1))
             break
-        tally_add(&front.tally, live=1 if entry_is_live(&it.entry) else 0, entries=1)
+        tally_add(&front.tally, live=1 if entry_is_live(&index_iter.entry) else 0, entries=1)
         if front.tally.entries >= counter.block_max // 2:
-            previous = copy_to(space, shortened(it.key))
+            previous = copy_to(space, shortened(index_iter.key))
             if previous.n == SHORT_KEY_MAX:
                 # Any number of keys may start with these bytes. With a bound directly after them,
                 # later folds see that they can't cut this block, and don't count its keys again.
                 front.upper = bound_after(space)
                 break
-    iter_close(&it)
+    iter_close(&index_iter)
     if front.upper.n == 0 or not is_below(front.upper, rest.block.upper):
         return False
     if previous.n == SHORT_KEY_MAX:
@@ -461,20 +464,24 @@ cdef int gather_changes(
     """Fills fold.changes and fold.order, and moves `folded` to the last change."""
     cdef const uint8_t *p
     cdef size_t at = 0
-    cdef ChangeIter it
-    changes_open(&it, counter.ops, txn, folded_of(head))
-    while exists(changes_next(&it)):
-        kv_put_bytes(&fold.changes, it.key.p - sizeof(CountChange), sizeof(CountChange) + it.key.n)
-        head.folded_main = it.change.main
-        head.folded_sub = it.change.sub
-    changes_close(&it)
+    cdef ChangeIter change_iter
+    changes_open(&change_iter, counter.ops, txn, folded_of(head))
+    while exists(changes_next(&change_iter)):
+        kv_put_bytes(
+            &fold.changes,
+            change_iter.key.p - sizeof(CountChange),
+            sizeof(CountChange) + change_iter.key.n,
+        )
+        head.folded_main = change_iter.change.main
+        head.folded_sub = change_iter.change.sub
+    changes_close(&change_iter)
     kv_put_bytes(&fold.changes, counter.removed.p, counter.removed.n)
     check_memory(fold.changes.err or counter.removed.err)
     kv_buf_free(&counter.removed)
     while at < fold.changes.n:
         p = fold.changes.p + at
         kv_put_bytes(&fold.order, &p, sizeof(p))
-        at += sizeof(CountChange) + load_change(p, &it.change).n
+        at += sizeof(CountChange) + load_change(p, &change_iter.change).n
     check_memory(fold.order.err)
     if fold.order.n:
         qsort(fold.order.p, fold.order.n // sizeof(p), sizeof(p), compare_changes)
@@ -595,13 +602,13 @@ cdef bint drop_chunk(KeyCounter *counter, void *txn, uint8_t *name, uint64_t fre
     """Deletes the first chunk from `name` on, and stores its key there. False: it is needed."""
     cdef kv_slice key = kv_slice(name, CHUNK_KEY_BYTES)
     cdef TreeScan scan = scan_open(counter.ops, txn, TREE_BLOCKS, key)
-    cdef bint found = scan_next(&scan)
-    if found:
+    cdef bint has_chunk = scan_next(&scan)
+    if has_chunk:
         if scan.key.n != CHUNK_KEY_BYTES:
             raise_for(REC_CORRUPT)
         memcpy(name, scan.key.p, CHUNK_KEY_BYTES)
     must(scan_close(&scan))
-    if not found or kv_load_be64(name + 1) > freed:
+    if not has_chunk or kv_load_be64(name + 1) > freed:
         return False
     must(counter.ops.delete(txn, TREE_BLOCKS, key))
     return True

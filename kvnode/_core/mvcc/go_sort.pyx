@@ -88,16 +88,16 @@ cdef void sift_down(Sorter *sorter, size_t base, size_t root, size_t n) noexcept
 cdef void scatter(Sorter *sorter, size_t a, size_t n) noexcept nogil:
     cdef uint64_t x = n
     cdef size_t mask = (<size_t>1 << bit_length(n)) - 1
-    cdef size_t k, other
+    cdef size_t k, drawn
     cdef size_t middle = a + (n // 4) * 2
     for k in range(3):
         x ^= x << 13
         x ^= x >> 7
         x ^= x << 17
-        other = <size_t>x & mask
-        if other >= n:
-            other -= n
-        exchange(sorter, middle - 1 + k, a + other)
+        drawn = <size_t>x & mask
+        if drawn >= n:
+            drawn -= n
+        exchange(sorter, middle - 1 + k, a + drawn)
 
 
 cdef size_t median(Sorter *sorter, size_t i, size_t j, size_t k) noexcept nogil:

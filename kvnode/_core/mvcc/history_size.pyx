@@ -92,7 +92,7 @@ cdef class HistoryScan:
             ops, reader.txn, TREE_REVS, record_key(space, self.revision, self.next_sub, chunk=0)
         )
         cdef uint64_t main
-        cdef uint64_t found = 0
+        cdef uint64_t total_bytes = 0
         cdef uint64_t chunks = 0
         cdef uint32_t sub, chunk
         cdef bint has_moved = False
@@ -107,11 +107,11 @@ cdef class HistoryScan:
             self.next_sub = sub + 1
             has_moved = True
             if decode_record(scan.value, main, sub, &record) == REC_OK:
-                found += history_bytes(ops, reader.txn, &record)
-            if found >= bytes_max or chunks >= SLICE_CHUNKS_MAX:
+                total_bytes += history_bytes(ops, reader.txn, &record)
+            if total_bytes >= bytes_max or chunks >= SLICE_CHUNKS_MAX:
                 break
         must(scan_close(&scan))
-        return found if has_moved else None
+        return total_bytes if has_moved else None
 
 
 def is_freeing(RangeReader reader not None):

@@ -264,12 +264,12 @@ cdef int follow_links(
     kv_slice key,
     EntryPlace *place,
     TrieNode *node,
-    IndexEntry *found,
+    IndexEntry *occupant,
     int added,
 ) noexcept nogil:
     """Finds the last node and the place of a long key, and adds `added` keys to each link.
 
-    *found is the entry there, which may belong to another key. Returns REC_NONE if there is none.
+    *occupant is the entry there, and may be another key's. Returns REC_NONE if there is none.
     """
     cdef kv_slice value
     cdef TrieLink link
@@ -279,7 +279,7 @@ cdef int follow_links(
         locate(place, node, key)
         rc = ops.get(txn, place.tree, place.name, &value)
         if rc != REC_OK or not is_link(place.name, value):
-            return rc or entry_decode(value, found)
+            return rc or entry_decode(value, occupant)
         rc = link_decode(value, node.level, &link)
         node[0] = link.node
         if rc == REC_OK and added:
@@ -293,15 +293,15 @@ cdef int long_get(
 ) noexcept nogil:
     cdef kv_slice owner = key
     cdef TrieNode node
-    cdef IndexEntry found
-    cdef int rc = follow_links(ops, txn, key, place, &node, &found, added=0)
+    cdef IndexEntry occupant
+    cdef int rc = follow_links(ops, txn, key, place, &node, &occupant, added=0)
     if rc == REC_OK and is_cut(place.name):
-        if has_longer_key(ops, txn, &found, key.n):
+        if has_longer_key(ops, txn, &occupant, key.n):
             return REC_NONE
-        rc = read_long_key(ops, txn, &found, &owner)
+        rc = read_long_key(ops, txn, &occupant, &owner)
     if rc != REC_OK or kv_slice_cmp(owner, key) != 0:
         return rc or REC_NONE
-    entry[0] = found
+    entry[0] = occupant
     return REC_OK
 
 
@@ -318,15 +318,15 @@ cdef int make_place(
     """Finds a place for a new long key. If another key has it, both move into a new node."""
     cdef kv_slice owner
     cdef EntryPlace moved
-    cdef IndexEntry other
+    cdef IndexEntry occupant
     cdef TrieLink link
-    cdef int rc = follow_links(ops, txn, key, place, &link.node, &other, added=1)
+    cdef int rc = follow_links(ops, txn, key, place, &link.node, &occupant, added=1)
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc
     link.keys = 2
     kv_store_be64(link.node.revision, entry.mod_main)
     kv_store_be32(&link.node.revision[8], entry.mod_sub)
-    rc = read_long_key(ops, txn, &other, &owner)
+    rc = read_long_key(ops, txn, &occupant, &owner)
     if rc != REC_OK:
         return rc
     # A write invalidates `owner`, so first find the node in which the two keys differ.
@@ -340,7 +340,7 @@ cdef int make_place(
         link.node.level += 1
         rc = link_write(ops, txn, place, &link)
         locate(place, &link.node, key)
-    return rc or entry_put(ops, txn, moved.tree, moved.name, &other)
+    return rc or entry_put(ops, txn, moved.tree, moved.name, &occupant)
 
 
 cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
@@ -533,7 +533,7 @@ cdef int hist_skip(
     cdef TreeScan scan = scan_range(
         ops, txn, TREE_HIST, hist_key(space, key, at + 1, sub=0), hist_key(end, key, main[0], sub=0)
     )
-    cdef kv_slice other
+    cdef kv_slice stored_key
     cdef Record record
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
@@ -544,8 +544,8 @@ cdef int hist_skip(
         rc = read_head(
             ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &record
         )
-        rc = rc or key_of_kv(record.kv, &other)
-        if rc == REC_OK and kv_slice_cmp(other, key) == 0:
+        rc = rc or key_of_kv(record.kv, &stored_key)
+        if rc == REC_OK and kv_slice_cmp(stored_key, key) == 0:
             main[0] = record.main
             sub[0] = record.sub
             break

@@ -285,7 +285,7 @@ cdef inline bint only_counts(const RangeState *state) noexcept nogil:
     )
 
 
-cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
+cdef int choose_span(RangeState *state, const IndexIter *index_iter) noexcept nogil:
     """Looks for blocks to skip after the current key, if that is promising."""
     if only_counts(state):
         if state.span_sought:
@@ -298,44 +298,52 @@ cdef int choose_span(RangeState *state, const IndexIter *it) noexcept nogil:
         state.unseen += 1
     return span_choose(
         &state.span,
-        it.ops,
-        it.txn,
-        it.key,
+        index_iter.ops,
+        index_iter.txn,
+        index_iter.key,
         state.req.range_end,
         state.revision,
         only_empty=not state.span_sought,
     )
 
 
-cdef int skip_blocks(RangeState *state, IndexIter *it, uint64_t until) noexcept nogil:
-    """Prepares state.span, and moves `it` past the span once it gets there.
+cdef int skip_blocks(RangeState *state, IndexIter *index_iter, uint64_t until) noexcept nogil:
+    """Prepares state.span, and moves `index_iter` past the span once it gets there.
 
     Returns REC_NONE if that ends the range, and RANGE_MORE if the span needs another slice.
     """
-    cdef int rc = choose_span(state, it) if state.span.state == SPAN_NONE else REC_OK
+    cdef int rc = choose_span(state, index_iter) if state.span.state == SPAN_NONE else REC_OK
     if rc == REC_OK and state.span.state == SPAN_REWINDING:
-        rc = span_rewind(&state.span, it.ops, it.txn, until)
+        rc = span_rewind(&state.span, index_iter.ops, index_iter.txn, until)
         if rc == REC_OK and state.span.state == SPAN_REWINDING:
             return RANGE_MORE
     if rc != REC_OK or state.span.state != SPAN_READY:
         return rc
-    if kv_slice_cmp(it.key, kv_slice(state.span.low.p, state.span.low.n)) < 0:
+    if kv_slice_cmp(index_iter.key, kv_slice(state.span.low.p, state.span.low.n)) < 0:
         return REC_OK  # the scan has not reached the span yet
     state.span.state = SPAN_NONE
     if state.span.live and not only_counts(state):
         return REC_OK  # the blocks only seemed to be empty
     state.count += state.span.live
     state.unseen = 0
-    iter_close(it)
+    iter_close(index_iter)
     iter_init(
-        it, it.ops, it.txn, kv_slice(state.span.high.p, state.span.high.n), state.req.range_end
+        index_iter,
+        index_iter.ops,
+        index_iter.txn,
+        kv_slice(state.span.high.p, state.span.high.n),
+        state.req.range_end,
     )
-    iter_use_gaps(it, state.gaps)
-    return iter_next(it)
+    iter_use_gaps(index_iter, state.gaps)
+    return iter_next(index_iter)
 
 
 cdef inline int visit_key(
-    RangeState *state, const IndexIter *it, VisibleVersion *visible, bint filters, kv_buf *out
+    RangeState *state,
+    const IndexIter *index_iter,
+    VisibleVersion *visible,
+    bint filters,
+    kv_buf *out,
 ) noexcept nogil:
     """Counts a key, and collects or emits it. Returns RANGE_MORE if the Range pauses before it."""
     state.count += 1
@@ -344,7 +352,7 @@ cdef inline int visit_key(
     if state.phase == PHASE_COLLECT:
         if state.collect_max and <int64_t>state.items_n >= state.collect_max:
             return REC_OK
-        return collect(state, it.ops, it.txn, visible)
+        return collect(state, index_iter.ops, index_iter.txn, visible)
     if state.limit and state.emitted >= state.limit:
         state.more = True
         return REC_OK
@@ -352,7 +360,7 @@ cdef inline int visit_key(
         state.stopped = True
         state.count -= 1  # the next slice counts it
         return RANGE_MORE
-    return emit_or_measure(state, it.ops, it.txn, it.key, visible, out)
+    return emit_or_measure(state, index_iter.ops, index_iter.txn, index_iter.key, visible, out)
 
 
 cdef int pause_before(RangeState *state, kv_slice key) noexcept nogil:
@@ -375,7 +383,7 @@ cdef int scan(
 ) noexcept nogil:
     """Scans the index to the end of the range (REC_OK) or of the budget (RANGE_MORE)."""
     cdef const RangeReq *req = state.req
-    cdef IndexIter it
+    cdef IndexIter index_iter
     cdef VisibleVersion visible
     cdef size_t base = out.n
     # Each slice handles at least one key, even if finding that key uses up its budget.
@@ -387,10 +395,10 @@ cdef int scan(
     cdef bint with_fields = filters or sorts_by_fields
     cdef int rc = REC_OK
     cdef kv_slice resume = kv_slice(state.at.p, state.at.n)
-    iter_init(&it, ops, txn, resume if resume.n else req.key, req.range_end)
-    iter_use_gaps(&it, state.gaps)
+    iter_init(&index_iter, ops, txn, resume if resume.n else req.key, req.range_end)
+    iter_use_gaps(&index_iter, state.gaps)
     while rc == REC_OK:
-        rc = iter_next(&it)
+        rc = iter_next(&index_iter)
         if rc != REC_OK:
             break
         state.stopped = state.stop_hard and state.emitted >= state.stop_at
@@ -398,15 +406,15 @@ cdef int scan(
         if state.stopped or out_of_work or (bytes_max and out.n - base >= bytes_max):
             rc = RANGE_MORE
             break
-        rc = skip_blocks(state, &it, until)
+        rc = skip_blocks(state, &index_iter, until)
         if rc != REC_OK:
             break
         advanced = True
         rc = find_version(
             ops,
             txn,
-            it.key,
-            &it.entry,
+            index_iter.key,
+            &index_iter.entry,
             <uint64_t>state.revision,
             floor,
             with_fields,
@@ -417,10 +425,10 @@ cdef int scan(
             state.unseen += 1
             rc = REC_OK
         elif rc == REC_OK:
-            rc = visit_key(state, &it, &visible, filters, out)
+            rc = visit_key(state, &index_iter, &visible, filters, out)
     if rc == RANGE_MORE:
-        rc = pause_before(state, it.key)
-    iter_close(&it)
+        rc = pause_before(state, index_iter.key)
+    iter_close(&index_iter)
     return REC_OK if rc == REC_NONE else rc
 
 

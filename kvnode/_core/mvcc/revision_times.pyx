@@ -192,7 +192,7 @@ cdef class RevisionFinder:
     cdef int find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil:
         cdef EraTable table
         cdef size_t era
-        cdef size_t found = NO_ERA
+        cdef size_t covering_era = NO_ERA
         if reader.txn == NULL:
             return CODE_UNAVAILABLE
         cdef int rc = eras_load(&table, &reader.store.ops, reader.txn)
@@ -204,15 +204,15 @@ cdef class RevisionFinder:
             if is_compacted(&table, era, reader.heads.compacted):
                 continue
             if covers(&table, era, time_ms):
-                if found != NO_ERA or table.eras[era].first == MERGED:
+                if covering_era != NO_ERA or table.eras[era].first == MERGED:
                     return CODE_TIME_AMBIGUOUS
-                found = era
-        if found == NO_ERA:
+                covering_era = era
+        if covering_era == NO_ERA:
             return CODE_TIME_TOO_OLD
-        cdef int64_t first = table.eras[found].first
+        cdef int64_t first = table.eras[covering_era].first
         cdef uint64_t last = reader.heads.revision
-        if found + 1 < table.count:
-            last = table.eras[found + 1].first - 1
+        if covering_era + 1 < table.count:
+            last = table.eras[covering_era + 1].first - 1
         revision[0] = 0
         rc = self.search(reader, time_ms, max(first, reader.heads.compacted), last, revision)
         if rc == REC_NONE and revision[0] == first == reader.heads.compacted:

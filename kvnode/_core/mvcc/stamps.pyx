@@ -154,7 +154,7 @@ cdef int store_author(
 ) noexcept nogil:
     """Like number_author, but does not use the cache of recent authors."""
     cdef uint8_t space[ST_KEY_MAX]
-    cdef uint8_t other[NUMBER_KEY_BYTES]
+    cdef uint8_t short_space[NUMBER_KEY_BYTES]
     cdef uint32_t last
     number[0] = 0
     if not is_author(kind, name):
@@ -163,7 +163,7 @@ cdef int store_author(
         number[0] = kind << KIND_SHIFT
         return REC_OK
     cdef kv_slice key = name_key(space, NUMBER_OF_NAME, kind, name)
-    cdef kv_slice count_key = name_key(other, LAST_ORDINAL, kind, kv_slice(NULL, 0))
+    cdef kv_slice count_key = name_key(short_space, LAST_ORDINAL, kind, kv_slice(NULL, 0))
     cdef int rc = get_number(ops, txn, key, number)
     if rc != REC_OK or number[0]:
         return rc
@@ -178,7 +178,7 @@ cdef int store_author(
     return (
         put_number(ops, txn, count_key, last + 1)
         or put_number(ops, txn, key, number[0])
-        or put_entry(ops, txn, number_key(other, NAME_OF_NUMBER, number[0]), name)
+        or put_entry(ops, txn, number_key(short_space, NAME_OF_NUMBER, number[0]), name)
     )
 
 

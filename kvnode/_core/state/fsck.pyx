@@ -214,12 +214,12 @@ cdef int check_prev(
     CheckedSlice slice, kv_slice at, const Record *record, kv_slice key
 ) except -1 nogil:
     cdef Record prev
-    cdef kv_slice other
+    cdef kv_slice prev_key
     cdef int rc = read_head(slice.ops, slice.txn, record.prev_main, record.prev_sub, &prev)
     if rc == REC_NONE:
         report(slice, at, b"previous record of the key is missing")
     elif rc == REC_OK:
-        if key_of_kv(prev.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
+        if key_of_kv(prev.kv, &prev_key) != REC_OK or kv_slice_cmp(prev_key, key) != 0:
             report(slice, at, b"previous record belongs to another key")
         elif (prev.depth + 1) % HIST_STRIDE != record.depth:
             report(slice, at, b"depth does not follow the previous record's")
@@ -233,12 +233,12 @@ cdef int check_prev_place(
     It may be a tombstone that was freed, since an import accepts any versions. But then the key's
     earlier records were freed too. If one remains in that revision, its `sub` is damaged.
     """
-    cdef Record other
-    cdef kv_slice other_key
+    cdef Record candidate
+    cdef kv_slice candidate_key
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint64_t main
     cdef uint32_t sub, chunk
-    if read_head(slice.ops, slice.txn, record.prev_main, record.prev_sub, &other) != REC_NONE:
+    if read_head(slice.ops, slice.txn, record.prev_main, record.prev_sub, &candidate) != REC_NONE:
         return 0
     cdef kv_slice start = record_key(space, record.prev_main, sub=0, chunk=0)
     cdef TreeScan scan = scan_open(slice.ops, slice.txn, TREE_REVS, start)
@@ -247,9 +247,9 @@ cdef int check_prev_place(
             break
         if (
             chunk == 0
-            and decode_record(scan.value, main, sub, &other) == REC_OK
-            and key_of_kv(other.kv, &other_key) == REC_OK
-            and kv_slice_cmp(other_key, key) == 0
+            and decode_record(scan.value, main, sub, &candidate) == REC_OK
+            and key_of_kv(candidate.kv, &candidate_key) == REC_OK
+            and kv_slice_cmp(candidate_key, key) == 0
         ):
             report(slice, at, b"previous record of the key has moved")
     scan_close(&scan)
@@ -348,7 +348,7 @@ cdef int check_leased(CheckedSlice slice, kv_slice key, const IndexEntry *entry)
 cdef int check_entry(CheckedSlice slice, kv_slice key, const IndexEntry *entry) except -1 nogil:
     cdef Record record
     cdef KeyValue kv
-    cdef kv_slice other
+    cdef kv_slice stored_key
     cdef int rc = read_head(slice.ops, slice.txn, entry.mod_main, entry.mod_sub, &record)
     slice.records += 1
     slice.size += key.n + sizeof(IndexEntry)
@@ -360,7 +360,7 @@ cdef int check_entry(CheckedSlice slice, kv_slice key, const IndexEntry *entry) 
         report(slice, key, b"the key's latest record is missing")
     elif rc != REC_OK:
         report(slice, key, b"the key's latest record is damaged (CRC or header)")
-    elif key_of_kv(record.kv, &other) != REC_OK or kv_slice_cmp(other, key) != 0:
+    elif key_of_kv(record.kv, &stored_key) != REC_OK or kv_slice_cmp(stored_key, key) != 0:
         report(slice, key, b"the key's entry points to a record of another key")
     elif record.kv_bytes == record.kv.n:
         if decode_kv(record.kv.p, record.kv.n, &kv) != 0:
@@ -370,18 +370,22 @@ cdef int check_entry(CheckedSlice slice, kv_slice key, const IndexEntry *entry) 
 
 
 cdef bint scan_keys(CheckedSlice slice, kv_slice start, uint64_t count_max) except -1 nogil:
-    cdef IndexIter it
-    iter_init(&it, slice.ops, slice.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
-    cdef int rc = iter_next(&it)
+    cdef IndexIter index_iter
+    iter_init(&index_iter, slice.ops, slice.txn, start, kv_slice(<const uint8_t *>b"\0", 1))
+    cdef int rc = iter_next(&index_iter)
     while rc == REC_OK and slice.records < count_max and not must_pause(slice):
-        check_entry(slice, it.key, &it.entry)
-        rc = iter_next(&it)
+        check_entry(slice, index_iter.key, &index_iter.entry)
+        rc = iter_next(&index_iter)
     if rc == REC_OK:
-        pause_at(slice, it.key)
+        pause_at(slice, index_iter.key)
     elif rc == REC_CORRUPT:
         # Long keys are read from their records, so the scan cannot pass a damaged one.
-        report(slice, it.key, b"an entry is damaged, so the rest of the key tree was not checked")
-    iter_close(&it)
+        report(
+            slice,
+            index_iter.key,
+            b"an entry is damaged, so the rest of the key tree was not checked",
+        )
+    iter_close(&index_iter)
     return rc != REC_FAILED
 
 
@@ -417,41 +421,49 @@ cdef bint scan_blocks(CheckedSlice slice, kv_slice start, uint64_t count_max) ex
     return rc != REC_FAILED
 
 
-cdef bint matches_record(CheckedSlice slice, const ChangeIter *it) noexcept nogil:
+cdef bint matches_record(CheckedSlice slice, const ChangeIter *change_iter) noexcept nogil:
     cdef Record record
     cdef kv_slice key
-    cdef int rc = read_head(slice.ops, slice.txn, it.change.main, it.change.sub, &record)
+    cdef int rc = read_head(
+        slice.ops, slice.txn, change_iter.change.main, change_iter.change.sub, &record
+    )
     if rc != REC_OK or key_of_kv(record.kv, &key) != REC_OK:
         return False
     slice.size += record.kv.n
     key.n = min(key.n, <size_t>SHORT_KEY_MAX)
     cdef int live_change = -1 if record.flags & REC_TOMBSTONE else 1
-    return kv_slice_cmp(key, it.key) == 0 and it.change.live == live_change
+    return kv_slice_cmp(key, change_iter.key) == 0 and change_iter.change.live == live_change
 
 
 cdef bint scan_changes(CheckedSlice slice, kv_slice start, uint64_t bytes_max) except -1 nogil:
     """Checks the changes after `start`, which is empty or the key of a record."""
     cdef uint8_t space[REC_KEY_BYTES]
     cdef RecordPosition after = RecordPosition(main=0, sub=0)
-    cdef ChangeIter it
+    cdef ChangeIter change_iter
     if start.n == REC_KEY_BYTES:
         after = RecordPosition(kv_load_be64(start.p), kv_load_be32(start.p + 8))
-    changes_open(&it, slice.ops, slice.txn, after)
-    cdef int rc = changes_next(&it)
+    changes_open(&change_iter, slice.ops, slice.txn, after)
+    cdef int rc = changes_next(&change_iter)
     while rc == REC_OK:
         slice.records += 1
-        slice.size += sizeof(it.change) + it.key.n
-        if it.change.main > slice.compact and not matches_record(slice, &it):
-            report(slice, it.key, b"a counted creation or deletion differs from its record")
+        slice.size += sizeof(change_iter.change) + change_iter.key.n
+        if change_iter.change.main > slice.compact and not matches_record(slice, &change_iter):
+            report(
+                slice, change_iter.key, b"a counted creation or deletion differs from its record"
+            )
         if slice.size >= bytes_max or must_pause(slice):
-            pause_at(slice, record_key(space, it.change.main, it.change.sub, chunk=0))
+            pause_at(
+                slice, record_key(space, change_iter.change.main, change_iter.change.sub, chunk=0)
+            )
             break
-        rc = changes_next(&it)
+        rc = changes_next(&change_iter)
     if rc == REC_CORRUPT:
         report(
-            slice, it.scan.key, b"a chunk of changes is damaged, so the later ones were not checked"
+            slice,
+            change_iter.scan.key,
+            b"a chunk of changes is damaged, so the later ones were not checked",
         )
-    changes_close(&it)
+    changes_close(&change_iter)
     return rc != REC_FAILED
 
 

@@ -352,7 +352,7 @@ cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 
     cdef uint64_t count = 0
     cdef uint64_t refused = 0
     cdef kv_slice item
-    cdef BatchIter it
+    cdef BatchIter items
     cdef RequestShape shape = RequestShape(
         writes=0, scans=0, large_ops=0, values=0, serializable=0, linearizable=0
     )
@@ -364,8 +364,8 @@ cdef int do_batch(RequestExecutor *executor, int kind, kv_slice body) except -1 
     code = code or alarm_code(executor, writes=kind != KIND_TXN_BATCH)
     if code != CODE_OK:
         return code
-    batch_iter(&it, body.p, body.n)
-    while next_in_batch(&it, &item) == 1:
+    batch_iter(&items, body.p, body.n)
+    while next_in_batch(&items, &item) == 1:
         code = CODE_TOO_MUCH_WORK if exhausted(&executor.budget) else do_item(executor, kind, item)
         if code != CODE_OK:
             kv_put_varint(&executor.refused, count)

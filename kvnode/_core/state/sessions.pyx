@@ -182,8 +182,8 @@ cdef inline int64_t held_bytes(const Session *session) noexcept nogil:
 
 
 cdef inline SessionUsage usage_of(const SessionTable *table, uint64_t owner) noexcept nogil:
-    cdef SessionUsage *found = <SessionUsage *>find_row(&table.owners, sizeof(SessionUsage), owner)
-    return found[0] if found != NULL else SessionUsage(owner=owner, sessions=0, size=0)
+    cdef SessionUsage *usage = <SessionUsage *>find_row(&table.owners, sizeof(SessionUsage), owner)
+    return usage[0] if usage != NULL else SessionUsage(owner=owner, sessions=0, size=0)
 
 
 cdef int account(

@@ -394,13 +394,13 @@ cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
 cdef int check_last(LayeredTxn *txn, int tree, kv_slice key) noexcept nogil:
     cdef const MappedTable *table = txn.layers[0].table
     cdef const SkipListNode *tail = table.tails[tree][0]
-    cdef kv_slice found, value
+    cdef kv_slice later_key, value
     cdef void *cursor
     if tail == txn.env.appended and kv_slice_cmp(key_of(tail), key) < 0:
         return ST_OK
     if cursor_open(txn, tree, &cursor) != ST_OK:
         return ST_FAILED
-    cdef int status = cursor_seek(cursor, key, kv_slice(NULL, 0), &found, &value)
+    cdef int status = cursor_seek(cursor, key, kv_slice(NULL, 0), &later_key, &value)
     cursor_close(cursor)
     if status == ST_OK:
         return fail(txn, b"append of a key that does not sort last")

@@ -285,10 +285,10 @@ cdef void table_abort(MappedTable *table) noexcept nogil:
 cdef int find_from(const kv_store *ops, void *txn, int tree, kv_slice key) noexcept nogil:
     """Returns ST_NOTFOUND if all keys of the tree are below `key`."""
     cdef void *cursor
-    cdef kv_slice found, value
+    cdef kv_slice later_key, value
     cdef int status = ops.cursor_open(txn, tree, &cursor)
     if status == ST_OK:
-        status = ops.cursor_seek(cursor, key, kv_slice(NULL, 0), &found, &value)
+        status = ops.cursor_seek(cursor, key, kv_slice(NULL, 0), &later_key, &value)
         ops.cursor_close(cursor)
     return status
 

@@ -90,25 +90,37 @@ cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept 
 
 
 cdef inline int load_key(
-    const CompareView *view, const IndexIter *it, bint with_value, KeyValue *kv, uint64_t *work
+    const CompareView *view,
+    const IndexIter *index_iter,
+    bint with_value,
+    KeyValue *kv,
+    uint64_t *work,
 ) noexcept nogil:
     """Reads the iterator's key as the view sees it. Returns REC_NONE if it does not exist there."""
     cdef uint64_t main
     cdef uint32_t sub
     cdef uint32_t steps = 0
     cdef Record record
-    if it.entry.mod_main <= view.revision and not with_value:
+    if index_iter.entry.mod_main <= view.revision and not with_value:
         kv[0] = KeyValue(
-            key=it.key,
-            create_revision=it.entry.create,
-            mod_revision=it.entry.mod_main,
-            version=it.entry.version,
+            key=index_iter.key,
+            create_revision=index_iter.entry.create,
+            mod_revision=index_iter.entry.mod_main,
+            version=index_iter.entry.version,
             value=kv_slice(NULL, 0),
-            lease=it.entry.lease,
+            lease=index_iter.entry.lease,
         )
-        return REC_OK if entry_is_live(&it.entry) else REC_NONE
+        return REC_OK if entry_is_live(&index_iter.entry) else REC_NONE
     cdef int rc = index_at(
-        view.ops, view.txn, it.key, &it.entry, view.revision, view.floor, &main, &sub, &steps
+        view.ops,
+        view.txn,
+        index_iter.key,
+        &index_iter.entry,
+        view.revision,
+        view.floor,
+        &main,
+        &sub,
+        &steps,
     )
     rc = rc or required(read_record(view.ops, view.txn, main, sub, &record, view.scratch))
     work[0] += steps * COST_READ  # 0 in the applier, which sees the latest revision
@@ -128,7 +140,7 @@ cdef int compare_step(
     uint64_t work_max,
 ) noexcept nogil:
     cdef kv_slice start = kv_slice(run.at.p, run.at.n)
-    cdef IndexIter it
+    cdef IndexIter index_iter
     cdef KeyValue kv
     cdef uint64_t key_work
     cdef uint64_t until = work_clock_after(work_max)
@@ -138,19 +150,19 @@ cdef int compare_step(
         run.any_key = False
     run.holds = True
     run.work = 0
-    iter_init(&it, view.ops, view.txn, start, compare.range_end)
-    iter_use_gaps(&it, view.gaps)
+    iter_init(&index_iter, view.ops, view.txn, start, compare.range_end)
+    iter_use_gaps(&index_iter, view.gaps)
     while run.holds:
-        rc = iter_next(&it)
+        rc = iter_next(&index_iter)
         if rc != REC_OK:
             break
         if (cost_max and run.work >= cost_max) or (run.work and work_clock_reached(until)):
             rc = RANGE_MORE
             break
-        key_work = step_cost(&it, view.uncounted)
-        rc = load_key(view, &it, compare.target == TARGET_VALUE, &kv, &key_work)
+        key_work = step_cost(&index_iter, view.uncounted)
+        rc = load_key(view, &index_iter, compare.target == TARGET_VALUE, &kv, &key_work)
         run.work += key_work
-        pass_visit(run.passes, it.key, key_work)
+        pass_visit(run.passes, index_iter.key, key_work)
         if rc == REC_OK:
             run.any_key = True
             run.holds = holds_for(compare, &kv)
@@ -159,11 +171,11 @@ cdef int compare_step(
     if run.holds:
         pass_end(run.passes, compare.key, compare.range_end)
     else:
-        pass_end_early(run.passes, compare.key, compare.range_end, it.key)
+        pass_end_early(run.passes, compare.key, compare.range_end, index_iter.key)
     kv_buf_clear(&run.at)
     if rc == RANGE_MORE:
-        kv_put_bytes(&run.at, it.key.p, it.key.n)
-    iter_close(&it)
+        kv_put_bytes(&run.at, index_iter.key.p, index_iter.key.n)
+    iter_close(&index_iter)
     if not run.any_key:
         memset(&kv, 0, sizeof(KeyValue))
         run.holds = compare.target != TARGET_VALUE and holds_for(compare, &kv)

@@ -110,16 +110,22 @@ cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) 
 
 
 cdef bint covers(
-    const Publication *publication, const Guard *guard, const IndexIter *it, int64_t *ticks_left
+    const Publication *publication,
+    const Guard *guard,
+    const IndexIter *index_iter,
+    int64_t *ticks_left,
 ) noexcept nogil:
     """Returns whether the guard applies to this live key. Meaningless if the ticks run out."""
     cdef size_t i
     if guard.range_end.n == 0:
         return True
-    if it.entry.lease or (guard.allow_new and <int64_t>it.entry.create > publication.revision):
+    if (
+        index_iter.entry.lease
+        or (guard.allow_new and <int64_t>index_iter.entry.create > publication.revision)
+    ):
         return False
     for i in range(publication.excluded_n):
-        if matches(&publication.excluded[i], it.key, ticks_left):
+        if matches(&publication.excluded[i], index_iter.key, ticks_left):
             return False
     return True
 
@@ -129,16 +135,16 @@ cdef int check_guard(
 ) except -1 nogil:
     cdef int64_t count = 0
     cdef int code = CODE_OK
-    cdef IndexIter it
-    writer_scan(writer, &it, guard.key, guard.range_end)
-    while code == CODE_OK and exists(iter_next(&it)):
-        if entry_is_live(&it.entry) and covers(publication, guard, &it, ticks_left):
+    cdef IndexIter index_iter
+    writer_scan(writer, &index_iter, guard.key, guard.range_end)
+    while code == CODE_OK and exists(iter_next(&index_iter)):
+        if entry_is_live(&index_iter.entry) and covers(publication, guard, &index_iter, ticks_left):
             count += 1
-            if <int64_t>it.entry.mod_main > publication.revision:
+            if <int64_t>index_iter.entry.mod_main > publication.revision:
                 code = CODE_CONFLICT
         if ticks_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
-    iter_close(&it)
+    iter_close(&index_iter)
     if code == CODE_OK and count != guard.count:
         return CODE_CONFLICT
     return code

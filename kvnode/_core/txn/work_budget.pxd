@@ -50,11 +50,11 @@ cdef inline uint64_t read_cost(uint64_t size) noexcept nogil:
 cdef inline uint64_t write_cost(uint64_t size) noexcept nogil:
     return COST_WRITE + size // WRITE_BYTES_PER_UNIT
 
-cdef inline uint64_t step_cost(const IndexIter *it, int64_t compacted) noexcept nogil:
+cdef inline uint64_t step_cost(const IndexIter *index_iter, int64_t compacted) noexcept nogil:
     """A compacted tombstone is free, because another member may have removed it already."""
-    if not entry_is_live(&it.entry) and <int64_t>it.entry.mod_main <= compacted:
+    if not entry_is_live(&index_iter.entry) and <int64_t>index_iter.entry.mod_main <= compacted:
         return 0
-    return read_cost(it.key.n) if it.key.n > SHORT_KEY_MAX else COST_VISIT
+    return read_cost(index_iter.key.n) if index_iter.key.n > SHORT_KEY_MAX else COST_VISIT
 
 cdef inline uint64_t work_limit(const Budget *budget) noexcept nogil:
     return budget.work_max // WRITELESS_PART if budget.writeless else budget.work_max

@@ -109,17 +109,19 @@ cdef int64_t delete_cost(
 ) except -1 nogil:
     cdef uint64_t key_work
     cdef uint64_t work = start_cost(request.range_end)
-    cdef IndexIter it
-    writer_scan(writer, &it, request.key, request.range_end)
-    while exists(iter_next(&it)):
-        key_work = step_cost(&it, writer.compacted)
-        if entry_is_live(&it.entry):
-            key_work += write_cost(it.key.n)
+    cdef IndexIter index_iter
+    writer_scan(writer, &index_iter, request.key, request.range_end)
+    while exists(iter_next(&index_iter)):
+        key_work = step_cost(&index_iter, writer.compacted)
+        if entry_is_live(&index_iter.entry):
+            key_work += write_cost(index_iter.key.n)
             if request.prev_kv:
-                key_work += read_cost(size_at(writer, it.key, &it.entry, writer.revision))
+                key_work += read_cost(
+                    size_at(writer, index_iter.key, &index_iter.entry, writer.revision)
+                )
         work += key_work
-        pass_visit(passes, it.key, key_work)
-    iter_close(&it)
+        pass_visit(passes, index_iter.key, key_work)
+    iter_close(&index_iter)
     pass_end(passes, request.key, request.range_end)
     return work
 
@@ -143,20 +145,20 @@ cdef int64_t range_cost(
     cdef uint64_t revision = request.revision if request.revision > 0 else writer.revision
     cdef uint64_t reads = READS_PER_SORTED_VALUE if request.sort_target == SORT_BY_VALUE else 1
     cdef int64_t records_left = records_read_max(request)
-    cdef IndexIter it
-    writer_scan(writer, &it, request.key, request.range_end)
-    while (work_max == 0 or work <= work_max) and exists(iter_next(&it)):
-        key_work = step_cost(&it, writer.compacted)
-        if it.entry.mod_main > revision:
+    cdef IndexIter index_iter
+    writer_scan(writer, &index_iter, request.key, request.range_end)
+    while (work_max == 0 or work <= work_max) and exists(iter_next(&index_iter)):
+        key_work = step_cost(&index_iter, writer.compacted)
+        if index_iter.entry.mod_main > revision:
             key_work += COST_HISTORY
-        size = size_at(writer, it.key, &it.entry, revision) if records_left else 0
+        size = size_at(writer, index_iter.key, &index_iter.entry, revision) if records_left else 0
         if size:
             records_left -= 1
             key_work += reads * read_cost(size)
             if request.stamps:
                 key_work += COST_STAMP
         work += key_work
-        pass_visit(passes, it.key, key_work)
-    iter_close(&it)
+        pass_visit(passes, index_iter.key, key_work)
+    iter_close(&index_iter)
     pass_end(passes, request.key, request.range_end)
     return work

@@ -50,7 +50,9 @@ cdef inline void writer_set_compacted(KeyWriter *writer, int64_t revision) noexc
     writer.gaps.compacted = revision
 
 # Starts to iterate over the keys of a range that the budget counts.
-cdef void writer_scan(KeyWriter *writer, IndexIter *it, kv_slice start, kv_slice end) noexcept nogil
+cdef void writer_scan(
+    KeyWriter *writer, IndexIter *index_iter, kv_slice start, kv_slice end
+) noexcept nogil
 
 # Returns the revision that the current request reads at and reports.
 cdef inline int64_t visible_revision(const KeyWriter *writer) noexcept nogil:

@@ -91,10 +91,10 @@ cdef int writer_flush(KeyWriter *writer) except -1 nogil:
 # --- reading --------------------------------------------------------------------------------------
 
 cdef void writer_scan(
-    KeyWriter *writer, IndexIter *it, kv_slice start, kv_slice end
+    KeyWriter *writer, IndexIter *index_iter, kv_slice start, kv_slice end
 ) noexcept nogil:
-    iter_init(it, writer.ops, writer.txn, start, end)
-    iter_use_gaps(it, &writer.gaps)
+    iter_init(index_iter, writer.ops, writer.txn, start, end)
+    iter_use_gaps(index_iter, &writer.gaps)
 
 
 cdef int read_entry(KeyWriter *writer, const IndexEntry *entry, kv_slice *message) except -1 nogil:
@@ -307,7 +307,7 @@ cdef int64_t write_delete(
 ) except -1 nogil:
     cdef bint with_prev = request.prev_kv and out != NULL
     cdef int64_t deleted
-    cdef IndexIter it
+    cdef IndexIter index_iter
     cdef IndexEntry old
     if request.range_end.n == 0:
         deleted = 1 if delete_key(writer, request.key, &old) else 0
@@ -315,13 +315,13 @@ cdef int64_t write_delete(
             add_prev(writer, &old)
     else:
         kv_buf_clear(&writer.keys)
-        writer_scan(writer, &it, request.key, request.range_end)
-        while exists(iter_next(&it)):
-            if entry_is_live(&it.entry):
-                push_key(&writer.keys, it.key)
+        writer_scan(writer, &index_iter, request.key, request.range_end)
+        while exists(iter_next(&index_iter)):
+            if entry_is_live(&index_iter.entry):
+                push_key(&writer.keys, index_iter.key)
                 if with_prev and out.n + writer.prevs.n <= writer.out_max:
-                    add_prev(writer, &it.entry)
-        iter_close(&it)
+                    add_prev(writer, &index_iter.entry)
+        iter_close(&index_iter)
         deleted = delete_keys(writer)
     if out != NULL:
         header.revision = visible_revision(writer)

@@ -635,7 +635,7 @@ cdef class WatchHub:
             return rc
         self.events_read += 1
         self.index.find(key)
-        for interest in self.index.found:
+        for interest in self.index.matches:
             if interest.watchers[self.side].n:
                 wanted = True
                 prevs = prevs or interest.prevs != 0
@@ -645,7 +645,7 @@ cdef class WatchHub:
             rc = self.slice.add(
                 &self.reader.store.ops, self.reader.txn, &rec, prevs, stamps, self.compacted
             )
-        spent[0] += self.index.found.size() + (self.slice.bytes.n - before) // WORK_BYTES
+        spent[0] += self.index.matches.size() + (self.slice.bytes.n - before) // WORK_BYTES
         return rc
 
     cdef int end_scan(self) except -1:

@@ -14,13 +14,13 @@ cdef class InterestIndex:
     cdef Interest *root
     cdef uint64_t seed
     cdef uint64_t random
-    cdef vector[Interest *] found
+    cdef vector[Interest *] matches
 
     # Returns a new reference to the interest in this key or interval. Creates it if necessary.
     cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL
     # Drops a reference. The last one frees the interest.
     cdef void release(self, Interest *interest) noexcept
-    # Sets `found` to the interests that contain `key`.
+    # Sets `matches` to the interests that contain `key`.
     cdef int find(self, kv_slice key) except -1 nogil
     # Asserts that the table and the tree are intact. Returns the number of interests. For tests.
     cdef size_t check(self) except? 0

@@ -123,15 +123,15 @@ cdef Interest *remove(Interest *tree, Interest *node) noexcept nogil:
     return tree
 
 
-cdef int find_intervals(Interest *node, kv_slice key, vector[Interest *] &found) except -1 nogil:
+cdef int find_intervals(Interest *node, kv_slice key, vector[Interest *] &matches) except -1 nogil:
     """Appends the intervals in a tree that contain `key`. Returns how many nodes it visited."""
     cdef int visits = 0
     while node != NULL and ends_after(node.ends_last, key):
-        visits += 1 + find_intervals(node.left, key, found)
+        visits += 1 + find_intervals(node.left, key, matches)
         if kv_slice_cmp(node.key, key) > 0:
             break
         if ends_after(node, key):
-            found.push_back(node)
+            matches.push_back(node)
         node = node.right
     return visits
 
@@ -249,10 +249,10 @@ cdef class InterestIndex:
 
     cdef int find(self, kv_slice key) except -1 nogil:
         cdef Interest *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
-        self.found.clear()
+        self.matches.clear()
         if node != NULL:
-            self.found.push_back(node)
-        cdef int visits = find_intervals(self.root, key, self.found)
+            self.matches.push_back(node)
+        cdef int visits = find_intervals(self.root, key, self.matches)
         count_work(visits // VISITS_PER_WORK)
         return 0
 

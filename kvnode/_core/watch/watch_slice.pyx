@@ -88,7 +88,12 @@ cdef kv_slice message_of(const kv_buf *encoded, const EventVersion *version) noe
 
 
 cdef int read_before(
-    const kv_store *ops, void *txn, const Record *rec, Record *before, kv_buf *scratch, bint *found
+    const kv_store *ops,
+    void *txn,
+    const Record *rec,
+    Record *before,
+    kv_buf *scratch,
+    bint *has_prev,
 ) noexcept nogil:
     """Reads the record of prev_kv, if there is one. It skips changes in the same revision."""
     cdef int rc = REC_OK
@@ -99,8 +104,8 @@ cdef int read_before(
         rc = read_head(ops, txn, before.prev_main, before.prev_sub, before)
     if rc != REC_OK:
         return REC_OK if rc == REC_NONE else rc  # a tombstone that was freed
-    found[0] = not before.flags & REC_TOMBSTONE
-    return finish_record(ops, txn, before, scratch) if found[0] else REC_OK
+    has_prev[0] = not before.flags & REC_TOMBSTONE
+    return finish_record(ops, txn, before, scratch) if has_prev[0] else REC_OK
 
 
 cdef class WatchSlice:
