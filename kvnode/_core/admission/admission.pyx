@@ -1,9 +1,8 @@
 """Admission, which every client request passes. It identifies the user and checks permissions.
 
-`http2.streams` calls it for each gRPC, JSON and WebSocket message, `native_requests` and
-`server/gateway/native/admin` for native requests. Permissions on keys are checked where the request
-is executed: for reads, watches and leases in the snapshot that serves them (`use_snapshot`), and
-for writes in the state machine. Both use the rules in `_core/auth/grants`.
+Permissions on keys are checked where the request is executed: for reads, watches and leases in the
+snapshot that serves them (`use_snapshot`), and for writes in the state machine. Both use the rules
+in `_core/auth/grants`.
 
 Python provides three callbacks:
 - `user_of(token, name)` returns the user of a token, or of a verified certificate's common name;

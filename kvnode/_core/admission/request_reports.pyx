@@ -1,8 +1,6 @@
 # distutils: language = c++
 """Passes ended requests to server/gateway/requests/request_log, which selects and logs them.
 
-Callers: `http2.streams`, and those in `gateway` that answer a request.
-
 Invariants:
   1. Unless all requests are wanted, one that succeeds costs no Python call.
   2. A request's body is copied only if it gets a line.

@@ -1,9 +1,6 @@
 # cython: boundscheck=True, wraparound=True
 """Stores users, roles and tokens in TREE_AUTH.
 
-Callers: `users` changes the records, `grants` reads permissions, and the gateway lists them.
-`mvcc/stamps` reads the name for a number.
-
 The layout of TREE_AUTH. Integers are little-endian unless marked BE:
 
     "u" name            u32 number, authpb.User

@@ -2,9 +2,9 @@
 """Applies logged requests of etcd's Auth service to users, roles and tokens.
 
 The checks, their order and their error codes are etcd's, so the same requests lead to the same
-users, roles and auth revision. `role_grant_permission` describes the one exception.
-`_core/state/requests` calls this inside its transaction. Passwords arrive as bcrypt hashes. See
-records.pyx for the stored layout.
+users, roles and auth revision. `role_grant_permission` describes the one exception. It runs inside
+the state machine's transaction. Passwords arrive as bcrypt hashes. See records.pyx for the stored
+layout.
 
 Invariants:
 1. A refused request writes nothing: each of the `RULES` checks before it writes.

@@ -1,8 +1,8 @@
 """The client side of gRPC over one HTTP/2 connection, without I/O.
 
 `start` adds a call, `next_output` returns bytes to write, and `receive` turns received bytes into
-events. Sending can end a call too, so call `take_events` after `next_output`.
-Caller: client/links/grpc_channel, which owns the socket. Only one thread may use it at a time.
+events. Sending can end a call too, so call `take_events` after `next_output`. The caller owns the
+socket. Only one thread may use it at a time.
 
 An event is (waiter, status, payload), where `waiter` is the object that was passed to `start`:
 

@@ -1,4 +1,4 @@
-"""Collects a watch's events for the change files of an archive. Callers: backup/, the importer.
+"""Collects a watch's events for the change files of an archive.
 
 A change file holds events as a WatchResponse does, in field 11.
 

@@ -1,7 +1,7 @@
 """The envelope: how requests travel from a gateway into the log, and results back.
 
-Callers: gateways build batches and read results, consensus merges batches into log entries, the
-applier reads entries and writes results. A group is one (session, sequence) unit: it is executed
+A gateway packs requests into a batch, the leader merges batches into one log entry, and the applier
+answers each group in it with results. A group is one (session, sequence) unit: it is executed
 whole, in one transaction, and has one outcome. All integers are little-endian.
 
 Batch (a proposal, and the data of a log entry of type NORMAL):

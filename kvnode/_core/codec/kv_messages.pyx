@@ -1,8 +1,7 @@
 """Decodes and encodes etcd's KV messages without creating Python objects.
 
-Callers: request_checks.pyx, the applier, reads and the watch hub. The input is a request body as
-the client sent it. The output is byte for byte what Go and protobuf's deterministic serializer
-write.
+The input is a request body as the client sent it. The output is byte for byte what Go and
+protobuf's deterministic serializer write.
 
 A message is a sequence of fields. Each starts with a varint tag, number << 3 | wire type:
 

@@ -1,7 +1,5 @@
 """Decodes and encodes etcd's lease messages, following the rules in kv_messages.pyx.
 
-Callers: the state machine and the gateway.
-
 The gateway completes a grant, rather than the state machine, because the id must be the same on
 every member and the minimum TTL depends on one member's election timeout. It appends the fields,
 so the client's bytes stay unchanged:

@@ -1,7 +1,7 @@
 """Encodes requests and decodes fields for Python callers, without creating protobuf objects.
 
-Callers: the Python client, `kvnode import` and the lessor. The output is byte for byte protobuf's
-deterministic serialization of the same message. See kv_messages.pyx for the wire format.
+The output is byte for byte protobuf's deterministic serialization of the same message. See
+kv_messages.pyx for the wire format.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint64_t

@@ -1,7 +1,7 @@
 """Reads and writes messages of the native protocol (port 2382) in place.
 
 `net/native.py` is the Python equivalent. `make data-rewrite` generates the marked section from
-base/wire/protocol.py. Callers: the gateway and the load generator.
+base/wire/protocol.py.
 """
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t

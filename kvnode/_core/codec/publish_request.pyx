@@ -1,7 +1,6 @@
 """Decodes a kvnodepb.PublishRequest without allocating memory.
 
-Callers: request_checks.pyx, auth/grants.pyx and txn/publication_executor.pyx. The rules of
-kv_messages.pyx apply.
+The rules of kv_messages.pyx apply.
 
 Invariant: decode_publication checks every item, so reading the lists afterwards cannot fail.
 """

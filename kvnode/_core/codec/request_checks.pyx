@@ -1,7 +1,7 @@
 """Validates a request before it is proposed, and again when it is applied.
 
-Callers: the gateway and `state.requests`. Conditions that depend on the state, such as whether a
-lease exists, are checked by the state machine.
+Conditions that depend on the state, such as whether a lease exists, are checked by the state
+machine.
 
 Validation precedes the budget, so it has a bound of its own, in steps. An item of a batch, a guard,
 a compare and an operation are one step each. A write is checked again at every level around it.

@@ -1,6 +1,6 @@
 """Decodes responses into Python objects without the protobuf package.
 
-Caller: client/results.py, which creates one `ResultDecoder` per result class from its field types.
+Each result class gets one `ResultDecoder`, which is built from the types of its fields.
 
 As in protobuf, fields may arrive in any order and the last value wins. Unknown fields and fields
 of the wrong wire type are skipped. A missing field gets its type's zero value. A missing message

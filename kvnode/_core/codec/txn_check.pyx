@@ -1,6 +1,6 @@
 """Checks one branch of a transaction against etcd's rule on writing a key twice.
 
-Caller: request_checks.pyx, which has already refused empty keys.
+The caller must have refused empty keys already.
 
 The rule (etcd's api/v3rpc/key.go) checks a list of operations in three steps:
 

@@ -1,7 +1,5 @@
 """Decodes WatchRequest and encodes WatchResponse without creating Python objects.
 
-Called by watch_calls (requests, control responses) and watch_hub (events).
-
     0a 05  0a 01 61  18 02        WatchRequest{create_request{key: "a", start_revision: 2}}
 
 1. Decoding follows rules 1 to 4 in kv_messages.pyx. Filters may be packed or unpacked.

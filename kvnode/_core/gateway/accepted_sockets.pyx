@@ -3,8 +3,7 @@
 
 libzmq accepts connections and buffers their messages in its own thread, without a limit in bytes.
 Its monitor names each connection's descriptor, and the kernel knows how much libzmq has read from
-it. The part that has not been delivered is charged to the client. Callers: native_connections,
-native_requests, server/gateway/native/port.
+it. The part that has not been delivered is charged to the client.
 
 Invariants:
   1. A descriptor is used only right after `poll`. libzmq reports a connection's end before it

@@ -4,7 +4,7 @@
 This writer sits in front of the request's own. Errors pass through at once. A successful response
 waits until this member's database shows that freeing has finished the revision. The applier stores
 its progress (TREE_META "compact") between batches and notifies the gateways when a pass ends.
-`proposer` wraps the requests, and the gateway calls `turn()` with its snapshots.
+`wrap` redirects a request's response here, and `turn()` checks a new snapshot.
 
 Invariant: each wrapped request is answered once, unless its client is gone.
 """

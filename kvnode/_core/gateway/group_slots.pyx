@@ -1,5 +1,5 @@
 # distutils: language = c++
-"""Remembers which clients wait for each proposed group of requests. Caller: proposer.
+"""Remembers which clients wait for each proposed group of requests.
 
 A group carries its slot's number through the log, and the applier copies it into the results.
 

@@ -2,8 +2,7 @@
 """etcd's KV service, LeaseGrant and LeaseRevoke, and kvnode's Publish and Purge, over gRPC.
 
 Each message becomes a request to the proposer or the read queue, and its response is written
-directly into the stream. No Python object is created per request.
-`server/gateway/etcd_port/grpc_services` routes METHODS here. Only RangeStream requests are
+directly into the stream. No Python object is created per request. Only RangeStream requests are
 validated in this module; the proposer checks the rest.
 
 Invariants:

@@ -1,4 +1,4 @@
-"""Lists the keys of a lease, or all leases, one slice at a time. Caller: lease_calls.
+"""Lists the keys of a lease, or all leases, one slice at a time.
 
 Attachments have no history, so each slice sees its own snapshot.
 

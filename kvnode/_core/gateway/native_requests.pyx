@@ -1,9 +1,9 @@
 # distutils: language = c++
 """Reads the ZeroMQ messages of native clients and dispatches their requests.
 
-server/gateway/native/port calls `drain`, which validates each message on the ROUTER socket.
-Key-value requests go to `proposer` and streams to `native_streams`. Rare messages (HELLO,
-administration) become events for Python. `native_connections` sends the responses.
+`drain` validates each message on the ROUTER socket. Key-value requests go to `proposer` and streams
+to `native_streams`. Rare messages (HELLO, administration) become events for Python.
+`native_connections` sends the responses.
 
 One message can hold a million requests. After a share of the work, its rest waits in a backlog,
 and so do the later messages of its connection. The connections with a backlog take turns.

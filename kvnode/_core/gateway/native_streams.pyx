@@ -2,8 +2,8 @@
 """Streams of native clients: requests that get several responses, such as Watch.
 
 Each stream is a local call (`http2.python_calls`) to the matching gRPC method, so it has the same
-implementation, limits and admission as a gRPC call. `native_requests` passes in the client's
-requests. When the streams are flushed, the call's messages become responses on the connection.
+implementation, limits and admission as a gRPC call. When the streams are flushed, the call's
+messages become responses on the connection.
 
 Invariants:
   1. A stream sends only while its connection has space (`NativeConnections.stream_space`) and its

@@ -2,8 +2,7 @@
 """Turns a gateway's writes into proposals, and their results into responses.
 
 The proposer validates each write, batches the writes of a turn into one proposal, and matches the
-results to their requests. Reads are passed on to `read_queue`. `native_requests` and `grpc_kv`
-supply the requests; server/gateway owns the sessions, the links and the clock.
+results to their requests. Reads are passed on to `read_queue`.
 
 Invariants:
   1. A late or repeated result finds no slot (`group_slots`) and is dropped.

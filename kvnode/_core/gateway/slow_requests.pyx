@@ -1,8 +1,8 @@
 # distutils: language = c++
 """Reports slow reads and writes to server/gateway/requests/slow_log, which logs them.
 
-Callers: `proposer`, `read_queue` and `long_reads`, when they answer a request. The same calls feed
-the request log (`admission.request_reports`).
+Each request is offered here when it is answered. The same calls feed the request log
+(`admission.request_reports`).
 
 Invariant: a fast success costs a few comparisons, with a time that its caller has anyway.
 """

@@ -1,7 +1,7 @@
 # distutils: language = c++
 """Hands a stream's response to nghttp2: its headers, the sizes of its DATA frames, its trailers.
 
-`connection` calls it during a flush, and copies the bytes of each frame itself.
+It runs during a flush. The caller copies the bytes of each frame itself.
 
 Invariants:
   1. A call that ends without a message gets one HEADERS frame, which includes the trailers.

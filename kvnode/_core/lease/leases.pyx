@@ -1,8 +1,7 @@
 """Leases in the state machine: their records and attached keys; grant, revoke and checkpoint.
 
-requests.pyx executes the requests, lease_listings and lease_clock read leases, and writer.pyx
-attaches keys (mvcc/lease_keys.pxd). There is no clock here. A lease ends when its revoke is
-applied, and its remaining time is the one from its last checkpoint.
+mvcc/lease_keys.pxd stores which keys are attached. There is no clock here. A lease ends when its
+revoke is applied, and its remaining time is the one from its last checkpoint.
 
 TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
 

@@ -1,7 +1,7 @@
 """Who granted each lease, and how many leases each of these owners has.
 
-The state machine and the importer write owners. A gateway reads them for `kvnode top` and for
-`kvnode lease purge`. An owner gives no rights: permissions depend only on a lease's keys.
+With this, `kvnode top` can name a client that leaks leases, and `kvnode lease purge` can end them.
+An owner gives no rights: permissions depend only on a lease's keys.
 
 An owner is encoded as its address, a zero byte, and its user. The user is the name of the login, or
 else the one in the certificate. Names are stored as text, so they outlast a deleted user.

@@ -1,4 +1,4 @@
-"""Checks that one history explains all responses and events. Callers: requests, watch_stream.
+"""Checks that one history explains all responses and events.
 
 etcd promises that operations have one order, which their revisions give, and which agrees with real
 time. So each response makes a *claim* about a revision. Responses arrive in any order. The history

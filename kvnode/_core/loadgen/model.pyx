@@ -1,4 +1,4 @@
-"""What a correct store holds in one set of keys. Caller: history, in the order of revisions.
+"""What a correct store holds in one set of keys. Apply the writes in the order of their revisions.
 
 A write that failed is *unknown*: it may be executed at any later time, or never. Each one excuses
 one unexpected change of its key. The model then adopts that change, so it must not vanish again.

@@ -1,7 +1,7 @@
 """The calls of one native connection, without I/O. Its methods and events are those of GrpcCalls.
 
 Writes have no session, because the load generator never resends one. A refusal's status is its
-code. Caller: loadgen/connections, which handles all messages but REQUESTS and RESPONSES.
+code. The caller handles all messages but REQUESTS and RESPONSES.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t

@@ -1,6 +1,6 @@
 """Encodes the requests of each kind of operation, and reads and checks their responses.
 
-The bytes are etcd's messages (proto/rpc.proto), which both protocols carry. Caller: send_loop.
+The bytes are etcd's messages (proto/rpc.proto), which both protocols carry.
 docs/reference/load-generator.md describes the kinds.
 
 With verification, a response is first checked by itself. What it claims about the store then goes

@@ -2,8 +2,7 @@
 
 A *source* is a plan of requests, and the clients that send them. Each client has at most one
 request in flight. Without a rate, a client sends its next request as soon as it is free. All times
-are nanoseconds of `clock_ns`. Caller: loadgen/measurement, which runs the loop on a thread of its
-own.
+are nanoseconds of `clock_ns`. The loop runs on a thread of its own.
 
 Invariants:
   1. With a rate, latency counts from the planned time, however late the request is sent. A request

@@ -1,7 +1,6 @@
 """Times and checks the events of a stream of watches, which all watch one set of keys.
 
 Each response is one sample. Its latency runs from the planned time of its oldest put.
-Caller: send_loop.
 
 Verification checks the order of a watch's responses here. Each event, and each stretch without
 one, is a claim for the history. A watch may lag too far for that, so its count and checksum are

@@ -1,10 +1,12 @@
 """Key counts: tell how many keys a part of the index has at a revision, without visiting them.
 
-writer.pyx, freeing.pyx and the importer keep the counts. ranges.pyx uses them, and fsck.pyx checks
-them. The index is divided into blocks, each with a tally. A creation or a deletion is first
-appended to a list of changes. Every few thousand changes are then folded into the tallies, which
-are therefore exact at one position in the list. To count at a revision, a reader adds up tallies,
-and walks the changes between that position and the revision. An update is not a change.
+A Range reports the number of all its keys, even with a limit. Without stored counts, each page of
+500 keys out of a million would have to visit all the keys after it.
+
+The index is divided into blocks, each with a tally. A creation or a deletion is first appended to a
+list of changes. Every few thousand changes are then folded into the tallies, which are therefore
+exact at one position in the list. To count at a revision, a reader adds up tallies, and walks the
+changes between that position and the revision. An update is not a change.
 
 Every value in TREE_BLOCKS starts with a u32 crc32c of its key and the rest of the value:
 

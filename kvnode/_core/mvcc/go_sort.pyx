@@ -1,9 +1,9 @@
 """Sorts exactly like Go's sort.Sort, including the order of equal elements.
 
-ranges.pyx uses it because etcd sorts a Range with sort.Sort. That is pattern-defeating quicksort
-(Peters, arXiv 2106.05123). It is unstable but deterministic: every choice depends only on n and on
-comparisons. To order ties as etcd does, this module makes the same choices. They have not changed
-since Go 1.19; tests/data/go_sort.json holds the results of Go 1.26.
+etcd sorts a Range with sort.Sort. That is pattern-defeating quicksort (Peters, arXiv 2106.05123).
+It is unstable but deterministic: every choice depends only on n and on comparisons. To order ties
+as etcd does, this module makes the same choices. They have not changed since Go 1.19;
+tests/data/go_sort.json holds the results of Go 1.26.
 
 For a span of n elements, in this order:
 - If n <= 12, use insertion sort, which is stable.

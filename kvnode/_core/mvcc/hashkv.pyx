@@ -1,7 +1,7 @@
 """HashKV: etcd's CRC of the visible history, computed one slice at a time.
 
-The gateway calls it for Maintenance.HashKV and Hash. The same history gives the same CRC as in
-etcd 3.7, so members, versions and restored backups can be compared.
+It answers Maintenance.HashKV and Hash. The same history gives the same CRC as in etcd 3.7, so
+members, versions and restored backups can be compared.
 
 The CRC-32C covers the string "key", then each included record in revision order:
 

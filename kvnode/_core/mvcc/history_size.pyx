@@ -1,8 +1,7 @@
 """Measures history: the stored bytes that a compaction would free.
 
-Caller: server/gateway/maintenance/auto_compaction. A put makes its key's previous version history,
-and a delete also its own tombstone. Those bytes count for the revision of the put or the delete,
-because a compaction at that revision frees them:
+A put makes its key's previous version history, and a delete also its own tombstone. Those bytes
+count for the revision of the put or the delete, because a compaction at that revision frees them:
 
     revision 2   put a = 500 bytes     0
     revision 3   put a = 10 bytes      the record of revision 2

@@ -1,7 +1,6 @@
 """The key index: leads from a key to its latest revision, and back through its history.
 
-The state machine and freeing change it. Range, Txn compares and the scrubber read it. The index is
-stored in three trees, and nothing is cached.
+The index is stored in three trees, and nothing is cached.
 
 TREE_KEYS: key -> entry. An entry is a packed IndexEntry (key_index.pxd) of about 11 bytes, because
 every flush rewrites most pages of this tree:

@@ -1,7 +1,6 @@
 """Reads the numbers in TREE_META that tell which state a snapshot has.
 
-Callers: the state machine when it starts, and a gateway for each snapshot. state/machine.pyx writes
-these values, and documents their layouts.
+state/machine.pyx writes these values, and documents their layouts.
 """
 
 from libc.stdint cimport uint8_t

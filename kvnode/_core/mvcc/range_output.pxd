@@ -1,7 +1,6 @@
 """Finds the version of one key that a Range sees, and appends it to the RangeResponse.
 
-Caller: ranges.pyx. These functions run for every key, so they are inline. They return REC_*
-(records.pxd).
+These functions run for every key, so they are inline. They return REC_* (records.pxd).
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t

@@ -1,8 +1,8 @@
 """Executes Range requests with etcd 3.7's semantics, at once or in slices.
 
-The state machine calls range_execute inside its write transaction. Gateways call reader_serve and
-range_step on the snapshot of a RangeReader. The RangeResponse is appended to the caller's buffer,
-and stored KeyValue messages are copied into it without decoding.
+`range_execute` runs a whole Range, even inside a write transaction. `range_step` runs one slice, so
+that a gateway can serve other clients during a long read. The RangeResponse is appended to the
+caller's buffer, and stored KeyValue messages are copied into it without decoding.
 
 Rules taken from etcd (server/etcdserver/txn/range.go, server/storage/mvcc):
 1. A revision <= 0 means the current one. FUTURE_REV is checked before COMPACTED.

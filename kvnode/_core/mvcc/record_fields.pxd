@@ -1,8 +1,8 @@
 """Reads all fields of a record's KeyValue but its value. records.pyx has the layout.
 
-Caller: range_output.pxd. The lease follows the value, so it is read from the end of the record, and
-the work does not grow with the value. The functions return REC_* (records.pxd). A module that uses
-them must call `kv_crc_init`.
+The lease follows the value, so it is read from the end of the record, and the work does not grow
+with the value. The functions return REC_* (records.pxd). A module that uses them must call
+`kv_crc_init`.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t

@@ -1,8 +1,7 @@
 """Records: each holds one version of one key, in TREE_REVS.
 
-The state machine appends them. Range, the watch hub, freeing and the scrubber read them. Records
-are encoded and read in place, in the store's pages. Only those that are split into chunks are
-copied.
+Records are encoded and read in place, in the store's pages. Only those that are split into chunks
+are copied.
 
 The tree's key is main u64 BE, sub u32 BE, chunk u32 BE, so records are in log order.
 The value of chunk 0:

@@ -1,7 +1,5 @@
 """A set of revisions. A response keeps in it those whose stamps it already carries.
 
-Callers: ranges.pyx, and the JSON gateway.
-
 It is a hash table of bitmaps, because a long read holds it until its client has read everything.
 A million neighbouring revisions take 512 KiB. A scattered revision takes at most 64 bytes.
 """

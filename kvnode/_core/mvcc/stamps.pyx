@@ -1,8 +1,6 @@
 """Stores the texts of stamps in TREE_STAMPS: the names of authors, and messages.
 
-A record holds only its time, its author's number, and whether it has a message (records.pyx). The
-writer and the importer add texts, freeing releases messages, and reads that ask for stamps look
-them up.
+A record holds only its time, its author's number, and whether it has a message (records.pyx).
 
 An author's number is kind << 24 | ordinal, and ordinals count from 1 for each kind. Ordinal 0 has
 no stored name. It stands for an unknown author, an expiry, or "other" once a kind is full.

@@ -1,7 +1,7 @@
 """Decrypts and encrypts the records of a TLS connection on uvloop, with Python's `ssl`.
 
-Callers: the gateway's listener and the relay between members, after net/tls/handshake. asyncio's
-own TLS transport is not used, because it runs the handshake in the loop, and has large buffers.
+It takes over a connection after net/tls/handshake. asyncio's own TLS transport is not used, because
+it runs the handshake in the loop, and has large buffers.
 
 Invariants:
   1. A transport holds at most one read of its socket. It reads none while its protocol is paused.

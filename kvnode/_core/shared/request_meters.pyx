@@ -1,6 +1,6 @@
 """Collects the metrics of requests in private memory, and publishes them once per batch.
 
-Callers: the state machine, and the gateway's proposer and reads. One thread of a process calls it.
+Only one thread of a process may call it.
 """
 
 from libc.stdint cimport uint64_t

@@ -1,8 +1,8 @@
 # distutils: language = c++
 """Freeing: deletes the records that a compaction made invisible, one slice at a time.
 
-machine.pyx runs each slice in its own write transaction, between batches. A pass scans TREE_REVS
-from the cursor up to `limit`. That is the compact revision, or less while an older one is read.
+Each slice runs in its own write transaction, between batches. A pass scans TREE_REVS from the
+cursor up to `limit`. That is the compact revision, or less while an older one is read.
 
     a record at r <= limit     its predecessor is due
     a tombstone at r < limit   is due too, with the key's entry if there is no newer version

@@ -1,8 +1,8 @@
 """Checks the consistency of a store's trees, for the scrubber and `kvnode verify`.
 
-storage/scrub calls it. Each call checks a limited slice of one tree in its own snapshot, and
-returns findings, counts and the key to continue at. A full pass therefore consists of short read
-transactions and does not hold up the writer.
+Each call checks a limited slice of one tree in its own snapshot, and returns findings, counts and
+the key to continue at. A full pass therefore consists of short read transactions and does not hold
+up the writer.
 
 The checks:
  1. Every record in TREE_REVS has a well-formed key, correct CRCs and exactly the right chunks. Its

@@ -1,4 +1,4 @@
-"""Remembers recent state hashes, so that members can be compared. Caller: machine.pyx.
+"""Remembers recent state hashes, so that members can be compared.
 
 Members batch entries differently and are rarely at the same index. So the hash is kept for the last
 32 indexes, and for the last 32 multiples of 32, 1,024 and 32,768. Two members that are less than a

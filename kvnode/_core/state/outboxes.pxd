@@ -1,6 +1,6 @@
 """Collects the results of one call of `Machine.apply`, in a buffer for each gateway.
 
-Caller: machine.pyx. The buffers are reused by the next call. Inline functions only.
+The buffers are reused by the next call. Inline functions only.
 """
 
 from libc.stdint cimport uint64_t

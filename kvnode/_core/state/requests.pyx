@@ -1,7 +1,7 @@
 """Executes one request from the log: checks it, applies it, and encodes its response and outcome.
 
-machine.pyx calls it with the client's original bytes for each request of a group. Only the member
-that received the request encodes the response. Every member stores the same outcome.
+The input is the client's original bytes. Only the member that received the request encodes the
+response. Every member stores the same outcome.
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys

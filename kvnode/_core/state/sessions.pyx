@@ -1,7 +1,7 @@
 """Sessions remember recent outcomes, so that a request that is sent again runs only once.
 
-machine.pyx consults them for every group, and requests.pyx opens and closes them. All open sessions
-are in memory. Those that were used are written to TREE_SESSIONS once per transaction.
+All open sessions are in memory. Those that were used are written to TREE_SESSIONS once per
+transaction.
 
 TREE_SESSIONS: key = session id u64 BE, value:
 

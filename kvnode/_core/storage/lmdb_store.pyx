@@ -3,8 +3,7 @@
 No process may open the same file through another LMDB binding too, because closing either handle
 drops the other's file locks.
 
-Callers: storage/store, which puts memtables in front of it (layered_store.pyx), and tools. Each
-tree is a named database; see TREE_NAMES.
+Each tree is a named database; see TREE_NAMES.
 
 Invariants
  1. A commit is durable when it returns. After a crash the database opens at its last commit.

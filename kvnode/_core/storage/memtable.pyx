@@ -1,7 +1,7 @@
 """Memtable: recent changes to all trees, in shared memory. One process writes, and any may read.
 
-Caller: layered_store.pyx, which puts tables in front of the database. docs/design/memtable.md
-explains how they are frozen and flushed.
+layered_store.pyx puts tables in front of the database. docs/design/memtable.md explains how they
+are frozen and flushed.
 
 A table is a sparse memory file, so only the bytes in use take memory. It has four parts:
 

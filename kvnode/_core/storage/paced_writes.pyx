@@ -6,7 +6,7 @@ between its writes, so a timer interrupts the thread with a signal every millise
 waits for the previous part and starts writing the next. The flush takes as long as before, and the
 log's sync less than 10 ms.
 
-Caller: storage/flusher. Durability does not depend on this module.
+Durability does not depend on this module.
 """
 
 import os

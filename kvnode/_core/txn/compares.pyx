@@ -1,7 +1,5 @@
 """Evaluates the conditions of a Txn with etcd 3.7's semantics, at once or in slices.
 
-Callers: txn_executor.pyx in the applier, and read_only_txn.pyx in a gateway.
-
 A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
 compare fails. Only the union member that matches the target is used. Keys that have changed since
 the view's revision are read from their history, so slicing does not change the result.

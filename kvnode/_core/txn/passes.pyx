@@ -1,6 +1,7 @@
 """Counts how often a request has passed over each key, because the first three passes are free.
 
-work_budget.pyx and compares.pyx report their scans. The bounds of the ranges divide the keys into
+A *pass* is one compare, read or delete of a range. With three, a Txn can compare, read and clear a
+prefix of any size, but can't scan it a hundred times. The bounds of the ranges divide the keys into
 *segments*, which have one count each. For example, after scans of [a, d) and [b, c):
 
     from a: 1 pass    from b: 2 passes    from c: 1 pass    from d: none

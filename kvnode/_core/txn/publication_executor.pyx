@@ -1,6 +1,6 @@
 """Executes a publication: many puts and deletes at one revision, if the compared keys are the same.
 
-requests.pyx calls it after check_publication. docs/reference/protocol.md specifies the request.
+The request must have passed check_publication. docs/reference/protocol.md specifies the request.
 
 A guard needs no history. A put leaves a newer mod revision, and a delete lowers the count. No other
 key can make up for the deleted one, because it would have a newer mod revision.

@@ -1,4 +1,4 @@
-"""Executes a Txn without writes in slices, on a gateway's snapshots. Caller: gateway/long_reads.
+"""Executes a Txn without writes in slices, on a gateway's snapshots.
 
 Protobuf puts the size of each nested response in front of it, so there are two passes. The first
 evaluates the compares, lists the operations of the chosen branches, and measures each Range. The

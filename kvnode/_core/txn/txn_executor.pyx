@@ -1,7 +1,7 @@
 """Executes Txn requests with etcd 3.7's semantics.
 
-requests.pyx calls it with a TxnReq that passed check_txn. A transaction runs in two steps, so that
-it can only be refused before its first write:
+The request must have passed check_txn. A transaction runs in two steps, so that it can only be
+refused before its first write:
 
 1. `prepare` evaluates the compares, including nested ones, against the state before the
    transaction. That selects all branches. It also checks each operation that will run, and

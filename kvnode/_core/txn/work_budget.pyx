@@ -1,7 +1,7 @@
 """Bounds the work of a request in the log, and the bytes that it may store.
 
-requests.pyx and txn_executor.pyx measure and charge each operation before the first write, so a
-refused request has no effect. docs/design/bounds.md explains the design.
+Each operation is measured and charged before the first write, so a refused request has no effect.
+docs/design/bounds.md explains the design.
 
 Invariants:
 1. Costs count keys and logical bytes. They never depend on pages, on freeing, or on which member

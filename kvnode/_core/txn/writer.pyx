@@ -1,6 +1,6 @@
 """Executes single operations (Put, DeleteRange, Range) and maintains the state hash.
 
-requests.pyx and txn_executor.pyx call it inside the apply loop's write transaction.
+They run inside the apply loop's write transaction.
 
 Invariants:
 1. A record's prev points to the key's latest stored record, even to a compacted tombstone. So a

@@ -1,7 +1,7 @@
 # distutils: language = c++
 """Recounts the watchers, and asserts that the counters and lists of `watch_structs` agree.
 
-Only `WatchHub.check` uses it, which tests and the simulator call. It visits every watcher.
+It visits every watcher, so it is only for tests and the simulator.
 """
 
 from kvnode._core.watch.watch_structs cimport (
