@@ -45,7 +45,7 @@ OLDEST = b"o"
 NEXT = b"next"
 
 
-cdef bint key_was_found(int status, str verb) except -1:
+cdef bint check_found(int status, str verb) except -1:
     """Returns whether a store operation found its key. Raises DiskError if it failed."""
     if status != ST_OK and status != ST_NOTFOUND:
         raise DiskError(f"cannot {verb} the stored users")
@@ -63,14 +63,14 @@ cdef class AuthTree:
     cpdef bytes get(self, bytes key):
         cdef kv_slice value
         cdef int status = self.ops.get(self.txn, TREE_AUTH, slice_of(key), &value)
-        return bytes_of(value) if key_was_found(status, "read") else None
+        return bytes_of(value) if check_found(status, "read") else None
 
     cpdef put(self, bytes key, bytes value):
         if self.ops.put(self.txn, TREE_AUTH, slice_of(key), slice_of(value)) != ST_OK:
             raise DiskError("cannot write the stored users")
 
     cpdef delete(self, bytes key):
-        key_was_found(self.ops.delete(self.txn, TREE_AUTH, slice_of(key)), "write")
+        check_found(self.ops.delete(self.txn, TREE_AUTH, slice_of(key)), "write")
 
     cpdef list scan(self, bytes prefix, int limit=0):
         """Returns [(key without `prefix`, value)] in key order. A limit of 0 means all."""
@@ -83,7 +83,7 @@ cdef class AuthTree:
             while (limit <= 0 or len(out) < limit) and scan_next(&scan):
                 out.append((bytes_of(scan.key)[len(prefix):], bytes_of(scan.value)))
         finally:
-            key_was_found(scan_close(&scan), "read")
+            check_found(scan_close(&scan), "read")
         return out
 
 

@@ -409,10 +409,15 @@ cdef class LeaseCalls(MethodHandler):
                 return True
         return False
 
+    cdef int batch_without_sending(self) except -1:
+        """Moves the queued requests into `sent`, where `give_up` finds them."""
+        self.take_requests(reader=None, term=0)
+        return 0
+
     def refuse_all(self, int code) -> None:
         """Refuses all requests, including those that have been listed in part."""
         cdef ListingJob job
-        self.take_requests(reader=None, term=0)  # this assigns tokens to the queued requests
+        self.batch_without_sending()
         self.give_up(now=INFINITY, code=code)
         while self.jobs:
             for job in self.jobs.popitem()[1]:

@@ -35,6 +35,11 @@ cdef void give_own_window(nghttp2_session *session, Stream *stream) noexcept:
         nghttp2_submit_window_update(session, NGHTTP2_FLAG_NONE, stream.id, NARROW_WINDOW)
 
 
+cdef void send_window_update_if_due(nghttp2_session *session) noexcept:
+    """nghttp2 checks the connection's window when bytes are consumed, so this consumes 0."""
+    nghttp2_session_consume_connection(session, 0)
+
+
 cdef class RequestWindows:
     """The windows of the connection that owns `holder`."""
 
@@ -96,7 +101,7 @@ cdef class RequestWindows:
         if total != self.total:
             self.total = total
             nghttp2_session_set_local_window_size(session, NGHTTP2_FLAG_NONE, 0, total)
-            nghttp2_session_consume_connection(session, 0)  # sends an update if one is due now
+            send_window_update_if_due(session)
 
     cdef void set_initial(self, nghttp2_session *session, Stream *first, int32_t initial) noexcept:
         cdef Stream *stream = first

@@ -24,3 +24,8 @@ cdef bint work_clock_reached(uint64_t until) noexcept nogil
 cdef inline uint64_t work_clock_after(uint64_t work_max) noexcept nogil:
     """Returns when a slice of `work_max` ends that starts now. With 0 it never ends."""
     return work_clock() + work_max if work_max else UINT64_MAX
+
+
+cdef inline uint64_t real_time_units() noexcept nogil:
+    """Returns the work clock without the counted work. Only differences mean something."""
+    return work_clock() - work_done()

@@ -104,6 +104,11 @@ cdef int charge(TxnRun *run, uint64_t work) except -1 nogil:
     return code
 
 
+cdef int check_budget(TxnRun *run) except -1 nogil:
+    """Returns the verdict on the operations so far as a CODE_*, without adding one."""
+    return charge(run, work=0)
+
+
 cdef bint deleted_before(const TxnRun *run, kv_slice key) noexcept nogil:
     """Returns whether an earlier delete in the transaction covers `key`."""
     cdef const DeleteReq *request
@@ -149,13 +154,13 @@ cdef int prepare_range(TxnRun *run, const RangeReq *request) except -1 nogil:
         work_max = scan_limit(run.budget) or run.budget.work_max
         work = range_cost(run.writer, request, passes=NULL, work_max=work_max)
         charge_fully(run.budget, work + unwritten)
-        return charge(run, work=0)
+        return check_budget(run)
     cdef bint may_skip_keys = request.range_end.n != 0 and (request.count_only or request.limit > 0)
     # A batch can't defer, because its next item would measure the Range after this one's writes.
     if may_skip_keys and run.deferred == NULL and not run.budget.shared:
         run.deferred = request
         run.deferred_work = unwritten
-        return charge(run, work=0)
+        return check_budget(run)
     cdef Passes *passes = passes_for(run.budget, request.range_end)
     return charge(run, range_cost(run.writer, request, passes, scan_limit(run.budget)) + unwritten)
 

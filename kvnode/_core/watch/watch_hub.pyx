@@ -70,7 +70,7 @@ from kvnode._core.mvcc.records cimport (
     record_key,
 )
 from kvnode._core.shared.codes cimport CODE_MALFORMED, CODE_OK, CODE_TOO_MANY_REQUESTS
-from kvnode._core.shared.work cimport work_clock, work_done
+from kvnode._core.shared.work cimport real_time_units, work_done
 from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_REVS, kv_store
 from kvnode._core.watch.watch_checks cimport WatcherCensus
 from kvnode._core.watch.watch_structs cimport (
@@ -566,7 +566,7 @@ cdef class WatchHub:
         cdef uint8_t seek[REC_KEY_BYTES]
         cdef kv_slice key, value
         cdef uint64_t main, counted = work_done()
-        cdef uint64_t waited = 0, started = work_clock() - counted  # real time, in units of work
+        cdef uint64_t waited = 0, started = real_time_units()
         cdef uint32_t sub, chunk
         cdef void *cursor
         cdef bint full, is_late
@@ -609,7 +609,7 @@ cdef class WatchHub:
                     break
             spent[0] += WORK_RECORD + work_done() - counted
             counted = work_done()
-            waited = work_clock() - counted - started
+            waited = real_time_units() - started
             status = ops.cursor_next(cursor, &key, &value)
         ops.cursor_close(cursor)
         self.slice_spent += spent[0]
