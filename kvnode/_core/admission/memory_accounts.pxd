@@ -217,6 +217,8 @@ cdef class MemoryAccounts:
     cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil
     # On starting a client's next read. REFUSE: too many of its requests wait already.
     cdef Verdict for_read(self, const Account *account) noexcept nogil
+    # Whether there is memory for the client's writes to wait for the write window.
+    cdef bint may_hold_writes(self, const Account *account) noexcept nogil
     # Whether the gateway is full, and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
     # The bytes of large requests above which a client may reserve no more. Negative: not even one.
@@ -242,8 +244,8 @@ cdef class MemoryAccounts:
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil
     cdef int put_back(self, Account *account) except -1
 
-    # Counts a write, or returns False if it must wait. `reads`: its response can be large.
-    cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil
+    # Counts a write, or returns False if it must wait. `end_write` must follow True.
+    cdef bint start_write(self, RequestHandle *ref, bint returns_values) noexcept nogil
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil
 
 

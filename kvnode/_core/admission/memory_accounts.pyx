@@ -234,6 +234,13 @@ cdef class MemoryAccounts:
             return GO
         return REFUSE if account.in_bytes > self.limits.native_waiting else WAIT
 
+    cdef bint may_hold_writes(self, const Account *account) noexcept nogil:
+        # A held write is charged to its client, whose next calls would be refused at the limit. A
+        # proposed write counts as in execution, where too many first pause the reading of sockets.
+        # A native client needs no such relief, because it stops sending when its credit is used.
+        cdef bint is_busy = account.in_bytes > self.limits.client_busy and not account.is_ordered
+        return not is_busy and self.for_gateway() == GO
+
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
         if account.in_bytes > self.limits.uploads and account.waiting_count:
             return -1
@@ -419,13 +426,13 @@ cdef class MemoryAccounts:
 
     # --- requests in progress -------------------------------------------------------------------
 
-    cdef bint start_write(self, RequestHandle *ref, bint reads) noexcept nogil:
+    cdef bint start_write(self, RequestHandle *ref, bint returns_values) noexcept nogil:
         cdef int64_t unread
         cdef Account *account = self.of(ref)
         ref.expected = 0
-        if self.for_output(account, WRITE_VALUES if reads else SMALL) != GO:
+        if self.for_output(account, WRITE_VALUES if returns_values else SMALL) != GO:
             return False
-        if reads and account.number != NODE_ACCOUNT:
+        if returns_values and account.number != NODE_ACCOUNT:
             # Once the size is known, it is too late to wait. So earlier responses stand in for it.
             # test_a_burst_of_writes_with_large_responses_takes_turns needs this.
             unread = unread_bytes(account, WRITE_VALUES) + account.expected + account.estimate

@@ -382,7 +382,7 @@ cdef class Proposer:
         if scans and (self.scans_wait or self.open_scans + scans > self.scans_max):
             self.scans_wait = True
             return False
-        if not self.accounts.start_write(&ref, reads=returns_values):
+        if not self.accounts.start_write(&ref, returns_values):
             return False
         self.use_deadline(deadline)
         self.open_scans += scans
@@ -738,7 +738,7 @@ cdef class Proposer:
         It needs no session, so it is available even if the session's window is full."""
         cdef RequestHandle ref = self.own.local_handle(NO_TOKEN, USER_NODE)
         self.seal()
-        self.accounts.start_write(&ref, reads=False)
+        self.accounts.start_write(&ref, returns_values=False)
         self.open_group(&ref, count=1, place=SessionPlace(session=0, sequence=0, lowest=0), flags=0)
         self.seal()
         number, batch, _ = self.sealed.pop()
@@ -777,7 +777,7 @@ cdef class Proposer:
         cdef EnvelopeRequest request = EnvelopeRequest(
             kind=kind, flags=0, author=slice_of(author), body=kv_slice(p, n)
         )
-        self.accounts.start_write(&ref, reads=False)
+        self.accounts.start_write(&ref, returns_values=False)
         self.use_deadline(self.deadlines.current())
         self.add_own(&ref, &request)
 

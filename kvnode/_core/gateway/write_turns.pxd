@@ -8,7 +8,6 @@ from libc.stdint cimport uint64_t
 from libcpp cimport bool as cpp_bool
 
 from kvnode._core.admission.memory_accounts cimport (
-    GO,
     PLAIN_WRITES,
     VALUE_WRITES,
     Account,
@@ -19,19 +18,16 @@ cdef enum:
     SMALL_WRITE_BYTES = 4096
     # A write goes this long before its deadline. By then no result has come for seconds, and the
     # write must not fail only because it was held.
-    LAST_CALL_SECONDS = 3
+    MARGIN_SECONDS = 3
 
 
 cdef inline bint passes_window(
     MemoryAccounts accounts, const Account *client, size_t n, double seconds_left
 ) noexcept:
     """Returns whether a write of `n` bytes may start even if the window is full."""
-    if (client.write_bytes == 0 and n <= SMALL_WRITE_BYTES) or seconds_left < LAST_CALL_SECONDS:
+    if (client.write_bytes == 0 and n <= SMALL_WRITE_BYTES) or seconds_left < MARGIN_SECONDS:
         return True
-    # Held writes take memory, and must not get a client refused. Open ones only stop the reading of
-    # sockets. A native client is bounded by its credit.
-    cdef bint is_busy = client.in_bytes > accounts.limits.client_busy and not client.is_ordered
-    return is_busy or accounts.for_gateway() != GO
+    return not accounts.may_hold_writes(client)
 
 
 cdef inline bint is_its_turn(
