@@ -1,4 +1,4 @@
-from typing import Final
+from typing import Final, NamedTuple
 
 from typing_extensions import Buffer
 
@@ -15,12 +15,21 @@ CLOSED: int
 REASONS: dict[int, str]
 ADVICE: str
 
+class DecodedHeader(NamedTuple):
+    header_crc: int
+    prev_crc: int
+    data_crc: int
+    length: int
+    kind: int
+    entry_type: int
+    log_index: int
+    term: int
+    durable_offset: int
+
 def segment_seed(number: int, salt: int) -> int: ...
 def record_bytes(length: int) -> int: ...
 def find_proof(data: Buffer, start: int, seed: int) -> tuple[int, int, int]: ...
-def decode_header(
-    data: Buffer, offset: int, seed: int
-) -> tuple[int, int, int, int, int, int, int, int, int] | None: ...
+def decode_header(data: Buffer, offset: int, seed: int) -> DecodedHeader | None: ...
 def read_entries(
     data: Buffer, base: int, seed: int, table: EntryTable, lo: int, hi: int, path: str
 ) -> list[tuple[int, int, int, bytes]]: ...

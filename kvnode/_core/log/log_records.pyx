@@ -34,6 +34,8 @@ Invariants
 This module does no I/O. storage/log/recover.py decides what damage means.
 """
 
+from collections import namedtuple
+
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_FillInfo, PyBuffer_Release, PyObject_GetBuffer
 from libc.stdint cimport uint16_t
 from libc.stdlib cimport free, realloc
@@ -53,6 +55,11 @@ from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.limits import ENTRY_BYTES_MAX
 
 kv_crc_init()
+
+DecodedHeader = namedtuple(
+    "DecodedHeader",
+    "header_crc prev_crc data_crc length kind entry_type log_index term durable_offset",
+)
 
 KIND_NAMES = {
     SEGMENT_HEAD: "segment_head",
@@ -565,17 +572,13 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
 
 
 def decode_header(const uint8_t[::1] data not None, uint64_t offset, uint32_t seed):
-    """Return the header at `offset`, or None if there is no intact header of this segment.
-
-    The tuple is (header_crc, prev_crc, data_crc, length, kind, entry type, index, term,
-    durable_offset).
-    """
+    """Return the DecodedHeader at `offset`, or None unless this segment has an intact one."""
     if <uint64_t>data.shape[0] < HEADER_BYTES or offset > <uint64_t>data.shape[0] - HEADER_BYTES:
         return None
     cdef const LogRecordHeader *header = <const LogRecordHeader *>&data[offset]
     if not header_intact(header, seed):
         return None
-    return (
+    return DecodedHeader(
         header.header_crc,
         header.prev_crc,
         header.data_crc,

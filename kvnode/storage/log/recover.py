@@ -175,10 +175,9 @@ def _read_head(disk: Disk, segment: Segment) -> SegmentHead | None:
     header = log_records.decode_header(disk.read(segment.handle, 0, HEADER_BYTES), 0, segment.seed)
     if header is None:
         return None
-    _crc, _previous_crc, _data_crc, length, kind, *_ = header
-    if kind != log_records.SEGMENT_HEAD or length > disk.size(segment.handle):
+    if header.kind != log_records.SEGMENT_HEAD or header.length > disk.size(segment.handle):
         return None
-    data = disk.read(segment.handle, 0, log_records.record_bytes(length))
+    data = disk.read(segment.handle, 0, log_records.record_bytes(header.length))
     scanner = Scanner(data, segment.seed, prev_crc=None, table=EntryTable(), segment=segment.number)
     if scanner.next() != log_records.SEGMENT_HEAD:
         return None
