@@ -22,13 +22,14 @@ cdef enum Verdict:
 # The kinds of output, in the order in which they stop if their client doesn't read.
 cdef enum Output:
     RANGE_STREAM
-    STREAM
+    STREAM  # watches, and other streaming calls
     LARGE_READ
-    WRITE_VALUES
+    WRITE_VALUES  # the response to a write with prev_kv or a Range
     SMALL
     OUTPUTS
 
-# A client's requests wait in separate queues, because they wait for different things.
+# A client's requests wait in separate queues, because they wait for different things. In a single
+# queue, a write that waits for a leader would hold up a serializable read, which needs none.
 cdef enum Queue:
     READS
     PLAIN_WRITES
@@ -41,6 +42,7 @@ cdef struct Thresholds:
     int64_t client, client_busy, uploads, window, queued_data, rate_limited
     int64_t unread_step, unread_real, native_waiting, native_buffer
 
+# The thresholds that shrink as the connections themselves take memory (GatewayBudget.pools).
 cdef struct Pools:
     int64_t full, tight, responses, overdraft
 
@@ -61,7 +63,7 @@ cdef struct RequestHandle:
 cdef struct SessionPlace:
     uint64_t session
     uint64_t sequence
-    uint64_t lowest
+    uint64_t lowest  # the lowest sequence whose response the client still awaits
 
 # How far gateway/delete_memory has got with a write. It starts as all zeros.
 cdef struct DeleteEstimate:
@@ -78,7 +80,7 @@ cdef struct WaitingRequest:
     uint8_t read_flags  # READ_* of read_queue.pxd
     cpp_bool needs_estimate  # the memory for the write's deletes has not been estimated yet
     cpp_bool returns_values  # of a write
-    int scans  # of a write
+    int scans  # the key ranges in a write
     double deadline  # of a write (gateway/deadlines)
     uint64_t turn  # in which a write began to wait
     DeleteEstimate estimate
@@ -188,7 +190,8 @@ cdef class MemoryAccounts:
         account.turn_bytes += n
         count_work(n // BYTES_PER_WORK)
     # Adds to the client's work in this turn. In the next turn, clients that had to wait go first.
-    # Its share of the turn goes by the work clock's `elapsed`, and its load by the counted `work`.
+    # `elapsed` includes waits for the disk, which delay other clients, so it uses up the share of
+    # the turn. Rate limits see only the counted `work`, so a cold cache costs no client its rate.
     cdef inline int charge_work(
         self, const RequestHandle *ref, uint64_t work, uint64_t elapsed
     ) except -1:
@@ -202,7 +205,8 @@ cdef class MemoryAccounts:
         account.out_bytes += n
         self.shared_bytes += n
     cdef inline int64_t held_bytes(self) noexcept nogil:
-        # Shared bytes exist only once, so they count at an eighth.
+        # An event for many watchers exists once, but `shared_bytes` counts it for each of them. The
+        # real size is unknown here, so an eighth serves as an estimate.
         return self.in_bytes + self.out_bytes + self.shared_bytes // 8
     cdef inline int64_t equal_share(self) noexcept nogil:
         return self.messages_max // (self.clients + 1)

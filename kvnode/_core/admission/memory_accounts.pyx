@@ -1,9 +1,28 @@
 # distutils: language = c++
 """Counts the memory that a gateway holds for each client, and decides which clients must wait.
 
-Each connection has one account, whatever its protocol. A protocol charges it, and asks here for a
-verdict. docs/design/memory.md explains the model, and config/memory_plan has its thresholds.
-It is not thread-safe.
+A client can send faster than the log commits, or ask for responses and never read them. Either
+would fill the gateway's memory. So each connection has an *account*, whatever its protocol. The
+protocol *charges* it for each byte that it holds, and refunds the byte when it is freed. Before it
+takes more, it asks here for a *verdict*: GO, WAIT or REFUSE.
+
+Something large waits until there is room, and small calls pass it. Only a client that goes on
+asking is refused. With the default limits:
+
+- A client has 64 MiB for its requests, and 64 MiB for its unread output. In one shared pool,
+  waiting requests would take the room that their own responses need.
+- The kinds of its output stop one after the other, a *step* of 8 MiB apart: RangeStreams at 24 MiB
+  unread, watches at 32, large reads at 40, writes that return values at 48, and small calls at 56.
+  So a program that neglects a watch can still read and write through the same connection.
+- The gateway is *tight* when all clients together hold 213 MiB. Large requests then arrive one
+  connection after the other. It is *full* at 640 MiB. Clients above an equal share then get no
+  more output.
+
+Two more states are set from outside. The gateway is *overloaded* while too many requests are in
+execution, which counts as tight. It is *exhausted* while the measured size of the process is at the
+limit, which counts as full. That covers what libzmq and OpenSSL allocate without being charged.
+
+docs/design/memory.md has all rules, and config/memory_plan all thresholds. It is not thread-safe.
 
 Invariants:
   1. `in_bytes` and `out_bytes` are 0 once a client is gone and its requests have ended.
@@ -26,7 +45,7 @@ from kvnode.base.system.open_files import has_room_for_client
 from kvnode.base.connections.source_address import address_of, host_of, source_of
 
 cdef enum:
-    BYTES_PER_PLACE = 16384  # of a client's memory; the rest is for requests and responses
+    BYTES_PER_PLACE = 16384  # 64 MiB allow 4,096 open calls, and leave room for their messages
     PLACES_MIN = 8
     ESTIMATE_FIRST = 16 << 20  # of a transaction's response, in bytes
     ESTIMATE_MAX = 1 << 30
@@ -49,9 +68,12 @@ cdef tuple client_of(Account *account, uint32_t user):
 cdef inline int64_t unread_bytes(const Account *account, Output output) noexcept nogil:
     """Returns the unread bytes that count against this kind of output.
 
-    A revision or a write's response is queued whole, however large. Its excess doesn't count, or
-    it would stop every other call until it is read. But large output does wait for large unary
-    responses: libraries read those without the program's help.
+    A revision or a write's response is queued whole, however large. If an unread revision of 60 MiB
+    counted in full, even a put would wait until the program reads its watch. So a stream counts as
+    one step at most, and the other 52 MiB are its *excess*.
+
+    The excess of a unary response is left out only for small calls. Large output can safely wait
+    for it, because gRPC libraries read a unary response without the program's help.
     """
     cdef int64_t excess = account.stream_excess + (account.unary_excess if output == SMALL else 0)
     return account.out_bytes - excess
@@ -185,7 +207,8 @@ cdef class MemoryAccounts:
     cpdef int maybe_measure(self) except -1:
         cdef uint64_t pause_ns = MEASURE_NS
         if self.for_gateway() == GO and self.held_bytes() <= self.limits.busy:
-            # Clients can fill about one byte per nanosecond.
+            # Far from the limit, measuring less often is enough. Clients can fill about one byte
+            # per nanosecond, so the bytes serve as a time: 32 MiB more take at least 33 ms.
             pause_ns = max(pause_ns, <uint64_t> self.limits.busy)
         if self.measure is not None and meter_now_ns() - self.measured_ns > pause_ns:
             self.measure()
@@ -211,7 +234,8 @@ cdef class MemoryAccounts:
             return GO
         if held > self.limits.client or (self.exhausted and held > self.limits.small):
             return REFUSE
-        # A share can be smaller than one request, which waits for memory and is not refused.
+        # With 1,000 clients, an equal share is 640 KiB, which is less than one large put. That put
+        # should wait. So only a client that holds more than its uploads may take is refused.
         if held > self.limits.uploads and self.above_share(held):
             return REFUSE
         return WAIT if held > self.limits.client_busy else GO
@@ -221,11 +245,15 @@ cdef class MemoryAccounts:
         if account.number == NODE_ACCOUNT:
             return GO
         if output <= STREAM and account.out_bytes > self.limits.unread_real:
-            return WAIT  # test_huge_revisions_of_many_streams_wait needs this
+            # `unread` leaves out the excess. Four watches with a revision of 300 MiB each would
+            # count as 32 MiB, and fill the gateway. So the real size has a limit too.
+            return WAIT
         return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
 
     cdef Verdict for_read(self, const Account *account) noexcept nogil:
-        # A read counts as small until its size is known, unless it can't wait any more by then.
+        # The size of the response is not known yet. A gRPC read may start as a small one, because
+        # `admit_response` can still make it wait. A native read can't wait once its response is in
+        # the connection's byte stream, so it counts as large from the start.
         if account.number == NODE_ACCOUNT or (
             self.for_output(account, LARGE_READ if account.is_ordered else SMALL) == GO
             and account.read_bytes <= self.limits.uploads
@@ -243,7 +271,8 @@ cdef class MemoryAccounts:
 
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
         if account.in_bytes > self.limits.uploads and account.waiting_count:
-            return -1
+            return -1  # its earlier requests have not even started, so more would only pile up
+        # A room of 0 still allows one request at a time, so that a tight gateway makes progress.
         return self.limits.uploads if self.for_gateway() == GO else 0
 
     cdef int64_t places(self) noexcept nogil:
@@ -265,7 +294,9 @@ cdef class MemoryAccounts:
     cdef bint take_starved(self, bint is_timer) noexcept nogil:
         """Returns whether all streams without room should ask again.
 
-        That visits every stream. So it waits for the timer, unless a client has read most of its
+        A stream normally asks when its own output is read. A *starved* one got no room because of
+        other output, and may have none of its own, so nothing would wake it. Waking visits every
+        stream of the gateway. So it waits for the timer, unless a client has read most of its
         output.
         """
         cdef bint has_caught_up, is_due = False
@@ -300,8 +331,12 @@ cdef class MemoryAccounts:
     cdef void move_ceiling(self) noexcept nogil:
         """Makes a little room if responses have stalled, because their clients may never read.
 
-        While responses flow, it takes that room back. Otherwise short stalls would add up.
-        test_clients_that_never_read_only_delay_others needs this.
+        Suppose that stopped clients hold all 160 MiB for unsent responses. No other client would
+        ever get a large response. So after 100 ms in which none was admitted, the *ceiling* is set
+        5 MiB above what is unsent. A client that does read can use that room again and again.
+
+        While responses flow, the ceiling sinks at the same pace. Otherwise short stalls would add
+        up until it limits nothing.
         """
         cdef int64_t step = self.pools.overdraft
         if self.stalled_ticks == 0:
@@ -330,7 +365,11 @@ cdef class MemoryAccounts:
         return has_closed
 
     cdef bint close_idle(self) except -1:
-        """Closes an idle connection of the address that has the most. Returns whether it could."""
+        """Closes an idle connection of the address that has the most. Returns whether it could.
+
+        One program that leaks connections would otherwise lock everybody out, even the operator who
+        looks for it. A client that uses a closed connection again just reconnects.
+        """
         holders = max(self.connections.values(), key=len, default=())
         for _ in range(len(holders)):
             holder = next(iter(holders))
@@ -433,8 +472,10 @@ cdef class MemoryAccounts:
         if self.for_output(account, WRITE_VALUES if returns_values else SMALL) != GO:
             return False
         if returns_values and account.number != NODE_ACCOUNT:
-            # Once the size is known, it is too late to wait. So earlier responses stand in for it.
-            # test_a_burst_of_writes_with_large_responses_takes_turns needs this.
+            # The response's size is known only after the write has run, when it is too late to
+            # wait. So each write reserves the size of the client's recent responses. The first
+            # estimate is 16 MiB, so three such writes fit into 48 MiB, and the fourth waits. A sole
+            # write always starts, or an estimate above the limit would block it for ever.
             unread = unread_bytes(account, WRITE_VALUES) + account.expected + account.estimate
             if account.expected and unread > self.unread_max[<int> WRITE_VALUES]:
                 return False
@@ -449,7 +490,8 @@ cdef class MemoryAccounts:
         cdef int64_t size = min(max(<int64_t> response, ESTIMATE_MIN), <int64_t> ESTIMATE_MAX)
         if ref.expected:
             account.expected -= ref.expected
-            # The estimate rises at once and falls slowly.
+            # The estimate rises at once, but falls by only a quarter of the difference. Otherwise
+            # one small response among large ones would let a whole burst start.
             account.estimate = max(size, account.estimate - (account.estimate - size) // 4)
         account.write_bytes -= ref.size
         self.unref(account)
@@ -535,7 +577,11 @@ cdef class AccountHolder:
             totals.work += WORK_PYTHON
 
     cdef bint give_way(self) except -1:
-        """Ends its connection if that is idle. Its room is free at once, though closing is not."""
+        """Ends its connection if that is idle. Returns whether it did.
+
+        The socket closes only in a later turn. Its cost is refunded now, or `make_room` would go on
+        until it has closed every idle connection.
+        """
         cdef bint is_new = meter_now_ns() - self.opened_ns < FIRST_CALL_NS
         if is_new or self.end_if_idle is None or not self.end_if_idle():
             return False
@@ -561,7 +607,12 @@ cdef class AccountHolder:
             self.buffered = n
 
     cpdef bint wait_if_congested(self, resume) except -1:
-        """Returns whether the rest of a large message must wait. If so, `resume()` follows."""
+        """Returns whether the rest of a large message must wait. If so, `resume()` follows.
+
+        If 1,000 connections each sent half of a large put, they would fill the memory, and no put
+        could run. So in a tight gateway they queue up. An *admitted* connection may finish its
+        message, and `message_done` then admits the next.
+        """
         cdef MemoryAccounts accounts = self.accounts
         # A connection that has its turn goes on during congestion, and stops only for an overload.
         cdef bint blocked = accounts.overloaded if self.admitted else accounts.for_gateway() != GO
