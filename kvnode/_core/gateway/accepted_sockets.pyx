@@ -3,7 +3,12 @@
 
 libzmq accepts connections and buffers their messages in its own thread, without a limit in bytes.
 Its monitor names each connection's descriptor, and the kernel knows how much libzmq has read from
-it. The part that has not been delivered is charged to the client.
+it. The part that has not been delivered is charged to the client. For example, if libzmq has read
+10 MB, and the gateway has received messages of 4 MB, libzmq holds 6 MB.
+
+A connection is *silent* until the gateway has sent it a message, normally the answer to its HELLO.
+Until then it may be a stranger's, so it may send only little. Its *credit* is the number of bytes
+of unanswered requests that the protocol allows it.
 
 Invariants:
   1. A descriptor is used only right after `poll`. libzmq reports a connection's end before it

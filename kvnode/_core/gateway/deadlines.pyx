@@ -1,12 +1,18 @@
 """Decides until when a gateway may pass a request on. docs/design/deadlines.md has the reasons.
 
+Suppose that a delete times out on a member that is cut off, and its caller then writes new keys
+through another member. If the first member passed the delete on when the network heals, those keys
+would be gone. So each request gets a deadline, after which it is no longer sent.
+
 A deadline is a time on the machine's monotonic clock, in seconds. It is one request timeout after
 the gateway has read the request. Two cases need more care:
 
   - The gateway has not read its sockets for a while, for example because it was frozen. A request
     in them may have failed long ago, so all count as that old until this *backlog* has been read.
+    With a timeout of 7 s, a request has 2 s left after a freeze of 5 s, and none after one of 7 s.
   - A request has waited in one of the gateway's queues. If results kept arriving, the cluster is
-    only busy, and the timeout counts from the last result. So a long burst is served.
+    only busy, and the timeout counts from the last result. Otherwise the end of a burst that takes
+    20 s would time out on a healthy cluster.
 """
 
 cimport cython
@@ -56,14 +62,16 @@ cdef class Deadlines:
         self.backlog_since = self.clock()
 
     def maybe_end_backlog(self, work_before, int idle_iterations) -> None:
-        """Runs in each iteration of the loop, until several in a row have found nothing to do.
+        """Ends the backlog once the sockets are empty. Until then, it schedules itself again.
 
-        A fixed time would not do, because thousands of connections take seconds to read.
+        A fixed time would not do, because thousands of connections take seconds to read. Reading a
+        request counts as work. So the sockets count as empty once several iterations of the event
+        loop in a row have done no work.
         """
         self.tick()
         cdef double seconds = self.running_at - self.backlog_since
         idle_iterations = idle_iterations + 1 if work_done() == work_before else 0
-        if self.running_at < self.backlog_since + BACKLOG_SECONDS_MIN:  # another one has begun
+        if self.running_at < self.backlog_since + BACKLOG_SECONDS_MIN:  # a new backlog has begun
             self.call_later(BACKLOG_SECONDS_MIN - seconds, self.maybe_end_backlog, work_done(), 0)
         elif idle_iterations < IDLE_ITERATIONS and seconds < BACKLOG_SECONDS_MAX:
             self.call_later(0, self.maybe_end_backlog, work_done(), idle_iterations)
@@ -83,7 +91,10 @@ cdef class Deadlines:
     cpdef double after_wait(self, double deadline) noexcept:
         """Returns the deadline of a request that leaves a queue, given the one it entered with.
 
-        A request that has expired during an outage stays expired when results arrive again.
+        For example, the timeout is 7 s, and a request enters at second 0. If results keep arriving
+        until it leaves at second 20, its deadline becomes 27. If there are none from second 1 to
+        19, it stays 7: the request has expired during that outage, and its caller may have moved
+        on.
         """
         if deadline < self.results_since:
             return deadline

@@ -111,7 +111,11 @@ cdef struct Scan:
 
 
 cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
-    """Counts its decoding. A large one gets a longer slice, so that this is half of it at most."""
+    """Starts a slice, and counts the decoding of its request.
+
+    Each slice decodes the request again. For a large one, that alone could use up the slice. So the
+    slice lasts at least as long again as the decoding.
+    """
     cdef uint64_t decoding = WORK_STEP + body.n // DECODED_PER_WORK
     count_work(decoding)
     estimator.until = work_clock() + max(decoding, <uint64_t>SLICE_WORK)
@@ -188,6 +192,12 @@ cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except
 
 
 cdef int add_scan(Estimator *estimator, const Scan *scan, uint64_t *size) except -1:
+    """Adds one delete or Range, using what earlier slices have counted.
+
+    Each slice walks the Txn in the same order, so a scan is known by its position. If the last
+    slice paused in the third scan, the first two only add their saved sizes, and the third goes on
+    at `next_key`.
+    """
     cdef DeleteEstimate *estimate = estimator.estimate
     cdef size_t index = estimator.scans_seen
     cdef int code = CODE_OK

@@ -165,6 +165,8 @@ cdef class KvMethods(MethodHandler):
         return 0
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
+        # The call may be a long read, or wait in its account. Only a turn notices that it is gone,
+        # and frees its memory.
         if self.proposer.queue.longs.reads.size() or self.proposer.accounts.backlogged.size():
             self.wake()
         return 0

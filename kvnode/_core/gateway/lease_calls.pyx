@@ -1,7 +1,8 @@
 # distutils: language = c++
 """LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, for gRPC streams and for Python.
 
-The requests of one turn are batched into one frame per method and sent to consensus, whose reply is
+Only the leader knows when leases expire, so a gateway can't answer these from its database. The
+requests of one turn are batched into one frame per method and sent to consensus, whose reply is
 split into the clients' responses. server/gateway/requests/lease_service carries the frames
 (net/frames: KEEP_ALIVE and KEPT, LEASE_TIMES, LEASE_IDS).
 
@@ -244,7 +245,8 @@ cdef class LeaseCalls(MethodHandler):
         cdef int code = decode_lease(p, n, &decoded)
         if code:
             return self.refuse(request, code)
-        # A stream is also full while its client's other calls have many responses. So it goes on.
+        # A stream also has no space while other calls of its client have much unread output. Ending
+        # it then would let healthy leases expire. So only its own unread responses end it.
         is_unread = is_stream and self.calls.request_space(request.call) < -UNREAD_BYTES_MAX
         if self.open_count + len(self.blocked) >= self.open_max or is_unread:
             return self.refuse(request, CODE_TOO_MANY_REQUESTS)
@@ -333,7 +335,12 @@ cdef class LeaseCalls(MethodHandler):
         return data
 
     cdef int admit_keep_alives(self, LeaseBatch batch, RangeReader reader) except -1:
-        """Leaves the permitted keep-alives in the batch. The others are refused or queued again."""
+        """Leaves the permitted keep-alives in the batch. The others are refused or queued again.
+
+        A keep-alive needs permission on all keys of its lease. With 50,000 keys, that check takes
+        several turns. So each user gets a share of a turn, and the leases of others don't expire
+        meanwhile.
+        """
         cdef vector[LeaseRequest] requests, of_served_users
         cdef unordered_map[uint32_t, uint64_t] work  # by user
         cdef uint64_t before, until = work_clock() + QUEUE_WORK

@@ -1,6 +1,8 @@
 """Lists the keys of a lease, or all leases, one slice at a time.
 
-Attachments have no history, so each slice sees its own snapshot.
+A lease may have a million keys, and listing them at once would stop the gateway's other clients. A
+long Range reads all its slices at one revision. That is impossible here, because the store knows
+only which keys are attached now. So each slice sees its own snapshot.
 
 Invariants:
 1. A key that stays attached during the whole listing is listed once. One that is attached or

@@ -1,8 +1,13 @@
 # distutils: language = c++
 """Reads that take more than one slice. They continue turn by turn at the same revision.
 
-`read_queue` hands over every RangeStream, and every Range that does not finish in its first slice.
-Each slice uses a new snapshot, so that no pages stay pinned. There are three modes:
+A Range over a million keys would stop all other clients, and its response might not fit into
+memory. So it is read in *slices* of about a millisecond or 256 KiB. That applies to every
+RangeStream, and to every Range that does not finish in its first slice. Each slice uses a new
+snapshot, because an open one keeps LMDB from reusing pages.
+
+gRPC puts a message's size before the message. So a response that is not buffered takes two passes.
+There are three modes:
 
     LONG_WHOLE    The response is buffered, up to a limit (native clients, count_only).
     LONG_CHUNKED  One message of any size (a unary gRPC Range). The first pass computes its size
@@ -23,7 +28,8 @@ Invariants:
      would all finish at the very end, or all time out.
   5. Buffered output is charged to its client. Of all buffered reads whose clients are full, only
      one continues at a time.
-  6. Above a part of their memory, sorts run one at a time. That one never waits for its client.
+  6. A sort needs all its items at once. Many half-finished sorts could fill the memory, so above
+     `parallel_sorts` bytes only the `sorter` goes on. It loses that role while it has no space.
 """
 
 from collections import Counter
@@ -367,7 +373,11 @@ cdef class LongReads:
         return self.sort_bytes > <size_t> self.writers.accounts.limits.parallel_sorts
 
     cdef uint64_t first_work(self, bint may_sort) noexcept:
-        """Returns the work of a read's first slice. A sort keeps those items while it waits."""
+        """Returns the work of a read's first slice.
+
+        That slice runs before a sort asks for its turn, and the collected items stay in memory
+        while it waits. So it is short while sorts take turns.
+        """
         return SHORT_SLICE_WORK if may_sort and self.sorts_take_turns() else <int> SLICE_WORK
 
     cdef bint claim_sort(self, LongRead *read) noexcept:
@@ -391,15 +401,17 @@ cdef class LongReads:
         return has_space
 
     cdef bint has_space(self, ResponseWriter writer, LongRead *read) noexcept:
+        """Returns whether the output of the read's next slice may be queued now."""
         cdef MemoryAccounts accounts = self.writers.accounts
         cdef Account *account = accounts.of(&read.ref)
         if read.state.sizing or (read.is_txn and not read.txn.measured):
-            return True
+            return True  # the first pass has no output
         if read.mode != LONG_WHOLE:
             is_size_known = read.last or read.mode == LONG_CHUNKED
             if is_size_known and <int64_t> (read.sent + read.left) <= accounts.limits.small:
                 return accounts.for_output(account, SMALL) == GO
-            # A stream that is being read goes on. The unread ones would take all that it frees.
+            # A program may open 100 RangeStreams and read them one by one. The 99 unread ones use
+            # up the room, and would take whatever becomes free. So the awaited one goes on anyway.
             if read.mode == LONG_STREAM and accounts.for_output(account, RANGE_STREAM) != GO:
                 if not writer.calls.is_awaited(call_of(&read.ref), read.left):
                     return False
@@ -407,6 +419,8 @@ cdef class LongReads:
             return has_room and accounts.admit_response(account, read.left)
         if accounts.for_output(account, LARGE_READ) == GO:
             return True
+        # A buffered response is sent only when it is complete. If it is what fills its account, it
+        # would wait for itself. So one such read at a time may go on (invariant 5).
         if self.large == NULL and accounts.for_gateway() != REFUSE:
             self.large = read
         return self.large == read
@@ -452,7 +466,8 @@ cdef class LongReads:
                 self.end(read, read_code(rc))
                 return True
             start_sizing(read, next_keys_max(read, self.stream_bytes))
-        # Nobody is charged for an empty buffer, so only a sole read keeps it.
+        # An empty buffer keeps its capacity, which no account counts. For thousands of waiting
+        # reads that adds up. So only a sole read that can go on keeps its buffer.
         if read.out.n == 0 and not (self.reads.empty() and self.claim_space(writer, read)):
             kv_buf_trim(&read.out, 0)
         return False

@@ -6,6 +6,10 @@ connection is a routing id of the ROUTER socket. Its responses are batched into 
 turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmq_library`).
 It is not thread-safe.
 
+ZeroMQ can't stop reading from one client. So each client gets a *credit*: the bytes of unanswered
+requests that it may have. A connection's *number* is its index in the table, and is reused. Its
+*generation* rises with each reuse, so that a late response never reaches the next client.
+
 Invariants:
   1. A connection whose unanswered requests exceed its credit is closed.
   2. A RequestHandle holds the connection's number and generation, and the client's request id.
@@ -465,7 +469,9 @@ cdef class NativeConnections(ResponseWriter):
         cdef ClientConnection *conn = self.find(number, generation)
         if conn != NULL and (conn.inflight or conn.streams or conn.active or conn.long_in.n):
             return False
-        asyncio.get_running_loop().call_soon(socket.end)  # it polls, and the caller may be `poll`
+        # `end` polls the monitor. This may run inside such a poll, which makes room for a new
+        # client.
+        asyncio.get_running_loop().call_soon(socket.end)
         return True
 
     def accept_hello(
@@ -623,7 +629,12 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     def take_events(self) -> list:
-        """Returns and clears the events that Python handles: hello, request and closed."""
+        """Returns and clears the events that Python handles.
+
+        Each is (name, number, generation, *details). "hello" adds the message's body, and "closed"
+        nothing. "request" adds its id, size, kind, body, ClientIdentity, and arrival in
+        microseconds.
+        """
         events, self.events = self.events, []
         return [
             event

@@ -216,7 +216,11 @@ cdef class NativeRequests:
 
     @property
     def wants_turn(self) -> bool:
-        """Whether the socket may have input. A send can consume the edge that announces it."""
+        """Whether the socket may have input.
+
+        ZeroMQ's descriptor signals new input only once, and a send can consume that signal. So the
+        socket must be read again after each send, even if it was empty before.
+        """
         return not self.was_empty or self.sends_when_empty != self.conns.sends
 
     def expect_input(self) -> None:
@@ -398,7 +402,9 @@ cdef class NativeRequests:
         elif header.opcode == OP_PIECE:
             self.on_piece(conn, header.count, p, n)
         elif header.opcode == OP_PING:
-            if conn.held or self.should_wait(conn.inflight):  # PONGs would make its requests late
+            # A client concludes that a request is lost if later PINGs are answered before it.
+            # RECEIVING shows that the gateway is alive, and does not make the client resend.
+            if conn.held or self.should_wait(conn.inflight):
                 connections.send_plain(conn, OP_RECEIVING, b"")
             elif not conn.blocked:  # a PONG must not overtake responses
                 connections.send_plain(conn, OP_PONG, p[:n])

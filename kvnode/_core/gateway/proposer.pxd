@@ -43,21 +43,21 @@ cdef class Proposer:
         Admission admission
         readonly Deadlines deadlines
         InterestIndex watched
-        ResponseWriter own
+        ResponseWriter own  # answers the requests that the gateway's Python code makes
         CompactionWaiters compactions
         SharedCounters counters
         GroupSlots slots
         unordered_map[uint64_t, ProposalTotals] proposals
         dict batches  # their bytes, by number
-        list finished
+        list finished  # the numbers of proposals that are fully answered
         ordered_set[uint64_t] own_open  # unanswered sequences of the gateway's own session
         list sealed  # (number, bytes, deadline) of complete proposals
-        kv_buf batch
+        kv_buf batch  # the proposal that is being built; sealing completes it
         uint32_t batch_groups
         double batch_deadline
         readonly uint8_t format  # the format to write, which all members can read
-        vector[RequestHandle] own_refs
-        kv_buf own_body
+        vector[RequestHandle] own_refs  # the next group of the gateway's own session
+        kv_buf own_body  # the encoded requests of that group
         kv_arena arena
         kv_buf grant  # a completed LeaseGrantRequest
         uint64_t lease_seed
@@ -77,12 +77,12 @@ cdef class Proposer:
         int open_scans  # in all unanswered writes
         int batch_scans  # those in the current proposal
         bint scans_wait  # a write is waiting for open_scans to fall, and none may overtake it
-        readonly uint64_t held_clients  # how many the write window has stopped in this turn
-        uint64_t window_sharers  # the same for the last turn
+        readonly uint64_t held_clients  # clients that the write window has stopped in this turn
+        uint64_t window_sharers  # the same for the last turn; they divide the window
         int closed_code  # requests are refused with this code, unless it is CODE_OK
         bint closed_to_all  # including serializable reads and Python's own
         readonly bint session_ended  # the own session has expired, so nothing is executed
-        readonly uint64_t open_bytes
+        readonly uint64_t open_bytes  # of the sealed proposals that are not finished
         uint64_t delete_bytes_max  # 0 without a memory limit
 
     # Queues a key-value request, or returns the CODE_* that the caller must refuse it with.

@@ -2,15 +2,17 @@
 """Turns a gateway's writes into proposals, and their results into responses.
 
 The proposer validates each write, batches the writes of a turn into one proposal, and matches the
-results to their requests. Reads are passed on to `read_queue`.
+results to their requests. Reads are passed on to `read_queue`. A *group* is a run of requests with
+one session and sequence, by which the applier recognizes a resent copy. A write is *open* until it
+is answered. A *scan* is a key range in a write, which may keep the applier busy for seconds. A
+write that can't start waits in its client's memory account, until `release_waiting` starts it.
 
 Invariants:
   1. A late or repeated result finds no slot (`group_slots`) and is dropped.
   2. Every proposed request gets exactly one response, unless its client is gone.
   3. Requests without a session use the gateway's own. Consecutive ones from the same user form one
      group with one sequence number.
-  4. A lease grant is completed before it is proposed (`lease_messages`), so the log contains its
-     id.
+  4. A lease grant is completed before it is proposed (`lease_messages`), so all apply the same id.
   5. A proposal is sealed once it exceeds PROPOSAL_BYTES_SOFT. Later requests go into the next.
   6. Unanswered writes contain at most OPEN_SCANS_MAX scans, unless one write has them all. Clients
      with further scans are served round-robin, so the log never holds a long queue of expensive
@@ -22,8 +24,8 @@ Invariants:
   9. After a failed allocation, a buffer may hold part of a request. Its `err` stays set, so `seal`
      raises MemoryError, and the gateway restarts.
  10. A proposal's deadline is the earliest of its writes' deadlines.
- 11. Once the open writes fill the applier's write window, clients take turns and share it. A small
-     write passes them if its client has no other. So a bulk load waits here, and not in the log.
+ 11. Open writes are limited to what the applier executes in 0.1 s (`write_turns`). So a bulk load
+     waits here, where small writes of other clients can pass it, and not in the log.
 
 envelope.pyx describes the layout of groups and results.
 """
@@ -104,11 +106,7 @@ from kvnode._core.gateway.write_turns cimport (
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.counters cimport STORED_MAX, WRITE_WINDOW
-from kvnode._core.shared.kind_properties cimport (
-    is_batch,
-    is_write,
-    may_only_read,
-)
+from kvnode._core.shared.kind_properties cimport is_batch, is_write, may_only_read
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
 from kvnode._core.shared.work cimport (
@@ -320,13 +318,14 @@ cdef class Proposer:
             return CODE_NO_SPACE
         cdef int scans = min(shape.scans, <size_t> self.scans_max)
         if may_only_read(kind) and shape.writes == 0:
-            scans = self.scans_max  # it needs no write permission, so it always runs alone
+            scans = self.scans_max  # any reader may send it, so only one enters the log at a time
         cdef bint may_be_large = (
             kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
         cdef bint returns_values = shape.values != 0
-        # Native clients pipeline their writes. One queue keeps those in order.
+        # A native client sends writes without awaiting the earlier ones. With two queues, its put
+        # could overtake its own transaction, so all its writes share one.
         cdef bint may_pass = not returns_values and not self.accounts.of(ref).is_ordered
         cdef Queue queue = PLAIN_WRITES if may_pass else VALUE_WRITES
         cdef bint is_first = self.accounts.of(ref).waiting[<int> queue].empty()
@@ -435,7 +434,7 @@ cdef class Proposer:
         self.accounts.start_turn(backlogged)
         self.window_sharers = self.held_clients
         self.held_clients = 0
-        for i in range(2):  # reads and writes go first in turn, because they share the work
+        for i in range(2):  # reads go first in every other turn, or one side could use all work
             if (self.accounts.turn + i) % 2:
                 stable_sort(backlogged.begin(), backlogged.end(), &has_waited_longer)
                 for account in backlogged:
@@ -500,10 +499,11 @@ cdef class Proposer:
             return True
         cdef uint64_t before = work_done()
         cdef uint64_t started = work_clock()
-        # An expired write also goes into a proposal, which then ends without being sent.
+        # An expired write needs no path of its own: its proposal times out without being sent.
         cdef double deadline = self.deadlines.after_wait(waiting.deadline)
-        # Results extend a deadline without end. But newer writes pass a held one, whose caller may
-        # have given up. So the window extends it only once (docs/concepts/failed-writes.md).
+        # Each result extends `deadline`, so a busy window could hold a write for ever. It would
+        # then undo newer writes that have passed it, long after its caller gave up. So the hold
+        # gets only one more timeout: 7 + 7 s, less a margin of 3 (docs/concepts/failed-writes.md).
         cdef double hold_until = min(deadline, waiting.deadline + self.deadlines.timeout)
         if not self.fits_window(self.accounts.of(&waiting.ref), n, hold_until):
             return False

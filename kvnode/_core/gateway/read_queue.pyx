@@ -1,6 +1,11 @@
 # distutils: language = c++
 """Queues a gateway's reads for read indexes and answers them from snapshots.
 
+A linearizable read must see every write that was acknowledged before it arrived. So the gateway
+asks for a *read index*: the leader's commit index, confirmed by a quorum. It answers once this
+member has applied that index. One read index serves all reads that had arrived when it was
+requested. A serializable read needs none.
+
 Every valid Range and read-only Txn comes here, whatever its protocol.
 server/gateway/requests/linearizable_reads requests the read indexes and supplies the snapshots.
 This module decides which read is answered when.

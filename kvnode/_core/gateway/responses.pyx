@@ -88,6 +88,8 @@ cdef class OwnResponses(ResponseWriter):
         self.callers[token] = caller
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
+        # A proposal is resent only while a caller waits. The node's own requests always count as
+        # awaited.
         return ref.id not in self.callers or self.callers[ref.id].open
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:

@@ -271,8 +271,10 @@ cdef class WatchCalls(MethodHandler):
     cdef int end_logged_out(self) except -1:
         """Ends the gRPC and JSON streams whose login was valid, and no longer is.
 
-        Go's client never resumes a canceled watch. After UNAVAILABLE, it logs in and resumes all
-        watches of the stream. Native clients do that after the cancellation by `end_forbidden`.
+        Configuration tools set a user's password in each run, which ends that user's logins. If its
+        watches were canceled, Go's client would take that as final. After UNAVAILABLE, it logs in
+        and resumes all watches of the stream. Native clients do that after the cancellation by
+        `end_forbidden`.
         """
         cdef WatchStream *stream
         cdef uint32_t user
@@ -282,6 +284,7 @@ cdef class WatchCalls(MethodHandler):
         for entry in streams:
             stream = entry.second
             user = self.calls.user(stream.call)
+            # The login is checked before the key, so any key shows whether it has ended.
             code = self.admission.admit_read(self.hub.reader, user, any_key, any_key)
             if code == CODE_INVALID_AUTH_TOKEN and user < USER_UNRESOLVED and not stream.is_native:
                 self.calls.finish(stream.call, GRPC_UNAVAILABLE, LOGIN_ENDED)

@@ -1,6 +1,11 @@
 # distutils: language = c++
 """Decides whose write goes next when the write window is full. Inline functions only.
 
+The log has one order. If 2 MB of a bulk load are in it, and the applier manages 200 kB a second,
+the next put waits ten seconds. So a gateway keeps only as many bytes of writes *open* (proposed,
+and not yet answered) as the applier executes in 0.1 s. That is the *write window*. Further writes
+are *held* in their client's account, where the writes of other clients can pass them.
+
 The applier sizes the window (server/applier/write_window). docs/design/slow-disks.md has the rules.
 """
 
@@ -16,15 +21,19 @@ from kvnode._core.admission.memory_accounts cimport (
 
 cdef enum:
     SMALL_WRITE_BYTES = 4096
-    # A write goes this long before its deadline. By then no result has come for seconds, and the
-    # write must not fail only because it was held.
+    # A held write is released this long before its deadline, so that it still has time to commit.
+    # It must not fail only because it was held.
     MARGIN_SECONDS = 3
 
 
 cdef inline bint passes_window(
     MemoryAccounts accounts, const Account *client, size_t n, double seconds_left
 ) noexcept:
-    """Returns whether a write of `n` bytes may start even if the window is full."""
+    """Returns whether a write of `n` bytes may start even if the window is full.
+
+    A client's only write passes if it is small, such as a put that takes a lock. A bulk load gains
+    little from that, because its next write is no longer the only one.
+    """
     if (client.write_bytes == 0 and n <= SMALL_WRITE_BYTES) or seconds_left < MARGIN_SECONDS:
         return True
     return not accounts.may_hold_writes(client)
@@ -33,7 +42,12 @@ cdef inline bint passes_window(
 cdef inline bint is_its_turn(
     const Account *client, uint64_t window, uint64_t sharers, bint others_wait
 ) noexcept:
-    """Returns whether a client may use free room in the window."""
+    """Returns whether a client may use free room in the window.
+
+    `sharers` is the number of clients that were held in the last turn. With four of them and a
+    window of 1 MB, each may start writes until it has 250 kB open. A newcomer queues up behind
+    those that wait, or a stream of newcomers would take all the room.
+    """
     if others_wait and client.waiting_count == 0:
         return False
     return client.write_bytes * sharers < window
