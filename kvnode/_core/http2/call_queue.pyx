@@ -5,9 +5,10 @@ An open call is charged 2.5 KiB, and a small get that waits here about 150 bytes
 can't just stop reading, because the window updates that its responses need arrive after the burst.
 So do its keep-alives. These frames, and all others of open calls, overtake the queue.
 
-`connection` passes all input through `next_piece`, and says which open calls take a place. While
-no place is free, new calls are queued. This module reads only the header of a frame, and leaves
-all validation to nghttp2:
+A connection has a limited number of *places*, 4,096 by default, and a unary call takes one until it
+ends. While no place is free, new calls are queued. All input passes `next_piece`, which returns the
+bytes that nghttp2 may parse now. This module reads only the header of a frame, and leaves all
+validation to nghttp2:
 
     offset 0 u24 length, 3 u8 type, 4 u8 flags, 5 u31 stream id; all big-endian
     00 00 07 00 01 00 00 00 03      7 bytes of DATA, which end stream 3
@@ -155,6 +156,8 @@ cdef class CallQueue:
             if is_new_call:
                 self.newest_id = id
             else:
+                # These are trailers. They can't overtake the queued headers (invariant 1), and
+                # their call may hold a place until they arrive. So the queued calls need none.
                 self.urgent_id = self.newest_id
             self.early_data_bytes = 0
             self.target = NULL

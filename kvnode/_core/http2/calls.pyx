@@ -1,8 +1,8 @@
 """The two abstract classes that connect gRPC streams with the code that serves them.
 
-`connection.Http2` implements CallTransport. The KV, watch and lease services implement
-MethodHandler, and so does the adapter for Python handlers. Everything runs on the gateway's event
-loop.
+A method, such as Watch, implements MethodHandler, and gets *upcalls* for what its client does. It
+answers with *downcalls* into a CallTransport. So one implementation serves HTTP/2, JSON and native
+streams. Everything runs on the gateway's event loop.
 
 Invariants:
   1. After on_gone or finish, no upcall names that call again.

@@ -95,7 +95,9 @@ cdef enum:
     SHORT_READ_BYTES = 16384  # for a connection that may have to pause
     PING_BYTES = 30  # grpc-go sends a WINDOW_UPDATE and a PING after each response
     WRITE_BYTES = 262144
-    SHORT_WRITE_BYTES = 16384  # while memory is full: test_watchers_that_do_not_read_only_wait
+    # For writes while memory is full. An event exists once, but each transport keeps a copy of its
+    # last write. For 800 watchers that don't read, full writes would take 200 MiB.
+    SHORT_WRITE_BYTES = 16384
     UNSENT_FRAME_BYTES = 256  # the cost of a frame in nghttp2's queue
     SETTING_BYTES = 6
     WORK_HEADER = 2  # besides its bytes
@@ -403,8 +405,9 @@ cdef class Http2(InProcessStreams):
         return 0
 
     cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
-        """When a program reads, gRPC for Go and C opens the window for the message, or for 1 MiB.
+        """Guesses whether the program is reading this call now, and not only other calls.
 
+        When it reads, gRPC for Go and C opens the stream's window for the message, or for 1 MiB.
         Other libraries give no sign. So a method's oldest call always counts as awaited.
         """
         cdef Stream *stream = self.find(call)
@@ -620,7 +623,8 @@ cdef class Connection:
     cdef int defer_input(self, bytes data, size_t n) except -1:
         """Has a later flush continue with the last n bytes of `data`.
 
-        They are not cut out. With many connections, that copy took ten times as long as a share.
+        It keeps all of `data` and an offset. With many connections, copying the rest in each turn
+        took ten times as long as parsing a connection's share of it.
         """
         if self.unread is None:
             self.http2.queue_input(self)
@@ -633,7 +637,7 @@ cdef class Connection:
 
     cdef int maybe_start_queued(self) except -1:
         if not self.closing and self.queue.is_ready():
-            self.defer_input(b"", 0)
+            self.defer_input(b"", 0)  # queued calls start as input does, within the same share
         return 0
 
     cdef int resume_input(self) except -1:
@@ -664,7 +668,8 @@ cdef class Connection:
         """Pauses or resumes reading (invariants 3 and 5)."""
         if self.session == NULL:
             return 0
-        # grpc-go stops reading while it can't send its calls. So a burst is read in any case.
+        # grpc-go stops reading while it can't send its calls. If the gateway stopped reading too,
+        # each would wait for the other. So a burst is read as long as the queue has room.
         cdef bint in_burst = not (self.queue.calls.empty() or self.queue.is_full())
         cdef bint pause = (
             self.http2.accounts.overloaded
@@ -735,9 +740,13 @@ cdef class Connection:
         if stream.route != NULL and stream.route.ends_soon:
             self.queue.move(stream, BRIEF)
         elif self.must_slow_down():
-            self.queue.move(stream, LASTING)  # it may be short: bench/crowd's keep_alive_once
+            # A stream may last for ever, so it can't keep a place. But Go's KeepAliveOnce opens one
+            # for a single message, and a burst of those must queue up too. So it takes a place
+            # until the next `check_timers`.
+            self.queue.move(stream, LASTING)
         if stream.route != NULL and waits_for_another_call(stream.route):
-            # A turn starts 16 Locks: test_open_calls_overtake_calls_that_are_slow_to_start.
+            # Each Lock starts a Python task, so a turn starts only 16. The next calls are queued,
+            # or a keep-alive that arrives after 200 Locks would wait until all have started.
             self.queue.on_behind()
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route

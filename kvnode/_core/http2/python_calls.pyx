@@ -204,7 +204,11 @@ cdef class LocalClient:
         return stream
 
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
-        """Sends one request message. A later one that takes no memory is never refused."""
+        """Sends one request message. Ends the call if that adds to a client above its limit.
+
+        A later message that takes no memory is never refused. Otherwise a request for progress
+        would end the watches of a client that is only slow to read.
+        """
         cdef uint8_t prefix[PREFIX_BYTES]
         cdef Account *account = stream.account
         cdef Py_ssize_t held = account.in_bytes if stream.has_started else 0

@@ -1,7 +1,14 @@
 # distutils: language = c++
 """Flow control for the requests of one HTTP/2 connection: a client with many large ones waits.
 
-`connection` reports each DATA frame. This module decides when a stream's window is extended.
+In HTTP/2, a client may send only as many bytes as the server has allowed: its *window*. Each stream
+has one, and so has the connection. A client that starts 1,000 puts of 1 MiB sends a little of each
+in turn. With open windows, it would reach its memory limit before any put is complete.
+
+A gRPC message starts with its length. So the gateway *reserves* the whole message, and only then
+extends the window to its end. By default about 16 of those puts arrive at once, and the others wait
+in the client. Meanwhile, streams start with a *narrow* window of 2 KiB instead of 1 MiB. That is
+enough for a small request.
 
 Invariants:
   1. A stream's window covers the rest of a large message only after that message is reserved.
@@ -30,6 +37,10 @@ cdef void grant(nghttp2_session *session, Stream *stream, int64_t position) noex
 
 
 cdef void give_own_window(nghttp2_session *session, Stream *stream) noexcept:
+    """Gives a started call a narrow window that does not depend on the initial one.
+
+    An initial window of 0 is meant for queued calls, but HTTP/2 applies it to all streams.
+    """
     if not (stream.has_own_window or stream.half_closed):
         stream.has_own_window = True
         nghttp2_submit_window_update(session, NGHTTP2_FLAG_NONE, stream.id, NARROW_WINDOW)
@@ -94,7 +105,8 @@ cdef class RequestWindows:
         cdef bint has_much_data = queue.data_bytes > self.holder.accounts.limits.queued_data
         if not queue.calls.empty() and (narrow or has_much_data or self.initial == 0):
             initial = 0
-            # nghttp2 has not seen the queued data, and it renews a window only when half is used.
+            # Queued data uses up the connection's window, and nghttp2 can't give back what it has
+            # not seen. It renews a window only when half is used, so the data counts twice.
             total = min(total + 2 * queue.data_bytes, WINDOW_MAX)
         if initial != self.initial:
             self.set_initial(session, first, initial)

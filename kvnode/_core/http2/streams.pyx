@@ -2,7 +2,9 @@
 """The table of gRPC streams: routes, buffered input and output, deadlines and metrics.
 
 This is the lowest layer of the gRPC server. It deals in messages and statuses. `connection` carries
-them over HTTP/2, and `python_calls` within the process. It is not thread-safe.
+them over HTTP/2, and `python_calls` within the process. It is not thread-safe. A request passes its
+client's rate limit (where it may be *held*) and admission (where it may be *parked*), and then
+reaches its method. The method's output waits in the stream until a flush takes it.
 
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01
@@ -668,6 +670,10 @@ cdef class Streams(CallTransport):
         return self.accounts.stream_room(stream.account, output)
 
     cdef void count_queued(self, Stream *stream, int64_t n) noexcept:
+        """Adds n to `queued`, and tells the account how much of it is beyond one `unread_step`.
+
+        The accounts leave that excess out, so that one huge message can't stop small calls.
+        """
         cdef int64_t beyond = <int64_t> stream.queued - self.accounts.limits.unread_step
         cdef int64_t excess = max(beyond + n, 0) - max(beyond, 0)
         stream.queued += n
@@ -979,7 +985,7 @@ cdef class Streams(CallTransport):
     def take_slow(self) -> tuple:
         """Returns and resets the first SLOW_MAX slow calls, and the number of all.
 
-        A call is (path, microseconds, status, (user, author, address)).
+        A call is (path, microseconds, status, ClientIdentity).
         """
         out = self.slow_calls, self.slow_count
         self.slow_calls = []
