@@ -1,8 +1,9 @@
 # distutils: language = c++
 """The watch hub reads events from TREE_REVS and sends them to all watchers of a gateway.
 
-watch_calls handles the clients' requests and drives the hub once per turn. The hub reads snapshots
-(RangeReader) and writes WatchResponses to the streams of a CallTransport.
+Writers queue nothing for watchers. Each watcher reads the stored history at its own pace, so a slow
+one delays no write. `run` does one turn's work: it reads a snapshot (RangeReader), and writes
+WatchResponses to the streams of a CallTransport. An *interest* is a watched key or range.
 
 A *cursor* is the next main revision that a watcher must be sent. Watchers with the same cursor form
 a group. The head group reads new revisions, and all other groups lag. One loop serves both, a
@@ -16,6 +17,10 @@ and so on. The bands take turns, so a watcher's wait depends on its own distance
 watchers. A band has two *lanes*, with a turn each. The first sweeps the band upwards, so newcomers
 can't hold up those that are under way. The second gives one slice to each group behind the sweep.
 Without it, a slow reader would wait for a whole sweep each time that its stream has been full.
+
+For example, the head is at 1,000, and groups are at 500, 700 and 997. The last is in a band of its
+own, and catches up within a few slices. The sweep starts at 500, and takes the group at 700 along.
+A watch that starts at 550 when the sweep is at 800 is served by the second lane.
 
     watcher:  AT_LAG --slices--> AT_HEAD       PARKED --stream drains--> AT_LAG or AT_HEAD
               AT_HEAD, AT_LAG --its stream is full--> PARKED
@@ -41,7 +46,7 @@ Invariants:
 7. Downcalls into CallTransport make no upcalls.
 8. A slice exceeds revision_bytes_max by at most one turn's reading. Without streams, it is empty.
 
-The hub deliberately knows nothing of clocks, permissions or the scheduling of turns.
+The hub deliberately knows nothing of permissions or the scheduling of turns.
 """
 
 from cython.operator cimport dereference, predecrement, preincrement
@@ -327,6 +332,8 @@ cdef class WatchHub:
             self.schedule(stream)
         self.place(watcher)
         if watcher.state == AT_LAG and watcher.first >= self.compacted:
+            # A watch from an old revision reads much data, like a list. So its client's rate limit
+            # is charged for the scan here, and for the events when they are sent.
             watcher.flags |= W_REPLAY
             revisions = max(self.revision + 1 - watcher.first, 0)
             self.calls.count_replay(stream.call, size=0, work=WORK_RECORD * revisions)
@@ -388,7 +395,9 @@ cdef class WatchHub:
         if watcher.state == AT_HEAD:
             watcher.stream.at_head += 1
             watcher.flags &= <uint16_t> ~W_REPLAY
-            if not watcher.stream.is_native:  # only now, because etcd merges a new watch's history
+            # etcd sends the history of a new watch in one response, and later revisions one by one.
+            # So the flag is set only when the watcher has caught up.
+            if not watcher.stream.is_native:
                 watcher.flags |= W_BY_REVISION
 
     cdef void leave(self, Watcher *watcher) noexcept:
@@ -497,6 +506,8 @@ cdef class WatchHub:
         """Starts a slice for the head. Returns False if there is nothing to read."""
         if self.head.watchers.n == 0 or self.head.cursor > self.revision:
             return False
+        # A compaction right after a write can pass the head before it has read that write. etcd
+        # keeps such watches, so they end only if the records are really gone (invariant 3).
         if self.head.cursor < self.compacted and self.freed > self.head.cursor:
             self.end_group(&self.head, self.compacted, reason=b"")
             self.head.cursor = self.compacted
@@ -559,8 +570,13 @@ cdef class WatchHub:
     cdef int scan(self, uint64_t budget, uint64_t *spent) except? -1 nogil:
         """Reads until the slice is full. Returns REC_*, or SCAN_MORE if it has paused.
 
-        It pauses inside a large revision, and if slow pages have used up the turn. Ending the slice
-        then would split a short history into several responses, so only newer events justify that.
+        A slice that *ends* is sent. One that *pauses* sends nothing, and reads on in the next turn.
+        It can end only between revisions (invariant 1), so it pauses inside a large one.
+
+        It also pauses if it is *late*: real time has used up the turn, because of a slow disk or a
+        busy processor. If it ended then, a stall of 5 ms would split a history of ten events into
+        two responses, where etcd sends one. But the hub runs one slice at a time. So a late slice
+        of lagging watchers does end if new events wait for the head.
         """
         cdef const kv_store *ops = &self.reader.store.ops
         cdef uint8_t seek[REC_KEY_BYTES]
@@ -876,7 +892,8 @@ cdef class WatchHub:
     cdef int schedule(self, WatchStream *stream) except -1:
         """Makes sure that the stream has a progress tick. Up to 10% jitter spreads the ticks.
 
-        Ticks fall on multiples of 1% of the interval, so that many streams share one wake-up.
+        Ticks fall on multiples of 1% of the interval, so that many streams share one wake-up. With
+        an interval of 5 s, any number of streams wakes the gateway at most 20 times a second.
         """
         cdef uint64_t step_us = self.progress_us // 100 or 1
         if stream.due_us == 0:

@@ -1,10 +1,13 @@
 # distutils: language = c++
 """One slice of the watch hub: the events read in one pass, their interests, and the responses.
 
-While the hub reads, each event is encoded once into a single buffer, and each interest collects a
-linked list of its events, called *hits*. While the hub sends, an interest's events are copied into
-SharedBytes, which are reused for the next watcher with the same options. So 1,000 watchers of a
-prefix cost one copy of the events.
+An *interest* is a key or range that has watchers. While the hub reads, each event is encoded once
+into a single buffer, and each interest collects a linked list of its events, called *hits*. While
+the hub sends, an interest's events are copied into SharedBytes, which are reused for the next
+watcher with the same options. So 1,000 watchers of a prefix cost one copy of the events.
+
+With W_BY_REVISION, each revision gets its own response, as in etcd. Many programs read only the
+first event of a response. If 20 leases expired together, they would otherwise miss 19 of them.
 
 Invariants:
 1. Events are in (main, sub) order, and so are an interest's hits.
@@ -296,7 +299,9 @@ cdef class WatchSlice:
     cdef bint is_far_behind(self, uint32_t hit) noexcept:
         """Returns whether too many revisions wait for a watcher to send each by itself.
 
-        In the slice, only its own revisions count. So a quiet key is not behind in a busy store.
+        One merged response is cheaper, so it helps the watcher to catch up. Within the slice, only
+        the revisions with its events count: two changes of its key among 1,000 others are still
+        sent separately. The revisions after the slice have not been read, so they all count.
         """
         cdef int64_t waiting = self.later_revisions, revision = 0
         while hit != NO_HIT and waiting <= SEPARATE_REVISIONS_MAX:
@@ -314,7 +319,9 @@ cdef class WatchSlice:
         cdef size_t head_bytes = response.head_bytes
         cdef size_t size = self.select(hit, last, flags, head_bytes, spent)
         cdef bint fragment = self.revision_of(hit[0]) <= last
-        if fragment:  # that takes one more field
+        # The events need several messages. Those have the field `fragment`, which leaves less room
+        # for events, so the first message is selected again.
+        if fragment:
             hit[0] = start
             head_bytes += FRAGMENT_FIELD_BYTES
             size = self.select(hit, last, flags, head_bytes, spent)
