@@ -3,8 +3,10 @@
 Conditions that depend on the state, such as whether a lease exists, are checked by the state
 machine.
 
-Validation precedes the budget, so it has a bound of its own, in steps. An item of a batch, a guard,
-a compare and an operation are one step each. A write is checked again at every level around it.
+The work budget (txn/work_budget) limits only a request that is valid. But validating a huge one
+could hold up the applier too, so validation has a bound of its own, in *steps*. An item of a batch,
+a guard, a compare and an operation are one step each. Each level of a nested Txn checks all writes
+inside it for duplicate keys, so a put at depth 3 takes three steps.
 """
 
 from kvnode._core.bytes.buf cimport kv_arena_reset, kv_slice, kv_slice_cmp

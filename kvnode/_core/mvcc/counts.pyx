@@ -6,7 +6,9 @@ A Range reports the number of all its keys, even with a limit. Without stored co
 The index is divided into blocks, each with a tally. A creation or a deletion is first appended to a
 list of changes. Every few thousand changes are then folded into the tallies, which are therefore
 exact at one position in the list. To count at a revision, a reader adds up tallies, and walks the
-changes between that position and the revision. An update is not a change.
+changes between that position and the revision. An update is not a change. For example, the tallies
+say 900 keys at revision 50. If revisions 51 to 60 have created three keys there and deleted one,
+the count at 60 is 902.
 
 Every value in TREE_BLOCKS starts with a u32 crc32c of its key and the rest of the value:
 

@@ -16,7 +16,8 @@ At revision R with compact revision C (-1 if never compacted), a record is inclu
     main <= C, put          if it is its key's version at R. If no key at all is live at R: if it
                             is its key's version at C (etcd then hashes all that compaction kept)
 
-Both variants are computed until a key is found that is live at R.
+Whether any key is live at R is known only at the end. So two CRCs are computed, one for each case
+of the last row, until such a key is found.
 
 Example: for a store with "a" = "1" at revision 2, R = 2 and C = -1, the CRC covers
 
@@ -147,7 +148,7 @@ cdef class HistoryHash:
 
     @property
     def lowest(self):
-        """The revision that freeing must not pass. The gateway publishes it as for a long read."""
+        """The revision that freeing must not pass, because the hash still reads its records."""
         return max(self.compact_revision, 1)
 
     def step(self, unsigned long long work_max):

@@ -68,7 +68,8 @@ cdef class TlsTransport:
 
     def get_buffer(self, sizehint):
         if self.accounts is not None and self.accounts.exhausted:
-            # test_an_attack_over_tls_stays_within_a_small_limit needs this.
+            # Short reads slow down the growth until the largest clients are disconnected. Under a
+            # limit of 64 MiB, an attack took 81 MiB with full reads, and 70 with short ones.
             return self.buffer[:EXHAUSTED_READ_BYTES]
         return self.buffer
 

@@ -1,5 +1,9 @@
 """Counts the work of each thread, in the places where it is done.
 
+One thread serves many clients, so a long job must pause for the others. It runs in *slices*, and
+each client gets a share of a *turn* of the event loop. Both are measured in *units* of work. A unit
+is one step of a cursor, which takes about 100 ns.
+
 The stores count each lookup, each step of a cursor and the bytes that they return. The accounts
 count the bytes of responses. So a handler counts nothing itself.
 
@@ -9,6 +13,9 @@ turns and slices end by the *work clock*, which advances with the count and with
     until = work_clock() + QUEUE_WORK
     while queue and work_clock() < until:
         serve(queue.popleft())
+
+For example, a slice has 10,000 units. With cached pages, the count ends it after about 1 ms. If
+each lookup waits 1 ms for the disk, time ends it after 5 to 10 lookups, and not after 3,000.
 
 Invariants:
   1. The count and the clock decide only when work is done, never its result. They differ between
@@ -28,7 +35,8 @@ cdef extern from * nogil:
 
 cdef enum:
     WORK_TASK = 8192
-    # The coarse clock is cheap, but usually jumps by 4 ms. At this rate, that is less than a slice.
+    # The coarse clock is cheap, but usually advances in jumps of 4 ms. At this rate, a jump is
+    # 8,000 units, which is less than a slice. At 100 ns, each jump would end one.
     NS_PER_WORK = 500
     WORK_PER_READING = 16  # reading the time would add a tenth to each step of a cursor
 
@@ -66,7 +74,9 @@ cpdef uint64_t work_clock() noexcept nogil:
 
 
 cdef bint work_clock_reached(uint64_t until) noexcept nogil:
-    # One jump of the coarse clock proves no wait. It would turn a short read into a long one.
+    # The coarse clock may jump by 4 ms during a read of 0.3 ms. Those 8,000 units would end its
+    # slice, although it has not waited. So real time counts only once it amounts to a whole slice,
+    # which takes two such jumps.
     if kv_work - kv_time_read_at >= WORK_PER_READING and read_time() - kv_time >= SLICE_WORK:
         return work_clock() >= until
     return kv_work + kv_time >= until

@@ -2,19 +2,24 @@
 """Freeing: deletes the records that a compaction made invisible, one slice at a time.
 
 Each slice runs in its own write transaction, between batches. A pass scans TREE_REVS from the
-cursor up to `limit`. That is the compact revision, or less while an older one is read.
+cursor up to `limit`. That is the compact revision, or less while an older one is read. A record is
+*due* if no read at `limit` or later can see it:
 
     a record at r <= limit     its predecessor is due
     a tombstone at r < limit   is due too, with the key's entry if there is no newer version
 
-A tombstone exactly at `limit` is kept, because a watch from that revision must see it. The next
-pass therefore scans that revision again.
+For example, a key is put at revisions 2 and 5, and deleted at 8. With a limit of 6, only the record
+of 2 is due. With 9, all three are. A tombstone exactly at `limit` is kept, because a watch from
+that revision must see it. The next pass therefore scans that revision again.
 
 After random writes, the predecessors are spread over the whole tree. If they were deleted as they
 are found, every flush would rewrite most of its pages, which takes 3 s with a million keys. So
 slices first collect a *window* of due records, and then delete them oldest first. The window is
 only in memory, and the cursor passes it once it is empty. A new machine starts with small windows,
 so a restart repeats little.
+
+Freeing must keep up with writes, or the database grows without end. So writes build up a *debt* in
+bytes (state/debt.py), and wait if it gets too large. Each slice reports how much it has *paid*.
 
 Invariants:
 1. After a slice, reads at revisions >= progress.freed find everything. It never exceeds `limit`.
@@ -90,6 +95,7 @@ cdef int pop_oldest(kv_buf *heap, DueRecord *due) except -1 nogil:
 # --- slices ---------------------------------------------------------------------------------------
 
 cdef inline bint slice_has_ended(uint64_t spent, uint64_t budget, uint64_t until) noexcept nogil:
+    """A slice handles at least one record, so that freeing advances however slow the disk is."""
     return spent >= budget or (spent != 0 and work_clock_reached(until))
 
 
@@ -98,8 +104,9 @@ cdef int examine(FreeingProgress *progress, const Record *record, uint64_t *paid
     cdef bint is_tombstone = record.flags & REC_TOMBSTONE != 0
     cdef bint obsolete = is_tombstone and record.main < progress.pass_limit
     cdef uint32_t size = RECORD_BYTES + (0 if is_tombstone else record.kv_bytes)
-    # Every step pays a share, so that writes never wait for many slices in a row.
-    # The scan pays its part now, and the deletions divide the rest between them.
+    # If only the scan or only the deletions paid, writes would wait for many slices of the other
+    # kind in a row. So a record of 400 bytes pays 100 now, and 300 when its predecessor is deleted.
+    # A tombstone that is due itself divides that part between the two deletions.
     cdef uint32_t share = size - size // SCAN_PART
     if obsolete:
         share //= 2

@@ -557,8 +557,9 @@ cdef bint scan_structure(CheckedSlice slice, kv_slice start, uint64_t bytes_max)
             report(slice, scan.key, b"the key is out of order")
         elif slice.ops.get(slice.txn, slice.tree, scan.key, &value) != ST_OK:
             report(slice, scan.key, b"a search does not find the key")
-        # The clock must not split a small tree, whose entries would then go uncounted. This slice
-        # reads only neighbouring entries, so it waits for few pages.
+        # This ignores the work clock. The number of entries can be checked only if one snapshot
+        # covers the whole tree, so a small tree must stay in one slice even on a slow disk. That
+        # takes little time, because neighbouring entries share their pages.
         if slice.size >= bytes_max or slice.full:
             pause_at(slice, scan.key)
             whole = False

@@ -291,7 +291,10 @@ cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) 
         if out == NULL:
             continue
         if out.n > executor.writer.out_max:
-            out.n = open_at  # respond as to a retry
+            # The response does not fit this member's memory. The request can't be refused for that,
+            # because members with more memory execute it. So it is answered like a retry, from its
+            # outcome, which has the revision but no values.
+            out.n = open_at
             outcome = kv_slice(machine.outcome.p + outcome_at, machine.outcome.n - outcome_at)
             put_results(executor.head, outcome, out, at)
         else:

@@ -1,5 +1,9 @@
 """Collects the results of one call of `Machine.apply`, in a buffer for each gateway.
 
+A short Txn can read hundreds of megabytes. If its response got the applier killed, that would
+happen again at each start, when the log is replayed. So these buffers, the *outboxes*, have a
+limit. An *incarnation* identifies one run of a gateway's process.
+
 The buffers are reused by the next call. Inline functions only.
 """
 
@@ -55,7 +59,12 @@ cdef inline kv_buf *open_outbox(Outboxes *outboxes, uint64_t incarnation) except
 
 
 cdef inline size_t outbox_limit(const Outboxes *outboxes, const kv_buf *out) noexcept nogil:
-    """Returns the size to which the next response may take the outbox `out`."""
+    """Returns the size to which the next response may take the outbox `out`.
+
+    An outbox that has reached RESULTS_BYTES_MAX still takes responses of up to 1 MiB, so that one
+    huge read does not cost the later requests their responses. `bytes_max` has no such exception,
+    because it stands for the memory that is really there.
+    """
     cdef size_t limit = max(<size_t>RESULTS_BYTES_MAX, out.n + LARGE_RESPONSE_BYTES)
     cdef size_t i, room = outboxes.bytes_max
     for i in range(outboxes.count):

@@ -1,11 +1,17 @@
 """LayeredStore: the store interface over memtables and the database below them.
 
+LMDB copies a path of pages for each key that a commit changes, so small commits write 5 KB or more
+per key. Changes therefore collect in *memtables* in shared memory, and reach LMDB, the *base*, in
+bulk. Only the newest table is *active*. Older ones are *frozen*, and wait for their flush.
+
 A write goes into the active table, and is visible to all processes when its transaction commits. A
 read looks in the tables from newest to oldest, and then in the base store. storage/flusher decides
 when the writer freezes the active table, and writes frozen tables to the base.
 
-A reader takes the list of tables, then a snapshot of the base, then each table's latest Commit. It
-starts again if the registry's epoch has changed meanwhile.
+A registry lists the tables for all processes, and its *epoch* rises whenever that list changes. A
+reader takes the list, then a snapshot of the base, then each table's latest Commit. It starts again
+if the epoch has changed meanwhile. Otherwise it could take table A, stall while A and its successor
+B are flushed, and then read A's old values over a base that has B's.
 
 Invariants:
  L1 The base holds all tables that are no longer listed, and may also hold the oldest listed one if
@@ -392,6 +398,11 @@ cdef int put(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
 
 
 cdef int check_last(LayeredTxn *txn, int tree, kv_slice key) noexcept nogil:
+    """Fails unless `key` sorts after all keys of the tree, as an append requires.
+
+    In a run of appends, comparing with the previous one is enough, which saves a search of all
+    layers.
+    """
     cdef const MappedTable *table = txn.layers[0].table
     cdef const SkipListNode *tail = table.tails[tree][0]
     cdef kv_slice later_key, value
@@ -619,6 +630,8 @@ cdef class LayeredStore(Store):
         return ReadTxn(self)
 
     def failed_on_damage(self) -> bool:
+        # Only the base detects damage. Its flag describes its own last failure, so it must not be
+        # taken for a later failure here, such as a full table.
         is_bypassed = self.ops.env == self.base.ops.env
         return (is_bypassed or self.env.error_is_from_base) and self.base.failed_on_damage()
 

@@ -235,7 +235,9 @@ cdef int strip_checksum(LmdbTxn *txn, int tree, MDB_val key, MDB_val *value) noe
 cdef int confirm_missing(LmdbTxn *txn, int tree, MDB_val key) noexcept nogil:
     """Returns ST_NOTFOUND if the entries on both sides of a missing key are intact.
 
-    A binary search that a damaged key has misled ends next to that key.
+    A flipped bit in a stored key makes an entry look absent, and a search that finds nothing checks
+    no CRC. But a binary search that a damaged key has misled ends next to that key. So reading both
+    neighbours reveals the damage.
     """
     cdef void *cursor
     cdef kv_slice found_key, found_value
@@ -291,9 +293,11 @@ cdef void close_cursors(LmdbTxn *txn) noexcept nogil:
 
 
 cdef int commit_new_trees(LmdbTxn *txn) noexcept nogil:
-    """LMDB lets only one transaction of a process open trees.
+    """Commits a transaction that has created trees, and makes them known to this process.
 
-    So a reader that sees the new trees waits until this returns. It sees them only after the sync.
+    LMDB lets only one transaction of a process open trees at a time. A reader that sees the new
+    trees would open them too, so the lock makes it wait. That wait is short, because it sees them
+    only after the sync.
     """
     pthread_mutex_lock(&txn.env.tree_lock)
     cdef int rc = mdb_txn_commit(txn.mdb)
@@ -343,7 +347,8 @@ cdef int renew(LmdbEnv *env, LmdbTxn *txn, int trees) noexcept nogil:
 cdef int adopt_map(LmdbEnv *env) noexcept nogil:
     """Remaps after another process grew the database, unless the old mapping is still in use.
 
-    The size that LMDB has recorded may be from a machine with more address space.
+    The new size follows from the pages in use. The size that LMDB has recorded may be from a
+    machine with more address space, so mapping that much could fail.
     """
     cdef MDB_envinfo info
     cdef size_t pages

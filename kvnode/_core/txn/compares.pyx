@@ -3,6 +3,10 @@
 A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
 compare fails. Only the union member that matches the target is used. Keys that have changed since
 the view's revision are read from their history, so slicing does not change the result.
+
+A step has two limits. The applier passes `cost_max`, and refuses a Txn that exceeds it. All members
+must agree on that, so the cost depends only on the data. A gateway passes `work_max`, and only
+pauses there, so that limit may depend on real time.
 """
 
 from libc.stdint cimport int32_t, uint32_t

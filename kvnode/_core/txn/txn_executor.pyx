@@ -10,6 +10,10 @@ refused before its first write:
    deletes see earlier writes. The header of an operation's response holds only the revision at that
    point, and the header of a nested transaction is empty.
 
+The *budget* (work_budget.pyx) bounds the work of one request, and exempts its most expensive
+operation. Measuring a Range visits all its keys, even if it has a limit of 1. So the first such
+Range is *deferred*: it is measured only if the other operations alone exceed the bound.
+
 Invariants:
 1. `prepare` never writes, and `run_branch` never refuses.
 2. Both visit the selected branches in the same depth-first order, which `path` relies on.

@@ -138,6 +138,8 @@ cdef int read_range(
         out=out,
         code=&code,
     )
+    # RANGE_MORE: the Range has stopped just past `out_max`. The caller sees that from the size of
+    # `out`, and drops the response.
     if rc != RANGE_MORE:
         must(rc)
     if code != CODE_OK:
