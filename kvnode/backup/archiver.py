@@ -61,11 +61,11 @@ TIDY_SECONDS = 6 * 3600.0
 RETRY_SECONDS_MAX = 600.0
 
 
-class _Survey(NamedTuple):
+class _LineageSummary(NamedTuple):
     """What the archiver keeps of `Lineages`, which holds the name of every file."""
 
     timeline: str = ""
-    left: Sequence[str] = ()
+    unretired: Sequence[str] = ()
     """The names of the lineages that are not retired."""
     # The rest describes the lineage of `timeline`.
     last: int = 0
@@ -74,16 +74,18 @@ class _Survey(NamedTuple):
     retirements: Sequence[Retirement] = ()
 
 
-def _survey(archive: Archive, timeline: str) -> _Survey:
+def _summarize(archive: Archive, timeline: str) -> _LineageSummary:
     lineages = Lineages(archive)
-    left = [one.name for one in lineages.left]
+    unretired = [lineage.name for lineage in lineages.unretired]
     for lineage in lineages.stored:
-        names = [one.name for one in lineage.timelines]
+        names = [timeline.name for timeline in lineage.timelines]
         if timeline in names:
             later = names[names.index(timeline) + 1 :]
             ends = lineages.ends_of(lineage)
-            return _Survey(timeline, left, lineage.last, ends, later, lineage.retirements)
-    return _Survey(timeline, left)
+            return _LineageSummary(
+                timeline, unretired, lineage.last, ends, later, lineage.retirements
+            )
+    return _LineageSummary(timeline, unretired)
 
 
 class Archiver:
@@ -122,8 +124,8 @@ class Archiver:
         self._advanced = asyncio.Event()  # set whenever `_stored_probe` changes
         self._snapshot: Backup | None = None  # the newest one, if the changes continue it
         self._has_taken_snapshot = False
-        self._survey = _Survey()
-        self._surveyed_names: set[str] = set()  # the manifests and records that `_survey` saw
+        self._summary = _LineageSummary()
+        self._summarized_names: set[str] = set()  # the manifests and records that `_summary` saw
         self._compared_revision = 0  # the files before it have been handed to the capture
         self._tails_missed = 0  # of the capture, at the last check
         self._safe_at = time.monotonic()  # all writes before this moment can be restored
@@ -265,43 +267,43 @@ class Archiver:
         assert current
         is_full = (
             checks % FULL_CHECK_EVERY == 0
-            or self._survey.timeline != self._timeline
+            or self._summary.timeline != self._timeline
             or current.tails_missed != self._tails_missed
         )
         if not is_full and checks % LISTING_EVERY:
             return
         self._tails_missed = current.tails_missed
         names = set((await in_thread(self._archive.storage.listing)).files)
-        if names != self._surveyed_names or self._survey.timeline != self._timeline:
-            await self._take_survey()
-            self._surveyed_names = names
+        if names != self._summarized_names or self._summary.timeline != self._timeline:
+            await self._update_summary()
+            self._summarized_names = names
             is_full = True
         await self._compare_lineage(current)
         if is_full:
             await self._check_for_losses(names)
 
-    async def _take_survey(self) -> None:
-        survey = await in_thread(partial(_survey, self._archive, self._timeline))
-        if len(survey.left) > 1 and survey.left != self._survey.left:
+    async def _update_summary(self) -> None:
+        summary = await in_thread(partial(_summarize, self._archive, self._timeline))
+        if len(summary.unretired) > 1 and summary.unretired != self._summary.unretired:
             self._log(
-                f"a restore would ask which lineage you mean: {', '.join(survey.left)}; "
+                f"a restore would ask which lineage you mean: {', '.join(summary.unretired)}; "
                 "`kvnode backup retire` gives one up"
             )
-        self._survey = survey
+        self._summary = summary
 
     async def _compare_lineage(self, current: ChangeCapture) -> None:
         """Shows the capture what its own listings miss: backups, timelines and late files."""
-        survey = self._survey
-        if current.tail.timeline != survey.timeline:
+        summary = self._summary
+        if current.tail.timeline != summary.timeline:
             return
         reached = current.tail.last
         since = max(min(self._compared_revision, reached), current.events.first)
-        ends = list(survey.ends)
-        own = [survey.timeline] if reached > since else []
-        for timeline in *own, *survey.later_timelines:
+        ends = list(summary.ends)
+        current_timeline = [summary.timeline] if reached > since else []
+        for timeline in *current_timeline, *summary.later_timelines:
             files = await in_thread(partial(list_files, self._archive.storage, timeline, since))
             ends += [file.end for file in files]
-        current.on_archive_listed(max([survey.last, *(end.revision for end in ends)]), ends)
+        current.on_archive_listed(max([summary.last, *(end.revision for end in ends)]), ends)
         self._compared_revision = reached
 
     async def _check_for_losses(self, names: set[str]) -> None:
@@ -323,9 +325,9 @@ class Archiver:
             )
 
     async def _find_snapshot(self) -> None:
-        found = snapshots_of(self._timeline, await in_thread(self._archive.backups))
-        is_usable = found and await self._is_continued(found[-1])
-        self._snapshot = found[-1] if is_usable else None
+        snapshots = snapshots_of(self._timeline, await in_thread(self._archive.backups))
+        is_usable = snapshots and await self._is_continued(snapshots[-1])
+        self._snapshot = snapshots[-1] if is_usable else None
 
     async def _is_continued(self, snapshot: Backup) -> bool:
         """Whether a snapshot's parts and all changes after it are still there."""
@@ -357,7 +359,7 @@ class Archiver:
         if not probe.node_ms and not self._has_taken_snapshot:
             return True
         # A new manifest tells the other archivers that a retired lineage has come back.
-        for end in self._survey.retirements:
+        for end in self._summary.retirements:
             if probe.revision > end.revision and self._snapshot.number <= end.number:
                 return True
         return abs(probe.time_ms - self._snapshot.time_ms) >= self._every * 1000
@@ -368,7 +370,7 @@ class Archiver:
             snapshot = await in_thread(
                 partial(snapshot_backup.download, client, file, count_keys=False)
             )
-            found = await in_thread(
+            fingerprints = await in_thread(
                 partial(snapshot_backup.identify, client, snapshot, before.store, before.revision)
             )
             downloaded_at = time.monotonic()
@@ -376,7 +378,7 @@ class Archiver:
             self._capture.store_probe_after(downloaded_at)
             await self._wait_until(lambda: self._stored_probe.monotonic > downloaded_at)
             probe = self._stored_probe
-            tie = self._tie(snapshot, timeline, found)
+            tie = self._tie(snapshot, timeline, fingerprints)
             clocks = await in_thread(partial(self._clocks, probe))
             snapshot = replace(
                 snapshot,
@@ -388,7 +390,7 @@ class Archiver:
             await in_thread(partial(write_record, self._archive.storage, tie))
             return await in_thread(partial(self._archive.add, file, snapshot))
 
-    def _tie(self, snapshot: Backup, timeline: str, found: Fingerprints) -> Tie:
+    def _tie(self, snapshot: Backup, timeline: str, fingerprints: Fingerprints) -> Tie:
         """Ties a snapshot to the last stored file. Errors: UnavailableError if they don't fit."""
         assert self._capture
         tail = self._capture.tail
@@ -396,7 +398,7 @@ class Archiver:
         if not is_same_timeline or snapshot.revision > tail.last:
             raise UnavailableError(f"timeline {timeline} has ended during its snapshot")
         watched = self._capture.events.fingerprints(snapshot.revision)
-        if any(found) and watched not in (None, found):
+        if any(fingerprints) and watched not in (None, fingerprints):
             raise UnavailableError(
                 "the snapshot and the changes come from different clusters; check --endpoints"
             )
@@ -418,7 +420,7 @@ class Archiver:
                 min(TIDY_SECONDS, self._keep / 2 or TIDY_SECONDS),
             )
             merged_revision = probe.revision
-            self._surveyed_names = set()  # A retired lineage may have grown without a manifest.
+            self._summarized_names = set()  # A retired lineage may have grown without a manifest.
 
     def _has_hour_to_merge(self, hour: int, merged_revision: int) -> bool:
         probe = self._stored_probe
@@ -457,7 +459,7 @@ class Archiver:
         yield GaugeMetricFamily(
             "kvnode_archive_lineages",
             "Lineages that are not retired. With more than one, a restore asks for a name.",
-            len(self._survey.left),
+            len(self._summary.unretired),
         )
         yield CounterMetricFamily(
             "kvnode_archive_losses_total",

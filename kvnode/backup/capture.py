@@ -98,9 +98,11 @@ class WatchClient(AsyncClient):
 
     async def probe(self) -> RevisionProbe:
         started = time.monotonic(), now_ms()
-        found = await self.store_identity()
-        store = store_id_of(found)
-        return RevisionProbe(found.cluster_id, store, found.revision, *started, found.now_ms)
+        identity = await self.store_identity()
+        store = store_id_of(identity)
+        return RevisionProbe(
+            identity.cluster_id, store, identity.revision, *started, identity.now_ms
+        )
 
     async def watch_stream(self) -> Stream:
         async with asyncio.timeout(self.timeout):
@@ -242,31 +244,31 @@ class ChangeCapture:
             self._arrival_ms = now
         return self._arrival_ms
 
-    def _resume(self, found: Fingerprints) -> None:
+    def _resume(self, in_cluster: Fingerprints) -> None:
         if self.tail.is_stored:
-            self._chooser.compare(self.tail, found, self.events.stamped)
-            self._chooser.remember(self.origin, self.tail.last, found)
+            self._chooser.compare(self.tail, in_cluster, self.events.stamped)
+            self._chooser.remember(self.origin, self.tail.last, in_cluster)
         self.continues = True
 
     async def _probe(self, stream: Stream) -> None:
         while True:
             known = max(self.events.last, self._archived_revision)
-            found = await self._client.probe()
-            if found.store != self.origin.store:
-                raise UnavailableError(f"the store ID is now {found.store}")
-            if found.revision < known:
+            probe = await self._client.probe()
+            if probe.store != self.origin.store:
+                raise UnavailableError(f"the store ID is now {probe.store}")
+            if probe.revision < known:
                 raise StoreReplacedError(
-                    f"it is at revision {found.revision}, but the archive has reached {known}"
+                    f"it is at revision {probe.revision}, but the archive has reached {known}"
                 )
             self._compare_listed()
-            self._probes.append(found)
+            self._probes.append(probe)
             if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
                 waited = time.monotonic() - max(self._heard_at, self._probes[0].monotonic)
                 if waited > self._stall_seconds:
                     raise UnavailableError(
                         f"the watch is stuck at revision {self.events.last}, "
-                        f"but the cluster is at {found.revision}"
+                        f"but the cluster is at {probe.revision}"
                     )
             await asyncio.sleep(TICK_SECONDS)
 
@@ -307,8 +309,8 @@ class ChangeCapture:
         self._listed = [end for end in self._listed if end.revision > self.events.last]
 
     def _compare(self, archived: Tie) -> None:
-        if found := self.events.fingerprints(archived.revision):
-            Fingerprints(*found).check(archived)
+        if fingerprints := self.events.fingerprints(archived.revision):
+            Fingerprints(*fingerprints).check(archived)
 
     async def _compare_contents(self, file: ChangeFile) -> None:
         """Without stamps, two clusters may agree on a file's last revision, but not on the rest."""
@@ -371,28 +373,28 @@ class ChangeCapture:
         self._empty_file_at = 0.0
         self._room.set()
         self._unknown_leases |= leases
-        found = await self._look_up(list(self._unknown_leases))
-        await self._append(file, data, dict.fromkeys(leases, 0) | found)
-        self._unknown_leases.difference_update(found)
+        ttls = await self._look_up_ttls(list(self._unknown_leases))
+        await self._append(file, data, dict.fromkeys(leases, 0) | ttls)
+        self._unknown_leases.difference_update(ttls)
         self._chooser.remember(self.origin, self.tail.last, fingerprints)
 
-    async def _look_up(self, leases: list[int]) -> dict[int, int]:
+    async def _look_up_ttls(self, leases: list[int]) -> dict[int, int]:
         """Returns the leases' TTLs, as far as the cluster answers."""
-        found: dict[int, int] = {}
+        ttls: dict[int, int] = {}
         for at in range(0, len(leases), LOOKUPS_AT_ONCE):
-            some = leases[at : at + LOOKUPS_AT_ONCE]
+            batch = leases[at : at + LOOKUPS_AT_ONCE]
             answers = await asyncio.gather(
-                *(self._client.time_to_live(id, timeout=LOOKUP_SECONDS) for id in some),
+                *(self._client.time_to_live(id, timeout=LOOKUP_SECONDS) for id in batch),
                 return_exceptions=True,
             )
-            found |= {
-                id: max(0, one.granted_ttl)
-                for id, one in zip(some, answers, strict=True)
-                if not isinstance(one, BaseException)
+            ttls |= {
+                id: max(0, answer.granted_ttl)
+                for id, answer in zip(batch, answers, strict=True)
+                if not isinstance(answer, BaseException)
             }
-            if some[-1] not in found:
+            if batch[-1] not in ttls:
                 break
-        return found
+        return ttls
 
     async def _append(self, file: ChangeFile, data: bytes, leases: dict[int, int]) -> None:
         """Stores the next file, retrying until that works. It replaces an empty file before it."""

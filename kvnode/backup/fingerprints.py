@@ -67,16 +67,16 @@ class Fingerprints(NamedTuple):
 def compare_history(client: Client, ties: Sequence[Tie], has_stamps: bool) -> Verdict:
     """Compares archived revisions with those that a cluster still has. Errors: the client's."""
     wanted = sorted({tie.revision for tie in ties if tie.fingerprint})
-    found: dict[int, Fingerprints] = {}
+    in_cluster: dict[int, Fingerprints] = {}
     while wanted:
-        near = [one for one in wanted if one < wanted[0] + RECENT_REVISIONS]
+        near = [revision for revision in wanted if revision < wanted[0] + RECENT_REVISIONS]
         # The earlier start shows whether the first revision is the compacted one.
-        found |= read_fingerprints(client, near[0] - 1, near[-1])
+        in_cluster |= read_fingerprints(client, near[0] - 1, near[-1])
         del wanted[: len(near)]
-    pairs = [(found[tie.revision], tie) for tie in ties if tie.revision in found]
-    if any(own.contradicts(tie) for own, tie in pairs):
+    pairs = [(in_cluster[tie.revision], tie) for tie in ties if tie.revision in in_cluster]
+    if any(fingerprints.contradicts(tie) for fingerprints, tie in pairs):
         return Verdict.CONTRADICTED
-    if any(own.confirms(tie, has_stamps) for own, tie in pairs):
+    if any(fingerprints.confirms(tie, has_stamps) for fingerprints, tie in pairs):
         return Verdict.CONFIRMED
     return Verdict.UNKNOWN
 
@@ -86,21 +86,23 @@ def read_fingerprints(client: Client, first: int, last: int) -> dict[int, Finger
 
     It goes on *after* a compacted revision, whose deletions older versions of etcd leave out.
     """
-    found: dict[int, Fingerprints] = {}
+    by_revision: dict[int, Fingerprints] = {}
     if first > last:
-        return found
+        return by_revision
     try:
         for events in client.past_events("", prefix=True, start_revision=first, stamps=True):
-            for revision, own in groupby(events, lambda event: event.kv.mod_revision):
-                response = protos.WatchResponse.encode(events=[_encode(one.kv) for one in own])
+            for revision, revision_events in groupby(events, lambda event: event.kv.mod_revision):
+                response = protos.WatchResponse.encode(
+                    events=[_encode(event.kv) for event in revision_events]
+                )
                 buffer = ChangeBuffer(revision, keep_first=False)
                 buffer.add(response, False, 0)
-                found[revision] = Fingerprints(*buffer.opening or ())
+                by_revision[revision] = Fingerprints(*buffer.opening or ())
                 if revision >= last:
-                    return found
+                    return by_revision
     except CompactedError as error:
-        found |= read_fingerprints(client, max(first, error.revision) + 1, last)
-    return found
+        by_revision |= read_fingerprints(client, max(first, error.revision) + 1, last)
+    return by_revision
 
 
 def recent_ties(archive: Archive, tail: ChangeFile) -> list[Tie]:
@@ -124,9 +126,9 @@ def ties_in(changes: Changes) -> list[Tie]:
     if changes.file.fingerprint not in (events.closing or ()):
         return []
     return [
-        Tie(changes.file.timeline, revision, Fingerprints(*found).with_contents)
+        Tie(changes.file.timeline, revision, Fingerprints(*fingerprints).with_contents)
         for revision in range(changes.first, changes.last + 1)
-        if (found := events.fingerprints(revision))
+        if (fingerprints := events.fingerprints(revision))
     ]
 
 

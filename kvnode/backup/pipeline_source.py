@@ -62,9 +62,9 @@ class ArchiveSource(RecordedPast):
 
     @cached_property
     def _periods(self) -> list[Period]:
-        found = list_periods(self._archive, self._timeline)
-        if found:
-            return found
+        periods = list_periods(self._archive, self._timeline)
+        if periods:
+            return periods
         what = f"timeline {self._timeline}" if self._timeline else "changes from `--follow`"
         raise NotArchivedError(
             f"{self._archive.storage.place} has no {what}; `kvnode backup list` shows what is there"
@@ -76,7 +76,7 @@ class ArchiveSource(RecordedPast):
         else:
             point = choose(self._archive, self._timeline, time_ms=to_ms(first))
         if last and not (point.period and last <= point.period.last):
-            if not any(one.first <= last <= one.last for one in self._periods):
+            if not any(period.first <= last <= period.last for period in self._periods):
                 raise NotArchivedError(f"the archive does not have revision {last}; {SEE_LIST}")
             raise NotArchivedError(
                 f"the archive has a gap between the revisions {point.revision} "
@@ -92,17 +92,17 @@ class ArchiveSource(RecordedPast):
     def replay(
         self, key: bytes, range_end: bytes, since: RevisionOrTime, until: RevisionOrTime
     ) -> Iterator[list[Event]]:
-        parts = [(one, *_bounds(one, since, until)) for one in reversed(self._periods)]
+        parts = [(period, *_bounds(period, since, until)) for period in reversed(self._periods)]
         return _replay(parts, key, range_end, self._progress, backward=True)
 
     def gaps(self, since: RevisionOrTime, until: RevisionOrTime) -> list[Gap]:
-        found = []
+        gaps = []
         for earlier, later in pairwise([None, *self._periods, None]):
             starts_after_gap = since and later and _is_after_start(since, later)
             ends_before_gap = until and earlier and _is_before_end(until, earlier)
             if not starts_after_gap and not ends_before_gap:
-                found.append(_gap_between(earlier, later))
-        return found
+                gaps.append(_gap_between(earlier, later))
+        return gaps
 
 
 def _is_after_start(point: RevisionOrTime, period: Period) -> bool:

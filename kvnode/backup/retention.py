@@ -69,7 +69,7 @@ def find_expired(lineages: Lineages, keep_ms: int, now: ClockReadings) -> list[E
     for lineage in lineages.stored:
         for timeline in lineage.timelines:
             old = _before_base(timeline, cutoff_ms, now)
-            expired += [ExpiredPart(timeline, one) for one in old]
+            expired += [ExpiredPart(timeline, snapshot) for snapshot in old]
             successor = lineages.successor(lineage, timeline)
             if successor and _last_written_ms(timeline) <= cutoff_ms:
                 expired.append(ExpiredPart(timeline, replaced_by=successor))
@@ -116,16 +116,16 @@ def expire(archive: Archive, keep_ms: int, now: ClockReadings) -> Iterator[str]:
     # A full volume can't note new expiries. The removal must still run, because it frees space.
     failure = None
     try:
-        for one in expired:
-            if one.name not in since_ms:
-                storage.write(ExpiryMarker(one.name, now.later_ms).path, b"")
-                yield f"{one} has expired; for one day, a longer --keep brings it back"
+        for part in expired:
+            if part.name not in since_ms:
+                storage.write(ExpiryMarker(part.name, now.later_ms).path, b"")
+                yield f"{part} has expired; for one day, a longer --keep brings it back"
     except (DiskError, OSError) as error:
         failure = error
     past_grace = [
-        one
-        for one in expired
-        if one.name in since_ms and since_ms[one.name] + GRACE_MS <= now.earlier_ms
+        part
+        for part in expired
+        if part.name in since_ms and since_ms[part.name] + GRACE_MS <= now.earlier_ms
     ]
     yield from _remove(lineages, past_grace)
     if failure:
@@ -144,9 +144,9 @@ def prune(
     expired = find_expired(lineages, keep_ms, now)
     if not keep_ms:
         noted = _noted_ms(archive.storage, now)
-        expired = [one for one in expired if one.name in noted]
+        expired = [part for part in expired if part.name in noted]
     if dry_run:
-        yield from (f"{one} would be removed" for one in expired)
+        yield from (f"{part} would be removed" for part in expired)
         return
     if keep_ms:
         yield from _bring_back(archive.storage, expired)
@@ -162,15 +162,19 @@ def keep_last(archive: Archive, count: int, newest: Backup) -> list[Backup]:
     lineages = Lineages(archive)
     lineages.record_inferred()
     only_newest = lineages.named(newest.name)
-    own = lineages.named(only_newest.name)  # the whole lineage
-    plain = [one for one in own.backups if not one.timeline]
-    old = [one for one in plain[:-count] if one != newest]
+    own_lineage = lineages.named(only_newest.name)  # the whole lineage
+    plain = [backup for backup in own_lineage.backups if not backup.timeline]
+    old = [backup for backup in plain[:-count] if backup != newest]
     written = archive.storage.listing().files
     cutoff = written.get(newest.manifest_path, 0) - GRACE_MS / 1000
-    for other in lineages.stored:
-        is_past_grace = all(written[one.path] <= cutoff for one in other.retirements)
-        if other.is_retired and is_past_grace and len(plain) >= count:
-            old += [one for one in other.plain if one.number < plain[-count].number]
+    for lineage in lineages.stored:
+        is_past_grace = all(
+            written[retirement.path] <= cutoff for retirement in lineage.retirements
+        )
+        if lineage.is_retired and is_past_grace and len(plain) >= count:
+            old += [
+                backup for backup in lineage.plain_backups if backup.number < plain[-count].number
+            ]
     for backup in old:
         archive.remove(backup)
     archive.remove_abandoned(newest)
@@ -180,12 +184,16 @@ def keep_last(archive: Archive, count: int, newest: Backup) -> list[Backup]:
 def _noted_ms(storage: Storage, now: ClockReadings) -> dict[str, int]:
     """Returns when each name was noted as expired, unless a wrong clock put that in the future."""
     markers = list_expiries(storage)
-    return {one.name: one.time_ms for one in markers if one.time_ms <= now.later_ms + GRACE_MS}
+    return {
+        marker.name: marker.time_ms
+        for marker in markers
+        if marker.time_ms <= now.later_ms + GRACE_MS
+    }
 
 
 def _bring_back(storage: Storage, expired: list[ExpiredPart]) -> Iterator[str]:
     """Removes each noted expiry whose snapshot or timeline is not in `expired` any more."""
-    names = {one.name for one in expired}
+    names = {part.name for part in expired}
     for expiry in reversed(list_expiries(storage)):
         if expiry.name not in names:
             storage.remove([expiry.path])
@@ -196,16 +204,16 @@ def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
     """Removes snapshots before their changes, so that no listed period lacks a file."""
     archive = lineages.archive
     storage = archive.storage
-    names = {one.name for one in expired}
-    replaced_by = {one.name: one.replaced_by for one in expired}
-    timelines = {one.timeline.name: one.timeline for one in expired}
+    names = {part.name for part in expired}
+    replaced_by = {part.name: part.replaced_by for part in expired}
+    timelines = {part.timeline.name: part.timeline for part in expired}
     for timeline in timelines.values():
         successor = replaced_by.get(timeline.name_and_end)
         if successor:  # The whole timeline goes.
             old = timeline.snapshots
             kept_revision = timeline.last + 1
         else:  # Its oldest snapshots go, up to the first one that stays.
-            old = list(takewhile(lambda one: one.name in names, timeline.snapshots))
+            old = list(takewhile(lambda snapshot: snapshot.name in names, timeline.snapshots))
             successor = timeline.snapshots[len(old)]
             kept_revision = successor.revision
         _check_successor(timeline, successor)
@@ -218,15 +226,15 @@ def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
             yield f"{ExpiredPart(timeline, snapshot)} is removed"
         if timeline.tail and kept_revision > timeline.last:
             _, marks = list_end(storage, timeline.tail)
-            storage.remove([mark_path(one) for one in marks])
+            storage.remove([mark_path(mark) for mark in marks])
         count = _remove_changes(storage, timeline.name, kept_revision)
         if count:
             yield (
                 f"{count} files of timeline {timeline.name} before revision {kept_revision} "
                 "are removed"
             )
-        gone = names & {timeline.name_and_end, *(one.name for one in old)}
-        storage.remove([one.path for one in list_expiries(storage) if one.name in gone])
+        gone = names & {timeline.name_and_end, *(snapshot.name for snapshot in old)}
+        storage.remove([marker.path for marker in list_expiries(storage) if marker.name in gone])
         with suppress(DiskError, OSError):
             lineages.record_inferred()
 
@@ -235,9 +243,9 @@ def _is_still_replaced(timeline: Timeline) -> bool:
     """Looks again, because the old cluster may have written while the successor was read."""
     lineages = Lineages(timeline.archive)
     return any(
-        one.name_and_end == timeline.name_and_end and lineages.successor(lineage, one)
+        current.name_and_end == timeline.name_and_end and lineages.successor(lineage, current)
         for lineage in lineages.stored
-        for one in lineage.timelines
+        for current in lineage.timelines
     )
 
 
@@ -267,7 +275,7 @@ def _remove_changes(storage: Storage, timeline: str, revision: int) -> int:
         old = (
             f"{folder}/{name}" for name, _ in storage.scan(folder) if _ends_before(name, revision)
         )
-        while some := list(islice(old, _REMOVED_AT_ONCE)):
-            storage.remove(some)
-            count += len(some)
+        while batch := list(islice(old, _REMOVED_AT_ONCE)):
+            storage.remove(batch)
+            count += len(batch)
     return count

@@ -79,7 +79,7 @@ def _find_lineage(client: Client, archive: Archive, store: str) -> tuple[str, Ch
     if store_id_of(identity) != store:
         raise UnavailableError(_REPLACED)
     name = choose_lineage(lineages, identity, partial(compare_history, client))
-    return name, next((one.tail for one in lineages.stored if one.name == name), None)
+    return name, next((lineage.tail for lineage in lineages.stored if lineage.name == name), None)
 
 
 def identify(client: Client, backup: Backup, store: str, revision: int) -> Fingerprints:
@@ -88,13 +88,13 @@ def identify(client: Client, backup: Backup, store: str, revision: int) -> Finge
     store, revision: what the cluster had before the download.
     Errors: UnavailableError if it is another store now; the client's.
     """
-    found = {}
+    by_revision = {}
     if backup.revision > backup.compacted:
-        found = read_fingerprints(client, backup.revision, backup.revision)
+        by_revision = read_fingerprints(client, backup.revision, backup.revision)
     now = client.store_identity()
     if store_id_of(now) != store or not revision <= backup.revision <= now.revision:
         raise UnavailableError(_REPLACED)
-    return found.get(backup.revision, Fingerprints())
+    return by_revision.get(backup.revision, Fingerprints())
 
 
 def download(

@@ -49,7 +49,7 @@ def choose_lineage(
     lineages: Lineages,
     identity: StoreIdentity,
     compare: Compare,
-    own: str = "",
+    own_lineage: str = "",
     ended: Collection[str] = (),
 ) -> str:
     """Returns the lineage of a new timeline or of a plain backup.
@@ -62,24 +62,28 @@ def choose_lineage(
         # Another archiver may have asked the cluster just before the upgrade, and be about to
         # record the archive's first lineage. It knows only the cluster ID, so both use that name.
         return lineages.new_name(f"{identity.cluster_id:x}")
-    same_id = lineages.with_id_of(identity, own)
+    same_id = lineages.with_id_of(identity, own_lineage)
     across_gap = []
-    for one in _possible(same_id, identity, ended):
-        ends = lineages.ends_of(one)
-        verdict = _judge(lineages.archive, identity, compare, one.tail, ends)
+    for lineage in _candidates(same_id, identity, ended):
+        ends = lineages.ends_of(lineage)
+        verdict = _judge(lineages.archive, identity, compare, lineage.tail, ends)
         if verdict is Verdict.CONFIRMED:
-            return one.name
+            return lineage.name
         # An empty lineage has just been begun, by another archiver or by an earlier try.
-        if verdict is Verdict.UNKNOWN and (one is same_id[0] or one.is_empty):
-            across_gap.append(one.name)
+        if verdict is Verdict.UNKNOWN and (lineage is same_id[0] or lineage.is_empty):
+            across_gap.append(lineage.name)
     return across_gap[0] if across_gap else lineages.new_name(store_id_of(identity))
 
 
-def _possible(
+def _candidates(
     same_id: list[Lineage], identity: StoreIdentity, ended: Collection[str]
 ) -> list[Lineage]:
-    found = [one for one in same_id if one.last <= identity.revision and one.name not in ended]
-    return sorted(found, key=lambda one: -one.last)
+    candidates = [
+        lineage
+        for lineage in same_id
+        if lineage.last <= identity.revision and lineage.name not in ended
+    ]
+    return sorted(candidates, key=lambda lineage: -lineage.last)
 
 
 def _judge(
@@ -102,7 +106,7 @@ class TimelineChooser:
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self._ended: set[str] = set()  # timelines and lineages that the cluster does not continue
-        self._own: _Position | None = None
+        self._position: _Position | None = None
         self._recorded: Origin | None = None
 
     async def choose(
@@ -111,17 +115,17 @@ class TimelineChooser:
         """Returns what to try next. Errors: those of the arguments and of the storage."""
         archive = self._archive
         store = store_id_of(await identify())
-        own = self._own
-        if own and own.origin.store == store and own.origin.name not in self._ended:
+        position = self._position
+        if position and position.origin.store == store and position.origin.name not in self._ended:
             tail = await in_thread(
-                partial(last_file, archive.storage, own.origin.name, own.revision)
+                partial(last_file, archive.storage, position.origin.name, position.revision)
             )
             identity = await identify()
             if tail and tail.last <= identity.revision:
                 verdict = await in_thread(partial(_judge, archive, identity, compare, tail))
                 if verdict is not Verdict.CONTRADICTED:
-                    return Choice(own.origin, tail)
-                self.end(own.origin, is_contradicted=True)
+                    return Choice(position.origin, tail)
+                self.end(position.origin, is_contradicted=True)
         lineages = await in_thread(partial(Lineages, archive))
         await in_thread(lineages.record_inferred)
         return await in_thread(partial(self._choose_among, lineages, await identify(), compare))
@@ -130,17 +134,17 @@ class TimelineChooser:
         self, lineages: Lineages, identity: StoreIdentity, compare: Compare
     ) -> Choice:
         store = store_id_of(identity)
-        own = self._own.origin.lineage if self._own else ""
-        same_id = lineages.with_id_of(identity, own)
-        self._ended |= {one.name for one in same_id if identity.revision < one.last}
-        for one in _possible(same_id, identity, self._ended):
-            if (tail := one.tail) and tail.timeline not in self._ended:
+        own_lineage = self._position.origin.lineage if self._position else ""
+        same_id = lineages.with_id_of(identity, own_lineage)
+        self._ended |= {lineage.name for lineage in same_id if identity.revision < lineage.last}
+        for candidate in _candidates(same_id, identity, self._ended):
+            if (tail := candidate.tail) and tail.timeline not in self._ended:
                 # The watch compares the tail itself.
-                ends = [end for end in lineages.ends_of(one) if end != tail.end]
+                ends = [end for end in lineages.ends_of(candidate) if end != tail.end]
                 if _judge(self._archive, identity, compare, tail, ends) is not Verdict.CONTRADICTED:
-                    return Choice(Origin(one.name, tail.timeline, store), tail)
-                self._ended.add(one.name)
-        lineage = choose_lineage(lineages, identity, compare, own, self._ended)
+                    return Choice(Origin(candidate.name, tail.timeline, store), tail)
+                self._ended.add(candidate.name)
+        lineage = choose_lineage(lineages, identity, compare, own_lineage, self._ended)
         origin = self._new_timeline(lineages, lineage, store)
         revision = identity.revision
         tail = ChangeFile(origin.name, revision, revision, start_ms=0, end_ms=0, fingerprint=0)
@@ -148,25 +152,25 @@ class TimelineChooser:
 
     def _new_timeline(self, lineages: Lineages, lineage: str, store: str) -> Origin:
         """Two archivers that start together get the same name. No other name is used again."""
-        used = {one.name for one in lineages.timelines} | self._ended
-        if self._own:
-            used.add(self._own.origin.name)
-        names = used | {one.name for one in lineages.records.origins}
+        used = {timeline.name for timeline in lineages.timelines} | self._ended
+        if self._position:
+            used.add(self._position.origin.name)
+        names = used | {origin.name for origin in lineages.records.origins}
         number = max(map(number_of, filter(TIMELINE.fullmatch, names)), default=0)
         begun = Origin(lineage, f"{number:04}-{store}", store)
         if begun in lineages.records.origins and begun.name not in used:
             return begun
         return Origin(lineage, f"{number + 1:04}-{store}", store)
 
-    def compare(self, tail: ChangeFile, found: Fingerprints, has_stamps: bool) -> None:
+    def compare(self, tail: ChangeFile, in_cluster: Fingerprints, has_stamps: bool) -> None:
         """Checks the revision `tail.last`. Errors: StoreReplacedError, NoEvidenceError."""
         archived = tail.end
-        own = self._own
-        found.check(archived)
-        if own and (own.origin.name, own.revision) == (tail.timeline, tail.last):
-            archived = archived._replace(fingerprint=own.fingerprints.with_contents)
-            found.check(archived)
-        if not found.confirms(archived, has_stamps):
+        position = self._position
+        in_cluster.check(archived)
+        if position and (position.origin.name, position.revision) == (tail.timeline, tail.last):
+            archived = archived._replace(fingerprint=position.fingerprints.with_contents)
+            in_cluster.check(archived)
+        if not in_cluster.confirms(archived, has_stamps):
             raise NoEvidenceError(
                 f"revision {tail.last} can't be compared: it is compacted, or it is etcd's and the "
                 "archive is encrypted"
@@ -180,7 +184,7 @@ class TimelineChooser:
 
     def remember(self, origin: Origin, revision: int, fingerprints: Fingerprints) -> None:
         """Notes that the cluster and a timeline both have this revision."""
-        self._own = _Position(origin, revision, fingerprints)
+        self._position = _Position(origin, revision, fingerprints)
 
     def end(self, origin: Origin, is_contradicted: bool) -> None:
         """Notes that the cluster does not continue a timeline, and perhaps not its lineage."""

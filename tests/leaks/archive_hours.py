@@ -41,7 +41,7 @@ def main() -> None:
             add_changes(archive, revision, [time_ms])
             if revision % SNAPSHOT_SECONDS == 0:
                 add_snapshot(archive, revision, time_ms)
-                archiver._survey(archive, TIMELINE)
+                archiver._summarize(archive, TIMELINE)
                 print(f"{private_kib() - start:8,}", end="")
             if revision % HOUR_SECONDS == 0:
                 merging._tidy(RevisionProbe(0, "", revision, 0, time_ms, time_ms))

@@ -86,7 +86,7 @@ def member_add(node: NodeInterface, request: rpcpb.MemberAddRequest, reply: Repl
     def respond(member: int) -> rpcpb.MemberAddResponse:
         fields = shared_fields(node)
         added = fields_of(row._replace(id=member))
-        others = [other for other in fields["members"] if other["ID"] != member]
+        others = [row for row in fields["members"] if row["ID"] != member]
         fields["members"] = sorted([*others, added], key=lambda entry: entry["ID"])
         return rpcpb.MemberAddResponse(member=added, **fields)
 

@@ -117,47 +117,51 @@ class Contender:
 
     async def campaign(self, request: electionpb.CampaignRequest) -> electionpb.CampaignResponse:
         """Return once the candidate leads. Campaigning again with a lease updates its value."""
-        async with self._contending(request, request.value) as (own, txn):
+        async with self._contending(request, request.value) as (own_key, txn):
             if not txn.succeeded and _existing_key(txn).value != request.value:
-                await self.proclaim(electionpb.ProclaimRequest(leader=own, value=request.value))
-            await self._wait_oldest(own, _NOT_LEADER)
-        return electionpb.CampaignResponse(header=txn.header, leader=own)
+                await self.proclaim(electionpb.ProclaimRequest(leader=own_key, value=request.value))
+            await self._wait_oldest(own_key, _NOT_LEADER)
+        return electionpb.CampaignResponse(header=txn.header, leader=own_key)
 
     async def proclaim(self, request: electionpb.ProclaimRequest) -> electionpb.ProclaimResponse:
         """Change the value of a candidate whose key still exists."""
-        own = _leader_of(request)
-        put = {"key": own.key, "value": request.value, "lease": await self._lease(own.lease)}
-        txn = await self._if_created(own, [{"request_put": put}])
+        own_key = _leader_of(request)
+        put = {
+            "key": own_key.key,
+            "value": request.value,
+            "lease": await self._lease(own_key.lease),
+        }
+        txn = await self._if_created(own_key, [{"request_put": put}])
         if not txn.succeeded:
             raise Refused(Grpc.UNKNOWN, _NOT_LEADER)
         return electionpb.ProclaimResponse(header=txn.header)
 
     async def resign(self, request: electionpb.ResignRequest) -> electionpb.ResignResponse:
         """Let the next candidate lead. This also succeeds for a former leader."""
-        own = _leader_of(request)
-        txn = await self._if_created(own, [{"request_delete_range": {"key": own.key}}])
+        own_key = _leader_of(request)
+        txn = await self._if_created(own_key, [{"request_delete_range": {"key": own_key.key}}])
         return electionpb.ResignResponse(header=txn.header)
 
     async def leader(self, request: electionpb.LeaderRequest) -> electionpb.LeaderResponse:
-        found = await self._call("KV/Range", **_first_key_range(request.name))
-        if not found.kvs:
+        response = await self._call("KV/Range", **_first_key_range(request.name))
+        if not response.kvs:
             raise Refused(Grpc.UNKNOWN, "election: no leader")
-        return electionpb.LeaderResponse(header=found.header, kv=found.kvs[0])
+        return electionpb.LeaderResponse(header=response.header, kv=response.kvs[0])
 
     async def observe(self, request: electionpb.LeaderRequest) -> None:
         """Stream the leader's key whenever the leader or its value changes."""
         oldest = _first_key_range(request.name)
         while True:
-            found = await self._call("KV/Range", **oldest)
-            header = found.header
+            response = await self._call("KV/Range", **oldest)
+            header = response.header
             key, end = oldest["key"], oldest["range_end"]
-            if found.kvs:
-                key, end = found.kvs[0].key, b""
-                self.reply.send(electionpb.LeaderResponse(header=header, kv=found.kvs[0]))
+            if response.kvs:
+                key, end = response.kvs[0].key, b""
+                self.reply.send(electionpb.LeaderResponse(header=header, kv=response.kvs[0]))
                 await self.reply.wait_writable()
             async with aclosing(self._puts(key, end, header.revision)) as puts:
                 async for kv in puts:
-                    if not found.kvs:
+                    if not response.kvs:
                         break  # the first candidate has arrived
                     header.revision = kv.mod_revision
                     self.reply.send(electionpb.LeaderResponse(header=header, kv=kv))
@@ -177,10 +181,10 @@ class Contender:
         return rpc.response.FromString(response)
 
     async def _if_created(
-        self, own: electionpb.LeaderKey, success: Sequence[Any], failure: Sequence[Any] = ()
+        self, own_key: electionpb.LeaderKey, success: Sequence[Any], failure: Sequence[Any] = ()
     ) -> rpcpb.TxnResponse:
-        """Run a transaction that tests whether the key was created at `own.rev` (0: is absent)."""
-        created = rpcpb.Compare(key=own.key, target="CREATE", create_revision=own.rev)
+        """Run a transaction that tests whether the key was created at its `rev` (0: is absent)."""
+        created = rpcpb.Compare(key=own_key.key, target="CREATE", create_revision=own_key.rev)
         txn: rpcpb.TxnResponse = await self._call(
             "KV/Txn", compare=[created], success=success, failure=failure
         )
@@ -215,20 +219,20 @@ class Contender:
         """Put the contender's key, or read it if it exists. Also read the oldest key."""
         lease = await self._lease(request.lease)
         key = b"%s/%x" % (request.name, lease)
-        own = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
+        own_key = electionpb.LeaderKey(name=request.name, key=key, lease=lease)
         put = {"request_put": {"key": key, "value": value, "lease": lease}}
         oldest = {"request_range": _first_key_range(request.name)}
         read = {"request_range": {"key": key}}
         while True:
             try:
-                txn = await self._if_created(own, success=[put, oldest], failure=[read, oldest])
+                txn = await self._if_created(own_key, success=[put, oldest], failure=[read, oldest])
                 break
             except Refused as refused:
                 # If only the response was lost, the next attempt finds the key.
                 if AppliedError.maybe_of_text(refused.text) is None:
                     raise
-        own.rev = txn.header.revision if txn.succeeded else _existing_key(txn).create_revision
-        return PlaceInQueue(own, txn)
+        own_key.rev = txn.header.revision if txn.succeeded else _existing_key(txn).create_revision
+        return PlaceInQueue(own_key, txn)
 
     async def _puts(self, key: bytes, end: bytes, after: int) -> AsyncGenerator[kvpb.KeyValue]:
         """Yield the puts after a revision, until a key is deleted or the revision is compacted."""
@@ -247,16 +251,19 @@ class Contender:
                         return
                     yield event.kv
 
-    async def _wait_oldest(self, own: electionpb.LeaderKey, expired: str) -> rpcpb.ResponseHeader:
+    async def _wait_oldest(
+        self, own_key: electionpb.LeaderKey, expired: str
+    ) -> rpcpb.ResponseHeader:
         """Wait until the key is the oldest. `expired` is the error text if its lease expires.
 
         Each contender watches only its predecessor, so a release wakes just one of them.
         """
-        predecessor = _first_key_range(own.name, "DESCEND") | {"max_create_revision": own.rev - 1}
-        while (found := await self._call("KV/Range", **predecessor)).kvs:
-            async for _ in self._puts(found.kvs[0].key, b"", found.header.revision):
+        predecessor = _first_key_range(own_key.name, "DESCEND")
+        predecessor["max_create_revision"] = own_key.rev - 1
+        while (response := await self._call("KV/Range", **predecessor)).kvs:
+            async for _ in self._puts(response.kvs[0].key, b"", response.header.revision):
                 pass
-        current: rpcpb.RangeResponse = await self._call("KV/Range", key=own.key)
-        if not current.kvs or current.kvs[0].create_revision != own.rev:
+        current: rpcpb.RangeResponse = await self._call("KV/Range", key=own_key.key)
+        if not current.kvs or current.kvs[0].create_revision != own_key.rev:
             raise Refused(Grpc.UNKNOWN, expired)
         return current.header

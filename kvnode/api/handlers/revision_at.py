@@ -18,10 +18,10 @@ def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply:
     now_ms = wall_us() // 1000
 
     def report(body: bytes) -> Message:
-        found = rpcpb.RangeResponse.FromString(body)
+        response = rpcpb.RangeResponse.FromString(body)
         if request.now:
-            return _report_now(node, found.header, now_ms)
-        return kvnodepb.RevisionAtResponse(header=found.header, revision=found.revision)
+            return _report_now(node, response.header, now_ms)
+        return kvnodepb.RevisionAtResponse(header=response.header, revision=response.revision)
 
     read = rpcpb.RangeRequest(key=b"\0", count_only=True)
     if not request.now:

@@ -186,10 +186,10 @@ def metadata_of(scope: Scope) -> tuple[dict[str, str], float | None]:
             metadata[name[len(_METADATA_PREFIX) :].decode()] = value.decode("latin-1")
         elif name == b"grpc-timeout":
             text = value.decode("latin-1")
-            found = _TIMEOUT.fullmatch(text)
-            if found is None:
+            match = _TIMEOUT.fullmatch(text)
+            if match is None:
                 raise Refused(Grpc.INVALID_ARGUMENT, f"invalid grpc-timeout: {text}")
-            amount, unit = found.groups()
+            amount, unit = match.groups()
             timeout = int(amount) * _UNITS[unit]
     if token := subprotocol_token(scope):
         metadata["authorization"] = token

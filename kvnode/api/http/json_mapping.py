@@ -223,16 +223,16 @@ def _syntax_error(text: str, error: json.JSONDecodeError) -> JsonError:
 
 def skip_blanks(text: str, start: int) -> int:
     """Return the first position from `start` on that is not whitespace."""
-    found = _NOT_BLANK.search(text, start)
-    return found.start() if found else len(text)
+    match = _NOT_BLANK.search(text, start)
+    return match.start() if match else len(text)
 
 
 def _read_integer(value: Any, low: int, high: int) -> int | None:
     """Return a whole number from `low` to below `high`, which may be written as 1.5e3, or None."""
-    found = _NUMBER.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
+    match = _NUMBER.fullmatch(value) if isinstance(value, str) else None
+    if match is None:
         return None
-    sign, digits, fraction, exponent = found.groups("0")
+    sign, digits, fraction, exponent = match.groups("0")
     fraction = fraction.rstrip("0")
     power = float(exponent)  # unlike `int`, this takes any number of digits
     if max(len(digits), len(fraction), abs(power)) > _DIGITS_MAX:

@@ -165,17 +165,17 @@ class Archive:
         A backup with a damaged manifest is listed too, and fails `verify`.
         Errors: CallerError if a manifest has another format.
         """
-        found = []
+        backups = []
         for file in sorted(self.storage.listing().files):
             name = file.removesuffix(_MANIFEST)
             if file.endswith(_MANIFEST) and _NAME.fullmatch(name):
                 try:
-                    found.append(_decode_manifest(name, self.storage.read(file)))
+                    backups.append(_decode_manifest(name, self.storage.read(file)))
                 except FileNotFoundError:
                     continue  # removed meanwhile
                 except (ValueError, TypeError, KeyError, RecursionError):
-                    found.append(_with_damaged_manifest(name))
-        return sorted(found, key=lambda backup: backup.number)
+                    backups.append(_with_damaged_manifest(name))
+        return sorted(backups, key=lambda backup: backup.number)
 
     def has_parts(self, backup: Backup) -> bool:
         """Whether all parts of a backup are still there. It does not check their contents."""
@@ -276,11 +276,11 @@ class Archive:
 
     def _unfinished(self) -> list[str]:
         """Returns the backup folders that have no manifest. Other folders are not ours."""
-        found = self.storage.listing()
+        listing = self.storage.listing()
         return [
             name
-            for name in found.folders
-            if _NAME.fullmatch(name) and name + _MANIFEST not in found.files
+            for name in listing.folders
+            if _NAME.fullmatch(name) and name + _MANIFEST not in listing.files
         ]
 
     def _remove_parts(self, name: str) -> None:

@@ -103,7 +103,7 @@ class ChangeReader:
         """
         revision = snapshot.revision
         ties = list_records(self._archive.storage).ties
-        tie = next((one for one in ties if one.name == snapshot.name), None)
+        tie = next((tie for tie in ties if tie.name == snapshot.name), None)
         holders = self._holders(revision)
         if len(holders) > 1 and all(map(self._is_readable, holders)):
             list(self.read(revision, revision))  # Reading compares them.
@@ -131,7 +131,9 @@ class ChangeReader:
     def _holders(self, revision: int) -> list[ChangeFile]:
         """Returns the small files that hold a revision, also those within merged files."""
         fetched = self._fetch(revision, revision, backward=False)
-        small = [one for file, stored in fetched for one, _ in _small_files(file, stored)]
+        small = [
+            small_file for file, stored in fetched for small_file, _ in _small_files(file, stored)
+        ]
         return _select(small, revision, revision, backward=False)
 
     def _is_readable(self, file: ChangeFile) -> bool:
@@ -152,14 +154,16 @@ class ChangeReader:
         storage = self._archive.storage
         done: set[ChangeFile] = set()
         while True:
-            rest = [one for one in _select(self._files, first, last, backward) if one not in done]
+            rest = [
+                file for file in _select(self._files, first, last, backward) if file not in done
+            ]
             try:
-                for file, stored in fetch_ahead(lambda one: (one, storage.read(one.name)), rest):
+                for file, stored in fetch_ahead(lambda file: (file, storage.read(file.name)), rest):
                     done.add(file)
                     yield file, stored
                 return
             except FileNotFoundError:
-                missing = next(one for one in rest if one not in done)
+                missing = next(file for file in rest if file not in done)
                 self._files = list_files(storage, self._timeline)
                 if missing in self._files:
                     raise
@@ -180,16 +184,19 @@ def _select(files: list[ChangeFile], first: int, last: int, backward: bool) -> l
 
 
 def _compare(
-    one: ChangeFile, pieces: Iterable[Changes], other: ChangeFile, other_pieces: Iterable[Changes]
+    file: ChangeFile,
+    pieces: Iterable[Changes],
+    other_file: ChangeFile,
+    other_pieces: Iterable[Changes],
 ) -> None:
     """Checks the revisions that both files have. Errors: CorruptionError."""
-    first = max(one.first, other.first)
-    last = min(one.last, other.last)
+    first = max(file.first, other_file.first)
+    last = min(file.last, other_file.last)
     if first <= last and _checksum(pieces, first, last) != _checksum(other_pieces, first, last):
         raise CorruptionError(
-            f"this file and {one.name} disagree about the revisions {first} to {last}: two "
+            f"this file and {file.name} disagree about the revisions {first} to {last}: two "
             f"clusters with the same ID have written them; --at {first - 1} is before that",
-            other.name,
+            other_file.name,
         )
 
 

@@ -212,8 +212,8 @@ def list_end(storage: Storage, file: ChangeFile) -> tuple[list[ChangeFile], list
     files = []
     marks = []
     for name, size in storage.scan(folder_of(file.timeline, SMALL), after):
-        if found := maybe_parse(file.timeline, SMALL, name, size):
-            files.append(found)
+        if listed := maybe_parse(file.timeline, SMALL, name, size):
+            files.append(listed)
         elif match := _MARK.fullmatch(name):
             marks.append(Tie(file.timeline, int(match[1]), int(match[2], 16)))
     return files, marks
@@ -338,7 +338,7 @@ def decode_pieces(archive: Archive, file: ChangeFile, stored: bytes) -> Iterator
             if is_first:
                 _check_head(file, head)
                 is_first = False
-            leases = {one.id: one.ttl for one in head.leases}
+            leases = {lease.id: lease.ttl for lease in head.leases}
             yield Changes(file, file.first, file.last, data, leases)
         if pending:
             raise DecodeError("its last field is unknown or incomplete")

@@ -165,7 +165,9 @@ def remove_merged(storage: Storage, timeline: str) -> None:
     )
 
     def holders_of(file: ChangeFile) -> list[ChangeFile]:
-        return [one for one in merged if one.first <= file.last and file.first <= one.last]
+        return [
+            holder for holder in merged if holder.first <= file.last and file.first <= holder.last
+        ]
 
     damage = None
     for holders, files in groupby(redundant, holders_of):
@@ -183,11 +185,11 @@ def remove_merged(storage: Storage, timeline: str) -> None:
 
 def _write_again(storage: Storage, damaged: ChangeFile) -> None:
     """Repairs a merged file, if exactly its small files are still there."""
-    found = takewhile(
+    candidates = takewhile(
         lambda file: file.last <= damaged.last,
         scan(storage, damaged.timeline, SMALL, f"{damaged.first:019}"),
     )
-    small = sorted(file for file in found if file.first >= damaged.first and not file.is_empty)
+    small = sorted(file for file in candidates if file.first >= damaged.first and not file.is_empty)
     if small:
         merged, stored = encode_merged([(file, storage.read(file.name)) for file in small])
         if merged.name == damaged.name:

@@ -76,20 +76,20 @@ def write_record(storage: Storage, record: Origin | Retirement | Tie) -> None:
 
 
 def list_records(storage: Storage) -> Records:
-    found = Records([], [], [])
+    records = Records([], [], [])
     for name in sorted(storage.listing().files):
         if match := _ORIGIN.fullmatch(name):
-            found.origins.append(Origin(*match.groups()))
+            records.origins.append(Origin(*match.groups()))
         elif match := _RETIREMENT.fullmatch(name):
-            found.retirements.append(Retirement(match[1], int(match[2]), int(match[3])))
+            records.retirements.append(Retirement(match[1], int(match[2]), int(match[3])))
         elif match := _TIE.fullmatch(name):
-            found.ties.append(Tie(match[1], int(match[2]), int(match[3], 16)))
-    return found
+            records.ties.append(Tie(match[1], int(match[2]), int(match[3], 16)))
+    return records
 
 
 def remove_records(storage: Storage, backup: str) -> None:
     """Removes the records of a backup. A timeline's stay, so that its name is not used again."""
-    found = list_records(storage)
-    records: list[Origin | Tie] = [*found.origins, *found.ties]
-    if paths := [one.path for one in records if one.name == backup]:
+    stored = list_records(storage)
+    records: list[Origin | Tie] = [*stored.origins, *stored.ties]
+    if paths := [record.path for record in records if record.name == backup]:
         storage.remove(paths)

@@ -81,13 +81,13 @@ class Folder:
     def _locate(self, name: str, make_folders: bool = False) -> Iterator[Location]:
         folder, _, file = name.rpartition("/")
         any_file = self.root / folder / "*"
-        with locate(any_file, follow_last=False, make_folders=make_folders) as found:
-            yield found.beside(file)
+        with locate(any_file, follow_last=False, make_folders=make_folders) as location:
+            yield location.beside(file)
 
     def write(self, name: str, data: bytes) -> None:
         with (
-            self._locate(name, make_folders=True) as found,
-            atomic_file(found, shared=True) as file,
+            self._locate(name, make_folders=True) as location,
+            atomic_file(location, shared=True) as file,
         ):
             file.write(data)
 
@@ -101,36 +101,38 @@ class Folder:
     def remove(self, names: Iterable[str]) -> None:
         """Removes files, ignoring missing ones."""
         for name in names:
-            with suppress(FileNotFoundError), self._locate(name) as found:
-                os.unlink(found.name, dir_fd=found.folder)
+            with suppress(FileNotFoundError), self._locate(name) as location:
+                os.unlink(location.name, dir_fd=location.folder)
             with suppress(OSError):  # a folder is not empty yet
                 folder = name
                 while folder := os.path.dirname(folder):
-                    with self._locate(folder) as found:
-                        os.rmdir(found.name, dir_fd=found.folder)
+                    with self._locate(folder) as location:
+                        os.rmdir(location.name, dir_fd=location.folder)
 
     def listing(self, folder: str = "") -> Listing:
         """Lists a folder. A missing folder is empty.
 
         A link may lead anywhere, so its files are left out. Otherwise they could be removed.
         """
-        found = Listing(files={}, folders=[])
+        listing = Listing(files={}, folders=[])
         is_link = folder and (self.root / folder).is_symlink()
         with suppress(FileNotFoundError), os.scandir(self.root / folder) as entries:
             for entry in entries:
                 if entry.is_dir():
-                    found.folders.append(entry.name)
+                    listing.folders.append(entry.name)
                 elif entry.is_file() and not is_link:
                     with suppress(FileNotFoundError):  # renamed or removed meanwhile
-                        found.files[entry.name] = entry.stat().st_mtime
-        return found
+                        listing.files[entry.name] = entry.stat().st_mtime
+        return listing
 
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         """Yields the name and the size of each file whose name sorts after a text, in order."""
         path = self.root / folder
         names = []
         with suppress(FileNotFoundError), os.scandir(path) as entries:
-            names = sorted(one.name for one in entries if one.name > after and one.is_file())
+            names = sorted(
+                entry.name for entry in entries if entry.name > after and entry.is_file()
+            )
         for name in names:
             with suppress(FileNotFoundError):
                 yield name, os.stat(f"{path}/{name}").st_size
@@ -199,14 +201,14 @@ class Bucket:
             self._request("remove files", lambda store: store.delete(paths))
 
     def listing(self, folder: str = "") -> Listing:
-        found = self._request(
+        response = self._request(
             f"list {folder}/", lambda store: store.list_with_delimiter(folder or None)
         )
         files = {
             item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
-            for item in found["objects"]
+            for item in response["objects"]
         }
-        folders = [path.rpartition("/")[2] for path in found["common_prefixes"]]
+        folders = [path.rpartition("/")[2] for path in response["common_prefixes"]]
         return Listing(files, folders)
 
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
@@ -222,8 +224,8 @@ class Bucket:
             offset = page[-1][0]
 
     def modified(self, name: str) -> float:
-        found = self._request(f"look up {name}", lambda store: store.head(name))
-        return found["last_modified"].timestamp()
+        metadata = self._request(f"look up {name}", lambda store: store.head(name))
+        return metadata["last_modified"].timestamp()
 
 
 def _list_page(folder: str, offset: str | None, store: ObjectStore) -> list[tuple[str, int]]:

@@ -37,36 +37,36 @@ class Lineage:
     origins: list[Origin] = field(default_factory=list)
     retirements: list[Retirement] = field(default_factory=list)
     timelines: list[Timeline] = field(default_factory=list)
-    plain: list[Backup] = field(default_factory=list)
+    plain_backups: list[Backup] = field(default_factory=list)
 
     def __str__(self) -> str:
-        times_ms = [one.tail.end_ms for one in self.timelines if one.tail]
-        times_ms += [one.taken * 1000 for one in self.plain]
+        times_ms = [timeline.tail.end_ms for timeline in self.timelines if timeline.tail]
+        times_ms += [backup.taken * 1000 for backup in self.plain_backups]
         until = f", {time_text(max(times_ms))}" if times_ms else ""
-        parts = [f"timeline {one.name}" for one in self.timelines[-1:]]
-        parts += [f"backup {one.name}" for one in self.plain[-1:]]
+        parts = [f"timeline {timeline.name}" for timeline in self.timelines[-1:]]
+        parts += [f"backup {backup.name}" for backup in self.plain_backups[-1:]]
         retired = ", retired" if self.is_retired else ""
         return f"{self.name}  up to revision {self.last}{until}, {', '.join(parts)}{retired}"
 
     @property
     def is_empty(self) -> bool:
         """Whether it has only records: its files are not stored yet, or have been removed."""
-        return not self.timelines and not self.plain
+        return not self.timelines and not self.plain_backups
 
     @property
     def backups(self) -> list[Backup]:
         """Its snapshots and plain backups that have an intact manifest, the oldest first."""
-        found = [snapshot for one in self.timelines for snapshot in one.snapshots]
-        found += [one for one in self.plain if not one.has_damaged_manifest]
-        return sorted(found, key=lambda one: (one.revision, one.number))
+        intact = [snapshot for timeline in self.timelines for snapshot in timeline.snapshots]
+        intact += [backup for backup in self.plain_backups if not backup.has_damaged_manifest]
+        return sorted(intact, key=lambda backup: (backup.revision, backup.number))
 
     @property
     def periods(self) -> list[Period]:
-        return [period for one in self.timelines for period in one.periods]
+        return [period for timeline in self.timelines for period in timeline.periods]
 
     @property
     def newest_timeline(self) -> Timeline | None:
-        return max(reversed(self.timelines), key=lambda one: one.last, default=None)
+        return max(reversed(self.timelines), key=lambda timeline: timeline.last, default=None)
 
     @property
     def tail(self) -> ChangeFile | None:
@@ -76,13 +76,17 @@ class Lineage:
     def last(self) -> int:
         """The highest revision, whether or not it can be restored."""
         return max(
-            [0, *(one.last for one in self.timelines), *(one.revision for one in self.plain)]
+            [
+                0,
+                *(timeline.last for timeline in self.timelines),
+                *(backup.revision for backup in self.plain_backups),
+            ]
         )
 
     @property
     def last_number(self) -> int:
         """The highest number of its backups. A change of users raises only this."""
-        return max((one.number for one in self.backups), default=0)
+        return max((backup.number for backup in self.backups), default=0)
 
     @property
     def is_retired(self) -> bool:
@@ -93,7 +97,7 @@ class Lineage:
     def has_id_of(self, identity: StoreIdentity) -> bool:
         """An upgrade or a live move brings a store ID. From then on, only that ID counts."""
         first = store_of(self.name)
-        if upgraded := {one.store for one in self.origins} - {first}:
+        if upgraded := {origin.store for origin in self.origins} - {first}:
             return store_id_of(identity) in upgraded
         is_upgrade = identity.from_upgrade and first == f"{identity.cluster_id:x}"
         return is_upgrade or first == store_id_of(identity)
@@ -113,39 +117,48 @@ class Lineages:
         self._by_name: dict[str, Lineage] = {}  # the lowest number first
         self._unrecorded: list[Origin] = []
         self._group()
-        if not any(one.backups for one in self.left):  # Two operators have each retired one.
-            for one in self.stored:
-                one.retirements.clear()
+        if not any(
+            lineage.backups for lineage in self.unretired
+        ):  # Two operators have each retired one.
+            for lineage in self.stored:
+                lineage.retirements.clear()
 
     def _group(self) -> None:
         origins, retirements, _ = self.records
-        names = {one.lineage for one in origins} | {one.lineage for one in retirements}
+        names = {origin.lineage for origin in origins} | {
+            retirement.lineage for retirement in retirements
+        }
         for name in sorted(names, key=lambda name: (number_of(name[1:]), name)):
             self._by_name[name] = Lineage(
                 name,
-                [one for one in origins if one.lineage == name],
-                [one for one in retirements if one.lineage == name],
+                [origin for origin in origins if origin.lineage == name],
+                [retirement for retirement in retirements if retirement.lineage == name],
             )
-        recorded = {origin.name: one for one in self._by_name.values() for origin in one.origins}
+        recorded = {
+            origin.name: lineage for lineage in self._by_name.values() for origin in lineage.origins
+        }
         parts: list[Timeline | Backup] = [*self.timelines]
-        parts += [one for one in self.backups if not one.timeline]
+        parts += [backup for backup in self.backups if not backup.timeline]
         for part in sorted(parts, key=self._order_of):
             lineage = recorded.get(part.name)
             if isinstance(part, Timeline):
                 (lineage or self._infer(part, store_of(part.name))).timelines.append(part)
             elif lineage or not part.has_damaged_manifest:
-                (lineage or self._infer(part, part.cluster)).plain.append(part)
+                (lineage or self._infer(part, part.cluster)).plain_backups.append(part)
 
     def _order_of(self, part: Timeline | Backup) -> float:
         """A timeline began before its own snapshots, and before those of later timelines."""
         if isinstance(part, Backup):
             return part.number
         later = self.timelines[self.timelines.index(part) :]
-        return min((one.snapshots[0].number for one in later if one.snapshots), default=math.inf)
+        return min(
+            (timeline.snapshots[0].number for timeline in later if timeline.snapshots),
+            default=math.inf,
+        )
 
     def _infer(self, part: Timeline | Backup, store: str) -> Lineage:
         """Applies the rule for a gap to what has no record, because release 0.1 wrote it."""
-        same_id = [one for one in self.stored if store_of(one.name) == store]
+        same_id = [lineage for lineage in self.stored if store_of(lineage.name) == store]
         if same_id and _can_follow(part, same_id[-1]):
             lineage = same_id[-1]
         else:
@@ -157,17 +170,17 @@ class Lineages:
     @property
     def stored(self) -> list[Lineage]:
         """The lineages that have files, the lowest number first."""
-        return [one for one in self._by_name.values() if not one.is_empty]
+        return [lineage for lineage in self._by_name.values() if not lineage.is_empty]
 
     @property
-    def left(self) -> list[Lineage]:
+    def unretired(self) -> list[Lineage]:
         """The lineages that are not retired. With more than one, a restore asks."""
-        return [one for one in self.stored if not one.is_retired]
+        return [lineage for lineage in self.stored if not lineage.is_retired]
 
     def successor(self, lineage: Lineage, timeline: Timeline) -> Backup | None:
         """Returns a backup that lets a whole timeline expire, or None if that must stay."""
         if lineage.is_retired:
-            return next(one.backups[-1] for one in reversed(self.left) if one.backups)
+            return next(kept.backups[-1] for kept in reversed(self.unretired) if kept.backups)
         newest = lineage.newest_timeline
         if newest and newest is not timeline and newest.periods:
             return newest.snapshots[-1]
@@ -175,8 +188,8 @@ class Lineages:
 
     def ends_of(self, lineage: Lineage) -> list[Tie]:
         """Returns the revisions with which a lineage's writers have ended."""
-        newest = [one.name for one in lineage.plain[-1:]]
-        ends = [one for one in self.records.ties if one.name in newest]
+        newest = [backup.name for backup in lineage.plain_backups[-1:]]
+        ends = [tie for tie in self.records.ties if tie.name in newest]
         if (timeline := lineage.newest_timeline) and timeline.tail:
             ends += [file.end for file in (*timeline.last_overlap, timeline.tail)]
         return ends
@@ -184,15 +197,18 @@ class Lineages:
     def unexpired(self) -> list[Lineage]:
         """Returns `stored` without the timelines and the snapshots that have expired."""
         expired = expired_names(self.archive.storage)
-        found = []
+        lineages = []
         for lineage in self.stored:
             timelines = [
-                replace(one, snapshots=[kept for kept in one.snapshots if kept.name not in expired])
-                for one in lineage.timelines
-                if one.name_and_end not in expired or not self.successor(lineage, one)
+                replace(
+                    timeline,
+                    snapshots=[kept for kept in timeline.snapshots if kept.name not in expired],
+                )
+                for timeline in lineage.timelines
+                if timeline.name_and_end not in expired or not self.successor(lineage, timeline)
             ]
-            found.append(replace(lineage, timelines=timelines))
-        return [one for one in found if not one.is_empty]
+            lineages.append(replace(lineage, timelines=timelines))
+        return [lineage for lineage in lineages if not lineage.is_empty]
 
     def named(self, name: str) -> Lineage:
         """Returns a lineage, or its part that has this name. Errors: NotArchivedError.
@@ -203,26 +219,32 @@ class Lineages:
             if lineage.name == name:
                 return lineage
             for timeline in lineage.timelines:
-                snapshots = [one for one in timeline.snapshots if name in (one.name, one.timeline)]
+                snapshots = [
+                    snapshot
+                    for snapshot in timeline.snapshots
+                    if name in (snapshot.name, snapshot.timeline)
+                ]
                 if snapshots or timeline.name == name:
                     part = replace(timeline, snapshots=snapshots)
-                    return replace(lineage, timelines=[part], plain=[], retirements=[])
-            if plain := [one for one in lineage.plain if one.name == name]:
-                return replace(lineage, timelines=[], plain=plain, retirements=[])
+                    return replace(lineage, timelines=[part], plain_backups=[], retirements=[])
+            if plain := [backup for backup in lineage.plain_backups if backup.name == name]:
+                return replace(lineage, timelines=[], plain_backups=plain, retirements=[])
         raise NotArchivedError(f"there is no backup {name}; `kvnode backup list` shows the names")
 
-    def with_id_of(self, identity: StoreIdentity, own: str) -> list[Lineage]:
+    def with_id_of(self, identity: StoreIdentity, preferred: str) -> list[Lineage]:
         """Returns the lineages that a store may continue: the newest first, but retired ones last.
 
         Across a gap, it continues the first of them, unless its revision has fallen.
         own: the name of a lineage that comes before all others, or "".
         """
-        found = [
-            one
-            for one in reversed(self._by_name.values())
-            if one.has_id_of(identity) and not (one.is_empty and one.retirements)
+        candidates = [
+            lineage
+            for lineage in reversed(self._by_name.values())
+            if lineage.has_id_of(identity) and not (lineage.is_empty and lineage.retirements)
         ]
-        return sorted(found, key=lambda one: (one.name != own, one.is_retired))
+        return sorted(
+            candidates, key=lambda lineage: (lineage.name != preferred, lineage.is_retired)
+        )
 
     def new_name(self, store: str) -> str:
         number = max((number_of(name[1:]) for name in self._by_name), default=0) + 1
@@ -239,7 +261,7 @@ class Lineages:
         lineage = self._by_name.get(name)
         if lineage is None or lineage.is_empty:
             raise NotArchivedError(f"there is no lineage {name}; {SEE_LIST}")
-        if not any(one.backups for one in self.left if one is not lineage):
+        if not any(kept.backups for kept in self.unretired if kept is not lineage):
             raise CallerError(
                 f"{name} is the last lineage that can be restored, so it can't be retired; first "
                 "back up the cluster that replaces it"
@@ -254,9 +276,9 @@ class Lineages:
 def _can_follow(part: Timeline | Backup, lineage: Lineage) -> bool:
     """Whether nothing that a lineage had before contradicts a timeline or a backup."""
     if isinstance(part, Backup):
-        earlier = [one for one in lineage.backups if one.number < part.number]
-        return all(one.revision <= part.revision for one in earlier)
-    follows_backups = all(_can_follow(one, lineage) for one in part.snapshots[:1])
+        earlier = [backup for backup in lineage.backups if backup.number < part.number]
+        return all(backup.revision <= part.revision for backup in earlier)
+    follows_backups = all(_can_follow(snapshot, lineage) for snapshot in part.snapshots[:1])
     return follows_backups and all(map(part.can_follow, lineage.timelines))
 
 

@@ -112,7 +112,9 @@ class Timeline:
         runs = runs_of(self.files)
         periods = []
         for run, next_run in zip_longest(runs, runs[1:]):
-            continued = [one for one in self.snapshots if run.continues(one.revision)]
+            continued = [
+                snapshot for snapshot in self.snapshots if run.continues(snapshot.revision)
+            ]
             if continued:
                 resumes_at = next_run.first if next_run else 0
                 periods.append(Period(self.archive, continued, run, resumes_at))
@@ -126,12 +128,17 @@ class Timeline:
     def last_overlap(self) -> tuple[ChangeFile, ...]:
         """The last two files that share a revision, if any. Two clusters may have written them."""
         pairs = pairwise(file for file in reversed(self.files) if not file.is_empty)
-        return next(((one, before) for one, before in pairs if one.first <= before.last), ())
+        return next(((file, before) for file, before in pairs if file.first <= before.last), ())
 
     @property
     def last(self) -> int:
         """The highest revision, whether or not it can be restored."""
-        return max([self.tail.last if self.tail else 0, *(one.revision for one in self.snapshots)])
+        return max(
+            [
+                self.tail.last if self.tail else 0,
+                *(snapshot.revision for snapshot in self.snapshots),
+            ]
+        )
 
     @property
     def name_and_end(self) -> str:
@@ -150,12 +157,12 @@ class Timeline:
         """Returns a sentence for each part that is missing."""
         if not self.snapshots:
             return ["its changes can't be restored, because it has no intact snapshot"]
-        continued = {one.name for period in self.periods for one in period.snapshots}
+        continued = {snapshot.name for period in self.periods for snapshot in period.snapshots}
         holes = [missing_files(period) for period in self.periods if period.resumes_at]
         stranded = [
-            f"the change files that continue backup {one.name} are missing"
-            for one in self.snapshots
-            if one.name not in continued
+            f"the change files that continue backup {snapshot.name} are missing"
+            for snapshot in self.snapshots
+            if snapshot.name not in continued
         ]
         return holes + stranded
 
@@ -165,19 +172,22 @@ def load_timelines(archive: Archive, backups: list[Backup]) -> list[Timeline]:
 
     backups: from `archive.backups()`. They are listed first, so the change files reach them.
     """
-    names = {*list_timelines(archive.storage), *(one.timeline for one in backups if one.timeline)}
+    names = {
+        *list_timelines(archive.storage),
+        *(backup.timeline for backup in backups if backup.timeline),
+    }
     timelines = [
         Timeline(archive, name, snapshots_of(name, backups), list_files(archive.storage, name))
         for name in in_order(names)
     ]
-    return [one for one in timelines if one.files or one.snapshots]
+    return [timeline for timeline in timelines if timeline.files or timeline.snapshots]
 
 
 def snapshots_of(timeline: str, backups: list[Backup]) -> list[Backup]:
     """Returns a timeline's snapshots, the oldest first."""
     return sorted(
-        (one for one in backups if one.timeline == timeline),
-        key=lambda one: (one.revision, one.number),
+        (backup for backup in backups if backup.timeline == timeline),
+        key=lambda backup: (backup.revision, backup.number),
     )
 
 

@@ -77,7 +77,7 @@ class RestorePoint:
 
 def _point_in(period: Period, revision: int, time_ms: int | None = None) -> RestorePoint:
     """Returns how to restore a revision of a period, with the users that it had at a time."""
-    usable = [one for one in period.snapshots if one.revision <= revision]
+    usable = [snapshot for snapshot in period.snapshots if snapshot.revision <= revision]
 
     def is_too_new(snapshot: Backup) -> bool:
         return time_ms is not None and snapshot.revision == revision and snapshot.time_ms > time_ms
@@ -103,23 +103,23 @@ def choose(
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
     lineages = lineages or Lineages(archive)
-    damaged = [one.name for one in lineages.backups if one.has_damaged_manifest]
-    found = [lineages.named(name)] if name else lineages.unexpired()
-    backups = {backup.name: backup for one in found for backup in one.backups}
+    damaged = [backup.name for backup in lineages.backups if backup.has_damaged_manifest]
+    candidates = [lineages.named(name)] if name else lineages.unexpired()
+    backups = {backup.name: backup for lineage in candidates for backup in lineage.backups}
     if not backups:
         raise NotArchivedError(f"there is no backup in {name or archive.storage.place}")
     if time_ms is not None:
-        point = _at_time(found, time_ms)
+        point = _at_time(candidates, time_ms)
     elif revision:
-        point = _at_revision(found, revision)
+        point = _at_revision(candidates, revision)
     elif name in backups:
         return RestorePoint(backups[name], backups[name].revision)
     else:
-        point = _newest(only_lineage(found))
+        point = _newest(only_lineage(candidates))
         _refuse_if_newest_is_damaged(point, damaged)
-    for one in found:
-        if one.is_retired and point.snapshot in one.backups:
-            point.warn(f"this state is from lineage {one.name}, which is retired")
+    for lineage in candidates:
+        if lineage.is_retired and point.snapshot in lineage.backups:
+            point.warn(f"this state is from lineage {lineage.name}, which is retired")
     effect = _OLDER_USERS if point.period else "It may have been newer"
     for damaged_name in damaged:
         point.warn(f"the manifest of backup {damaged_name} is damaged. {effect}")
@@ -135,33 +135,33 @@ def _refuse_if_newest_is_damaged(point: RestorePoint, damaged: list[str]) -> Non
         )
 
 
-def only_lineage(found: list[Lineage], doubt: str = "could be the newest") -> Lineage:
+def only_lineage(lineages: list[Lineage], doubt: str = "could be the newest") -> Lineage:
     """Returns the only lineage, or the only one that is not retired. Errors: NotArchivedError."""
-    left = [one for one in found if not one.is_retired] or found
-    if not left:
+    candidates = [lineage for lineage in lineages if not lineage.is_retired] or lineages
+    if not candidates:
         raise NotArchivedError("the archive has no intact backup")
-    if len(left) > 1:
-        choices = "".join(f"\n  {one}" for one in left)
+    if len(candidates) > 1:
+        choices = "".join(f"\n  {lineage}" for lineage in candidates)
         raise NotArchivedError(
             f"several lineages {doubt}; choose one by its name:{choices}\n"
             "To give one up, run `kvnode backup retire NAME` with the same --archive"
         )
-    return left[0]
+    return candidates[0]
 
 
 def _at_time(lineages: list[Lineage], time_ms: int) -> RestorePoint:
     def covering(lineage: Lineage) -> list[Period]:
-        return [one for one in lineage.periods if one.covers(time_ms)]
+        return [period for period in lineage.periods if period.covers(time_ms)]
 
     when = time_text(time_ms)
-    found = list(filter(covering, lineages))
-    if not found:
+    candidates = list(filter(covering, lineages))
+    if not candidates:
         raise NotArchivedError(
             f"the archive does not have {when}: {_why_not(lineages, time_ms)}; {SEE_LIST}"
         )
-    period, *others = covering(only_lineage(found, f"cover {when}"))
+    period, *others = covering(only_lineage(candidates, f"cover {when}"))
     # Timelines of two archivers may overlap. Periods with different revisions had a wrong clock.
-    if any(one.first > period.last for one in others):
+    if any(later.first > period.last for later in others):
         raise NotArchivedError(f"{when} is in several periods; give a revision")
     revision = period.revision_at(time_ms)
     if revision < period.first:
@@ -170,7 +170,7 @@ def _at_time(lineages: list[Lineage], time_ms: int) -> RestorePoint:
 
 
 def _why_not(lineages: list[Lineage], time_ms: int) -> str:
-    eras = [era for one in lineages for period in one.periods for era in period.eras]
+    eras = [era for lineage in lineages for period in lineage.periods for era in period.eras]
     before = max((era.end_ms for era in eras if era.end_ms < time_ms), default=None)
     after = min((era.start_ms for era in eras if era.start_ms > time_ms), default=None)
     if before is not None and after is not None:
@@ -184,19 +184,21 @@ def _why_not(lineages: list[Lineage], time_ms: int) -> str:
 
 def _at_revision(lineages: list[Lineage], revision: int) -> RestorePoint:
     def covering(lineage: Lineage) -> list[Period]:
-        return [one for one in lineage.periods if one.first <= revision <= one.last]
+        return [period for period in lineage.periods if period.first <= revision <= period.last]
 
     def holding(lineage: Lineage) -> list[Backup]:
         """A snapshot also has the history that the cluster had not compacted."""
-        return [one for one in lineage.backups if one.compacted <= revision <= one.revision]
+        return [
+            backup for backup in lineage.backups if backup.compacted <= revision <= backup.revision
+        ]
 
-    found = [one for one in lineages if covering(one) or holding(one)]
-    if not found:
+    candidates = [lineage for lineage in lineages if covering(lineage) or holding(lineage)]
+    if not candidates:
         raise NotArchivedError(
             f"no backup holds revision {revision}; `kvnode backup list` shows which revisions "
             "each holds"
         )
-    lineage = only_lineage(found, f"have revision {revision}")
+    lineage = only_lineage(candidates, f"have revision {revision}")
     if periods := covering(lineage):
         return _point_in(periods[0], revision)
     return RestorePoint(holding(lineage)[0], revision)
@@ -213,8 +215,8 @@ def _newest(lineage: Lineage) -> RestorePoint:
         return RestorePoint(backups[-1], lineage.last)
     if timeline is None:
         raise CorruptionError(f"lineage {lineage.name} has no intact manifest")
-    choices = [f"{one.timeline} --at {one.last}" for one in lineage.periods[-1:]]
-    choices += [one.name for one in backups[-1:]]
+    choices = [f"{period.timeline} --at {period.last}" for period in lineage.periods[-1:]]
+    choices += [backup.name for backup in backups[-1:]]
     raise CorruptionError(
         f"timeline {timeline.name} is the newest, but {timeline.damage()[-1]}; for an older "
         f"state, give {' or '.join(choices) or 'the name of a backup'}"

@@ -212,7 +212,9 @@ def _take(args: Args, archive: Archive) -> None:
         lineages = Lineages(archive)
         _warn_of_doubt(args, lineages)
         unreported = "Warning: the cluster's metrics will not show this backup"
-        if len(lineages.left) > 1:  # A job has no metrics of its own, so this raises the alert.
+        if (
+            len(lineages.unretired) > 1
+        ):  # A job has no metrics of its own, so this raises the alert.
             report(f"{unreported}, because a restore would ask")
         else:
             try:
@@ -229,8 +231,8 @@ def _retire_command(args: Args, name: str) -> str:
 
 
 def _warn_of_doubt(args: Args, lineages: Lineages) -> None:
-    if len(lineages.left) > 1:
-        names = ", ".join(one.name for one in lineages.left)
+    if len(lineages.unretired) > 1:
+        names = ", ".join(one.name for one in lineages.unretired)
         report(
             f"Warning: a restore would ask which lineage you mean: {names}",
             f"`kvnode backup list` shows them, and `{_retire_command(args, 'NAME')}` gives one up",
@@ -516,7 +518,7 @@ def _restore_point(args: Args, lineages: Lineages, point: RestorePoint) -> None:
         f"{done}\nThe restored cluster begins a new lineage. Unless this is a rehearsal, back it "
         "up, and then retire what it replaces:"
     )
-    for lineage in lineages.left:
+    for lineage in lineages.unretired:
         write_line(f"  {_retire_command(args, lineage.name)}")
     write_line(
         f"Restore the other members with: {point.snapshot.name} "

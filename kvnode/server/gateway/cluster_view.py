@@ -68,8 +68,8 @@ class ClusterView:
         self.format = max(self.format, table.format)  # a restarted consensus may not know it yet
         self.has_format = bool(table.format)
         self.has_peers = len(table.members) > 1
-        own = next((row for row in table.members if row.id == self.member), None)
-        self.is_learner = own is not None and own.learner
-        awaits_vote = own is None or (own.learner and own.promote)
+        own_row = next((row for row in table.members if row.id == self.member), None)
+        self.is_learner = own_row is not None and own_row.learner
+        awaits_vote = own_row is None or (own_row.learner and own_row.promote)
         # Until the first entry is applied, the table reflects the flags and not who can vote.
         self.is_joining = not members.applied_index or awaits_vote

@@ -71,7 +71,7 @@ def test_only_the_way_back_begins_a_lineage(tmp_path: Path) -> None:
 
         def back_up() -> list[str]:
             operator.on_one("kvnode backup --archive /var/backups/kvnode")
-            return [lineage.name for lineage in Lineages(archive).left]
+            return [lineage.name for lineage in Lineages(archive).unretired]
 
         operator.rehearse()
         operator.on_one("kvnode put key value")

@@ -454,8 +454,8 @@ def test_a_copied_machine_gets_a_lineage_of_its_own(archive: Archive, tmp_path: 
             snapshot_backup.take(one, archive)
         with Following(archive, copied.endpoint) as other:
             other.wait(copy)
-        left = Lineages(archive).left
-        assert [len(one.plain) for one in left] == [2, 2]
+        left = Lineages(archive).unretired
+        assert [len(one.plain_backups) for one in left] == [2, 2]
         assert [restored(archive, name=one.name) for one in left] == [live(client), live(copy)]
 
 
@@ -554,7 +554,7 @@ def test_another_etcd_ends_with_the_same_change(archive: Archive, tmp_path: Path
                 following.wait(client)
             states.append(live(client))
         shutil.rmtree(tmp_path / "etcd")
-    assert [restored(archive, name=one.name) for one in Lineages(archive).left] == states
+    assert [restored(archive, name=one.name) for one in Lineages(archive).unretired] == states
 
 
 @pytest.mark.slow(seconds=5)

@@ -205,7 +205,7 @@ class World:
         self.settle(cluster)
 
     def retire_all_but(self, state: bytes) -> None:
-        for lineage in Lineages(self.writer).left:
+        for lineage in Lineages(self.writer).unretired:
             if self.restored(lineage.name) != state:
                 Lineages(self.writer).retire(lineage.name)
 
@@ -378,7 +378,7 @@ def test_a_snapshot_from_another_endpoint_is_refused(world: World) -> None:
 
 
 def newest_states(world: World) -> list[bytes | None]:
-    return [world.restored(one.name) for one in Lineages(world.reader).left]
+    return [world.restored(one.name) for one in Lineages(world.reader).unretired]
 
 
 @pytest.mark.parametrize("has_timeline", [False, True])

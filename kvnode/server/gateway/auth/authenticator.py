@@ -96,8 +96,8 @@ class Authenticator(StoredUsers):
                 self.admission.logins[token] = login
             return login.user
         if name:
-            found = self.user(name.decode(errors="replace"))
-            return found.number if found is not None else USER_UNKNOWN
+            user = self.user(name.decode(errors="replace"))
+            return user.number if user is not None else USER_UNKNOWN
         return USER_NOBODY
 
     def log_in(
@@ -133,25 +133,25 @@ class Authenticator(StoredUsers):
         # name above the limit matches no user, and bcrypt ignores the rest of a password.
         name = name[: NAME_BYTES_MAX + 1]
         password = password[:BYTES_MAX]
-        found = self.user(name)
+        user = self.user(name)
         peer = caller.peer()
         *_, client_name = caller.client
 
         def fail(code: Code) -> None:
             metrics.LOGINS_REFUSED.add()
-            number = found.number if found else USER_NOBODY
+            number = user.number if user else USER_NOBODY
             self.request_log.on_failed_login(code, number, peer, client_name)
             refuse(code)
 
         def checked(matches: bool) -> None:
             caller.when_disconnected(None)
-            if found is not None and found.record.options.no_password:
+            if user is not None and user.record.options.no_password:
                 fail(Code.NO_PASSWORD_USER)
-            elif not matches or found is None:
+            elif not matches or user is None:
                 fail(Code.AUTH_FAILED)
             elif caller.open:
                 self.tokens.issue(
-                    found.number, name, lambda code, token: issued(code, token, found.number)
+                    user.number, name, lambda code, token: issued(code, token, user.number)
                 )
             self.turns.soon()
 
@@ -162,7 +162,7 @@ class Authenticator(StoredUsers):
             else:
                 done(code, token, number)
 
-        stored = found.record.password if found is not None else None
+        stored = user.record.password if user is not None else None
         on_checked = guarded(checked, lambda: refuse(Code.UNAVAILABLE))
         encoded = password.encode()[:BYTES_MAX]
         attempt = LoginAttempt(peer, name, encoded, stored or None, on_checked)

@@ -127,10 +127,10 @@ class JwtKeys:
         except (OSError, ValueError, TypeError) as error:
             raise ConfigError(f"--auth-token: a key can't be read: {error}") from None
         if self.signing_key is not None and not self.method.startswith("HS"):
-            own = self.signing_key.public_key()
-            if self.verifying_key is not None and self.verifying_key != own:
+            derived_key = self.signing_key.public_key()
+            if self.verifying_key is not None and self.verifying_key != derived_key:
                 raise ConfigError("--auth-token: pub-key does not match priv-key")
-            self.verifying_key = own
+            self.verifying_key = derived_key
         if self.verifying_key is None:
             raise ConfigError("--auth-token names no key: set priv-key or pub-key")
         try:
@@ -170,11 +170,11 @@ class SignedTokens:
         revision = claims.get("revision")
         if not isinstance(name, str) or not isinstance(revision, (int, float)):
             return Login(USER_INVALID)
-        found = self.stored.user(name)
-        if found is None:
+        stored_user = self.stored.user(name)
+        if stored_user is None:
             return Login(USER_UNKNOWN, expires)
         old = USER_OLD if revision < self.auth_revision() else 0
-        return Login(found.number | old, expires)
+        return Login(stored_user.number | old, expires)
 
     def issue(self, user: int, name: str, done: Callable[[int, str], None]) -> None:
         """Call done(code, token) for an authenticated user. The token is valid if code is OK."""

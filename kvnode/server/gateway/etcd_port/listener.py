@@ -297,7 +297,9 @@ class ClientListener:
                 return
             if is_full:
                 # Busy clients must not fail a probe: test_a_full_node_answers_on_its_metrics_port.
-                self.reserve = [other for other in self.reserve if other.fileno() >= 0] + [sock]
+                self.reserve = [reserved for reserved in self.reserve if reserved.fileno() >= 0] + [
+                    sock
+                ]
                 if len(self.reserve) > RESERVED_CONNECTIONS:
                     shut_down(self.reserve.pop(0))
             spawn(ProtocolSniffer(self, port, sock).connect())

@@ -148,7 +148,7 @@ class RateLimit:
     def charge(self, items: int = 0, size: int = 0, work: int = 0) -> None:
         """Add a number of requests, of bytes, and of units of work to the debt."""
         cost = items + size / limits.RATE_LIMIT_UNIT_BYTES + work / limits.RATE_LIMIT_UNIT_WORK
-        self.debt_until = self._moved_on(self.debt_until, cost)
+        self.debt_until = self._advance(self.debt_until, cost)
 
     def try_start(
         self, items: int, size: int, is_small_write: bool = False, pipeline: int = 0
@@ -237,12 +237,12 @@ class RateLimit:
             return self.small_writes
         return min(due, key=lambda queue: queue.requests[0].arrival_number, default=None)
 
-    def _moved_on(self, until: float, requests: float) -> float:
+    def _advance(self, until: float, requests: float) -> float:
         return max(until, self.loop.time() - BURST_SECONDS) + requests / self.rate
 
     def _charge_start(self, queue: _Queue, items: int, size: int) -> None:
         self.last_served = queue
-        self.count_until = self._moved_on(self.count_until, 1)
+        self.count_until = self._advance(self.count_until, 1)
         if queue is self.others:  # steady small writes would keep the debt from ever being paid
             self.charge(items, size)
 
@@ -309,8 +309,10 @@ class RateLimits:
         """Return a client's limit. If its user and its address have one, the lower rate applies."""
         if not self.in_force:
             return None
-        found = filter(None, map(self.in_force.get, (Target(address=address), Target(user=user))))
-        return min(found, key=lambda limit: limit.rate, default=None)
+        matching = filter(
+            None, map(self.in_force.get, (Target(address=address), Target(user=user)))
+        )
+        return min(matching, key=lambda limit: limit.rate, default=None)
 
     def has_room_for(self, target: Target) -> bool:
         return target in self.in_force or len(self.in_force) < limits.RATE_LIMITS_MAX

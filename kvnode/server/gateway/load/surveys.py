@@ -125,17 +125,17 @@ class Surveys:
             return
         self.turns.loop.call_later(PAUSE_SECONDS, self._start_next)
         kind, request = question = next(iter(self.waiting))
-        own = self.node.member_id
+        own_id = self.node.member_id
         token = random_u64()
         members = {row.id: _AskedMember(row) for row in self.node.members()}
-        members.setdefault(own, _AskedMember(Member(own, "", ())))  # it may still be joining
+        members.setdefault(own_id, _AskedMember(Member(own_id, "", ())))  # it may still be joining
         self.open[token] = _OpenSurvey(self.waiting.pop(question), members)
         self.turns.loop.call_later(ANSWER_SECONDS, self._finish, token)
-        survey_of = partial(Survey, token, own, self.gateway, kind=kind, request=request)
+        survey_of = partial(Survey, token, own_id, self.gateway, kind=kind, request=request)
         for member, asked in members.items():
-            if member == own or not asked.is_too_old:
+            if member == own_id or not asked.is_too_old:
                 self.send(Frame.SURVEY, survey_of(member).encode())
-        self._on_answer(self._answer(survey_of(own)))  # this works even if consensus hangs
+        self._on_answer(self._answer(survey_of(own_id)))  # this works even if consensus hangs
 
     def _on_answer(self, answer: SurveyAnswer) -> None:
         survey = self.open.get(answer.token)

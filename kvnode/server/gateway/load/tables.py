@@ -146,7 +146,7 @@ class LoadTables:
 
 def client_rows(columns: Mapping[str, Mapping[Label, int]]) -> list[kvnodepb.ClientLoad]:
     """Return the clients that lead any column, and the sums of the others for each user."""
-    kept = _leaders(columns.values())
+    kept = _top_names(columns.values())
     users = {user for user, _, _ in kept}
     rows: dict[Label, Counter[str]] = defaultdict(Counter)
     for column, values in columns.items():
@@ -165,7 +165,7 @@ def _among_others(user: bytes, known_users: set[bytes]) -> Label:
     return (user if user in known_users else OTHERS), OTHERS, OTHERS
 
 
-def _leaders(columns: Iterable[Mapping[_Name, float]]) -> set[_Name]:
+def _top_names(columns: Iterable[Mapping[_Name, float]]) -> set[_Name]:
     return {
         name
         for values in columns
@@ -177,8 +177,8 @@ def _prefix_rows(samples: list[Sample], depth: int) -> list[kvnodepb.KeyLoad]:
     folders = re.compile(rb"/?(?:[^/]*/){0,%d}" % min(depth, DEPTH_MAX))
 
     def prefix_of(key: bytes, is_range: bool) -> bytes:
-        found = folders.match(key)
-        return (found and found.group()) or NO_FOLDER
+        match = folders.match(key)
+        return (match and match.group()) or NO_FOLDER
 
     return _key_rows(samples, prefix_of)
 
@@ -193,9 +193,9 @@ def _hot_key_rows(samples: list[Sample]) -> list[kvnodepb.KeyLoad]:
             counted.append(sample)
         else:
             estimates[key].append(sample)
-    for found in estimates.values():
-        if len(found) >= SAMPLES_MIN:
-            counted += found
+    for key_samples in estimates.values():
+        if len(key_samples) >= SAMPLES_MIN:
+            counted += key_samples
     return _key_rows(counted, lambda key, is_range: key + RANGE_MARK if is_range else key)
 
 
@@ -217,5 +217,5 @@ def _key_rows(
             writes=round(writes[name]),
             bytes=round(sizes[name]),
         )
-        for name in _leaders([reads, writes, sizes])
+        for name in _top_names([reads, writes, sizes])
     ]

@@ -66,23 +66,23 @@ def key_fields(kind: int, body: bytes) -> LogFields:
     for _ in range(_LEVELS_MAX):
         if schema is None:  # a key that a publication deletes
             return {"key": log_text(bytes(data))} | fields
-        found = {
+        occurrences = {
             schema.fields_by_number[number].name: _FieldOccurrences(*field)
             for number, field in outline(data).items()
             if number in schema.fields_by_number
         }
         if "key" in schema.fields_by_name:
             return {
-                name.replace("_", "-"): log_text(bytes(found[name].last))
+                name.replace("_", "-"): log_text(bytes(occurrences[name].last))
                 for name in ("key", "range_end")
-                if name in found
+                if name in occurrences
             } | fields
-        parts = [name for name in _PARTS + _OPERATIONS if name in found]
-        fields.setdefault("parts", sum(found[name].times for name in parts))
+        parts = [name for name in _PARTS + _OPERATIONS if name in occurrences]
+        fields.setdefault("parts", sum(occurrences[name].times for name in parts))
         if not parts:
             return fields
         schema = schema.fields_by_name[parts[0]].message_type
-        data = found[parts[0]].first
+        data = occurrences[parts[0]].first
     return fields
 
 
