@@ -1,4 +1,4 @@
-"""Finds the binaries that were not built from the current sources. Callers: setup.py, the tests.
+"""Finds the binaries that were not built from the current sources.
 
 setup.py links a symbol into each binary. Its name has a checksum of the binary's inputs: the
 source, every .pxd and .h file that the source reaches, and Cython's version. The times of files

@@ -1,4 +1,4 @@
-"""Says how many compilers a build may run at once. Callers: setup.py, tools/setup.sh.
+"""Says how many compilers a build may run at once.
 
 A container sees all cores of its host, also if it may use only one of them and little memory.
 """

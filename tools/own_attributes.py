@@ -1,4 +1,4 @@
-"""Finds Python code that assigns an attribute of another object. Caller: tools/checks.
+"""Finds Python code that assigns an attribute of another object.
 
 A class assigns only its own attributes, so that it alone has to keep them consistent. Anyone may
 assign the fields of a *plain record*: a class whose methods assign nothing after its creation.

@@ -1,4 +1,4 @@
-"""RPCs that a gateway calls on itself, from coroutines. Callers: api/http and handlers/locks."""
+"""RPCs that a gateway calls on itself, from coroutines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders /metrics in the Prometheus text format. Caller: server/gateway/etcd_port/http_site.
+"""Renders /metrics in the Prometheus text format.
 
 `_core/shared/metrics.py` lists the metrics. This module adds up the counted ones, and computes the
 values of the others.

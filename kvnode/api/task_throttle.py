@@ -1,4 +1,4 @@
-"""Spreads the steps of many tasks over turns. Callers: handlers/locks and local_calls.
+"""Spreads the steps of many tasks over turns.
 
 One event can wake thousands of tasks: a connection closes, or a key that they all watch changes.
 asyncio would run them all before it reads from any other client.

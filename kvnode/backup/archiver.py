@@ -1,4 +1,4 @@
-"""The archiver: keeps a cluster's snapshots and changes in an archive. Caller: cli/commands/backup.
+"""The archiver: keeps a cluster's snapshots and changes in an archive.
 
 It runs three loops. None waits for another's slow work, and each tries again after a failure:
 

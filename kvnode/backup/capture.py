@@ -1,4 +1,4 @@
-"""Stores the events of one watch in change files, until the watch breaks. Caller: backup/archiver.
+"""Stores the events of one watch in change files, until the watch breaks.
 
 Three tasks share a buffer of events: `_read` fills it, `_store` writes it to a file every tick, and
 `_probe` checks that the watch keeps up.

@@ -1,4 +1,4 @@
-"""Reads the two clocks that must agree before anything expires. Callers: backup/, cli/."""
+"""Reads the two clocks that must agree before anything expires."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compares a cluster's revision with the archived one. Callers: the rest of backup/.
+"""Compares a cluster's revision with the archived one.
 
 A *fingerprint* is a checksum of one revision's events. It covers the time of their stamp. So once
 two copies of a cluster have parted, their fingerprints differ even if they make the same change.

@@ -3,8 +3,6 @@
 The keys at a revision are those of a snapshot plus the changes after it. They are loaded into a
 temporary SQLite database, which has no name, and keeps the memory bounded.
 
-Caller: cli/archive_flags.
-
 Invariants:
   1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
   2. Whatever `replay()` skips, `gaps()` reports.

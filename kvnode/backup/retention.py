@@ -1,4 +1,4 @@
-"""Decides what has expired in an archive, and removes it. Callers: archiver, cli/commands/backup.
+"""Decides what has expired in an archive, and removes it.
 
 A restore of the oldest time to keep needs the last snapshot before that time, the *base*. The
 snapshots before the base expire, and with them the changes that lead to it:

@@ -1,4 +1,4 @@
-"""Takes a backup of a cluster. Callers: cli/commands/backup, archiver.
+"""Takes a backup of a cluster.
 
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
 not pin pages of the member's database, and the snapshot is verified before it is stored.

@@ -1,4 +1,4 @@
-"""Decides which timeline and lineage a cluster continues. Callers: the rest of backup/.
+"""Decides which timeline and lineage a cluster continues.
 
 The store ID is no proof, because a copied machine has it too. Each lineage with that ID is tried:
 

@@ -1,4 +1,4 @@
-"""The ASGI application for everything on the client port that is not gRPC. Caller: api/http/server.
+"""The ASGI application for everything on the client port that is not gRPC.
 
 | path | response |
 |---|---|

@@ -1,6 +1,6 @@
 """An HTTP/1.1 connection. h11 parses the requests, and the application serves them in order.
 
-Caller: api/http/server, which also lists the limits that are enforced here.
+api/http/server lists the limits that are enforced here.
 
 Invariants:
   1. Only h11 decides where a request ends. It ignores an Upgrade that was not accepted, prefers

@@ -1,4 +1,4 @@
-"""Runs the ASGI application for an HTTP/2 request that is not a gRPC call. Caller: api/http/server.
+"""Runs the ASGI application for an HTTP/2 request that is not a gRPC call.
 
 Invariants:
   1. Response headers are sent with the first chunk of the body. HEAD gets no body.

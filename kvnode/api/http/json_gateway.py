@@ -1,4 +1,4 @@
-"""The JSON gateway, which serves etcd's RPCs at `POST /v3/...`. Caller: api/http/application.
+"""The JSON gateway, which serves etcd's RPCs at `POST /v3/...`.
 
 It decodes the body, calls the RPC inside the process, and encodes the response. The headers
 `Authorization` and `Grpc-Metadata-NAME` become metadata, and `Grpc-Timeout` sets the deadline.

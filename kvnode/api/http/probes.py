@@ -1,4 +1,4 @@
-"""The health pages /health, /livez and /readyz, with etcd's texts. Caller: api/http/application.
+"""The health pages /health, /livez and /readyz, with etcd's texts.
 
 `/health` returns `{"health":"true","reason":""}`, or 503 with the reason `ALARM NOSPACE`,
 `ALARM CORRUPT`, `NOSPACE: ...` for a full disk, `RAFT NO LEADER` or `RANGE ERROR:...`.

@@ -1,8 +1,9 @@
 """A WebSocket connection. The sans-I/O protocol of `websockets` checks the handshake and frames.
 
-Caller: api/http/http1, which has parsed the request. It loads this module in a thread, and only
-when a client opens a WebSocket. The application gets ASGI's messages, but no `websocket.connect`,
-and text arrives as `bytes`. Its `websocket.accept` has `bytes_max`, the size limit of a message.
+It takes over an HTTP/1.1 connection whose request has been parsed. This module is loaded in a
+thread, and only when a client opens a WebSocket. The application gets ASGI's messages, but no
+`websocket.connect`, and text arrives as `bytes`. Its `websocket.accept` has `bytes_max`, the size
+limit of a message.
 
 Invariants:
   1. Nothing is read until the application has accepted the handshake.

@@ -1,7 +1,5 @@
 """Writes, verifies, reads and removes the backups in one Storage.
 
-Callers: backup/snapshot_backup, cli/commands/backup.
-
     2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
                             00001-<SHA-256>.zst    by backup/files/compressed_files
     2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order

@@ -1,4 +1,4 @@
-"""Finds the cause in an error of obstore. Caller: backup/files/storage.
+"""Finds the cause in an error of obstore.
 
 obstore has one class for most errors, and its first line often says only "error sending request".
 The cause is in the server's response, or in the details that follow.

@@ -1,4 +1,4 @@
-"""Reads a range of revisions from small and merged files. Callers: backup/, drill.
+"""Reads a range of revisions from small and merged files.
 
 Invariants:
   1. A reader gets each revision once and in order, or an error. None is skipped.

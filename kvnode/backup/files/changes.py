@@ -1,4 +1,4 @@
-"""Names, writes and lists the change files of an archive. Callers: the rest of backup/.
+"""Names, writes and lists the change files of an archive.
 
     changes/TIMELINE/small/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.zst
     changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see merged_files

@@ -1,4 +1,4 @@
-"""Compresses, encrypts and checks the data of an archive. Callers: the rest of backup/.
+"""Compresses, encrypts and checks the data of an archive.
 
     STEM-<SHA-256>.zst        `zstd -d` gives the data
     STEM-<SHA-256>.zst.age    `age -d | zstd -d` gives the data

@@ -1,4 +1,4 @@
-"""Encrypts and decrypts with age (https://age-encryption.org). Callers: compressed_files, cli/.
+"""Encrypts and decrypts with age (https://age-encryption.org).
 
 A *recipient* is a public key, and an *identity* is a private key. Whoever stores backups needs
 only recipients. Any one of their identities decrypts.

@@ -1,4 +1,4 @@
-"""Merges the small files of finished hours into large files. Callers: archiver, change_reader.
+"""Merges the small files of finished hours into large files.
 
 A merged file is an index in ASCII, an empty line, and then the stored bytes of the small files:
 

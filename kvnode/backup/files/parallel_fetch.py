@@ -1,4 +1,4 @@
-"""Fetches several files at once, because an object store takes long for each. Callers: backup/."""
+"""Fetches several files at once, because an object store takes long for each."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes and lists what an archive knows about its lineages. Callers: the rest of backup/.
+"""Writes and lists what an archive knows about its lineages.
 
 A *record* is a file without contents, beside the manifests. So one listing shows them all.
 

@@ -2,7 +2,7 @@
 
 Both kinds of Storage have the same methods. Like an object store, they read and write whole files
 whose names may contain slashes. They raise DiskError or OSError, and `read`, `copy` and `modified`
-raise FileNotFoundError for a missing file. Callers: backup/files/archive, cli/commands/backup.
+raise FileNotFoundError for a missing file.
 
 Invariants:
   1. A file only appears under its name once it is complete and durable.

@@ -1,4 +1,4 @@
-"""Finds which times a run of change files covers, although clocks jump. Caller: periods.
+"""Finds which times a run of change files covers, although clocks jump.
 
 An *era* is a part of a run in which the times ascend. A correct clock gives one era.
 

@@ -1,4 +1,4 @@
-"""Groups an archive's timelines and plain backups into lineages. Callers: backup/, cli/, drill.
+"""Groups an archive's timelines and plain backups into lineages.
 
 A *lineage* is the life of one cluster's data. Its name is L, a running number, and the store ID
 with which it began. Whoever adds a timeline or a backup records its lineage (files/records).

@@ -1,4 +1,4 @@
-"""Finds what an archive can restore. Callers: cli/commands/backup, the rest of backup/.
+"""Finds what an archive can restore.
 
 A *timeline* is a run of one cluster's revisions that the archiver has seen without a break. A
 *period* is a part of it that can be restored: it begins with a snapshot, and lasts as long as the

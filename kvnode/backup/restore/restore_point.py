@@ -1,7 +1,5 @@
 """Chooses the snapshot and the changes for a restore.
 
-Callers: cli/commands/backup, backup/pipeline_source, drill.
-
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
   2. If several lineages could be meant, and more than one is not retired, the user must choose.

@@ -1,4 +1,4 @@
-"""Connects the clients of all protocols to a gateway's request paths. Caller: gateway.
+"""Connects the clients of all protocols to a gateway's request paths.
 
 The simulator has clients of its own, and creates nothing in this module.
 """

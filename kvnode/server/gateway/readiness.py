@@ -1,4 +1,4 @@
-"""Opens a gateway's own session, and reports when the gateway is ready. Caller: gateway.
+"""Opens a gateway's own session, and reports when the gateway is ready.
 
 Invariant: an incarnation's session is registered before the first write of a client is accepted.
 """

@@ -1,4 +1,4 @@
-"""Stops a gateway's loop: gracefully at SIGTERM, or at once after an error. Caller: gateway."""
+"""Stops a gateway's loop: gracefully at SIGTERM, or at once after an error."""
 
 from __future__ import annotations
 

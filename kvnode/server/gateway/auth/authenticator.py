@@ -1,7 +1,6 @@
 """Authentication in a gateway: logs users in, and resolves tokens and certificates to users.
 
-`_core/admission/admission` calls it to identify clients, and `api/handlers/auth` calls it to read
-users and roles. Tokens are issued by `simple_tokens` or by `jwt_tokens`.
+Tokens are issued by `simple_tokens` or by `jwt_tokens`.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 `revision`, which is the auth revision at the time of signing.
 
 The key files are checked every second. A new key invalidates the tokens of the old one. If a
-changed file can't be read, the old key stays in use. Caller: authenticator.
+changed file can't be read, the old key stays in use.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides which waiting login is checked next. Caller: passwords.
+"""Decides which waiting login is checked next.
 
 A stranger can send more passwords than a member can check. So the queue counts the attempts since
 it was last idle, and prefers the logins that look least like a flood.

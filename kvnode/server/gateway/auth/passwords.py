@@ -1,4 +1,4 @@
-"""Hashes and checks passwords with bcrypt. Caller: server/gateway/auth/authenticator.
+"""Hashes and checks passwords with bcrypt.
 
 A check deliberately costs about 50 ms of CPU, so it runs in a low-priority thread without the GIL.
 Logins wait in `login_queue`. New passwords, which only root can set, don't wait for them.

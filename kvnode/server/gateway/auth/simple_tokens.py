@@ -3,7 +3,7 @@
 A token is valid while its record exists. Gateways track which tokens are used, and report them
 through the log in batches, each token at most twice per TTL. The leader's first gateway scans the
 records and deletes those that were unused for a whole TTL. A new leader restarts that clock, so a
-token may expire late but never early. Caller: server/gateway/auth/authenticator.
+token may expire late but never early.
 
 etcd's Go client logs in for each stream, and can do so hundreds of times a second. That many tokens
 would evict the user's other ones. So a user gets TICK_TOKENS_MAX new tokens in a tick, and further

@@ -1,4 +1,4 @@
-"""Reads users and roles from this member's database. Callers: the modules of this folder."""
+"""Reads users and roles from this member's database."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The listener accepts connections on the supervisor's sockets and inspects their first bytes. HTTP/2
 goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that
-are not gRPC calls are served only with TLS. Callers: server/gateway/ports, http_site.
+are not gRPC calls are served only with TLS.
 
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.

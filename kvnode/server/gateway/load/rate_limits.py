@@ -1,4 +1,4 @@
-"""The rate limits of one gateway. Callers: `_core/load/load_meter`, surveys and the authenticator.
+"""The rate limits of one gateway.
 
 A limit keeps two times, which its requests move on. The *count* lets `rate` requests start each
 second. The *debt* also includes their bytes and their work, which are charged when they are known.

@@ -1,4 +1,4 @@
-"""Computes Hash and HashKV, one slice per turn. Caller: server/gateway/member.
+"""Computes Hash and HashKV, one slice per turn.
 
 Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash,
 unless the quota runs short. If freeing overtakes a hash, the hash restarts. After

@@ -1,4 +1,4 @@
-"""Produces snapshots in etcd's format for clients. Caller: server/gateway/member.
+"""Produces snapshots in etcd's format for clients.
 
 Each export reads one state of the database in a low-priority thread, which holds the GIL only to
 hand over a chunk. Its read transaction pins pages and memtables, so it does not wait for a slow

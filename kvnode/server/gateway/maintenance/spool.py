@@ -1,4 +1,4 @@
-"""A queue of bytes in a file without a name. Caller: snapshot_exports, from one thread.
+"""A queue of bytes in a file without a name. Only one thread may use it.
 
 The file is created by the first `push`. It disappears with its process, so nothing has to be
 cleaned up after a crash. All methods block on the disk and may raise OSError.

@@ -1,7 +1,4 @@
-"""The parts of the native protocol that Python handles: the handshake and infrequent requests.
-
-Caller: server/gateway/gateway.
-"""
+"""The parts of the native protocol that Python handles: the handshake and infrequent requests."""
 
 from __future__ import annotations
 

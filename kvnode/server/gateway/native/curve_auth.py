@@ -1,4 +1,4 @@
-"""CURVE authentication on the native port. Caller: server/gateway/native/port.
+"""CURVE authentication on the native port.
 
 libzmq encrypts the connection and verifies that the client owns its key. It then sends a ZAP
 request (ZeroMQ RFC 27), and this module checks the key against --zmq-allowed-keys-file. The file is

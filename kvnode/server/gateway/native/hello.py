@@ -1,4 +1,4 @@
-"""The handshake of the native protocol. Caller: server/gateway/native/admin."""
+"""The handshake of the native protocol."""
 
 from __future__ import annotations
 

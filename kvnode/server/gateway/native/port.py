@@ -2,7 +2,7 @@
 
 This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
 messages, `native_connections` sends the responses, and `accepted_sockets` limits what libzmq
-buffers. `admin` handles the handshake. Callers: server/gateway/gateway and ports.
+buffers. `admin` handles the handshake.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.

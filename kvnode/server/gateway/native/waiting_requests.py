@@ -1,6 +1,6 @@
 """Charges the native requests that may wait for minutes to their connections.
 
-Callers: server/gateway/native/admin and hello. On the etcd port, a call's stream does the same.
+On the etcd port, a call's stream does the same.
 """
 
 from __future__ import annotations

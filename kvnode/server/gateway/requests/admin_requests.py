@@ -1,7 +1,5 @@
 """Sends membership changes to consensus, and defragmentations to the applier.
 
-Callers: server/gateway/member starts the requests, and server/gateway/gateway delivers the results.
-
 Invariant: each `done` is called once, even if the process that should respond dies. The request may
 still have been executed in that case.
 """

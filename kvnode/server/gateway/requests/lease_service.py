@@ -1,4 +1,4 @@
-"""Forwards keep-alives and lease queries to consensus. Caller: server/gateway/gateway.
+"""Forwards keep-alives and lease queries to consensus.
 
 `_core/gateway/lease_calls` batches the requests of a turn, and this module sends one frame per
 kind.

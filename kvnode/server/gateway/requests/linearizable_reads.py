@@ -2,7 +2,7 @@
 
 Queued reads share one read index, which is the current commit index. A sole voter finds the index
 in a shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
-index, `_core/gateway/read_queue` serves the reads. Caller: server/gateway/gateway.
+index, `_core/gateway/read_queue` serves the reads.
 
 Invariants:
   1. A read index is requested after its reads have arrived.

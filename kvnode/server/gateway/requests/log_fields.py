@@ -1,4 +1,4 @@
-"""Describes a request and its client, for `slow_log` and `request_log`.
+"""Describes a request and its client in the fields of a log line.
 
 Invariants:
   1. No field has a value, a password or a token. Keys and names are escaped and cut.

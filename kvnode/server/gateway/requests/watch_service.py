@@ -1,7 +1,7 @@
 """Drives a gateway's watch hub (`_core/watch/watch_hub`), which has no clock of its own.
 
 The hub gets a turn when the database has changed, requests have arrived, it has unfinished work, or
-progress notifications are due. Caller: server/gateway/gateway.
+progress notifications are due.
 
 Invariants:
   1. A turn's snapshot is taken after the requests that it serves have arrived.
