@@ -89,6 +89,9 @@ IMPORT = re.compile(
 TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MULTILINE)
 C_CLASS = re.compile(r"^cdef class (\w+)(?:\((\w+)\))?:.*\n((?: .*\n|\n)*)", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
+STRING_OR_COMMENT = re.compile(r"""("{3}|'{3}|"|')(?:\\.|[^\\])*?\1|#[^\n]*""", re.DOTALL)
+PREAMBLE = re.compile(r'(?:#.*\n|\n)*r?"""((?s:.*?))"""')
+CALLERS = re.compile(r"\bCallers?:|\b(?:Called|Used|Imported)\s(?:by|from)\b")
 
 
 def tool(name: str, *arguments: str) -> list[str]:
@@ -347,6 +350,37 @@ def check_test_imports() -> list[str]:
     ]
 
 
+def package_texts() -> dict[Path, str]:
+    """Returns the text of each Python and Cython file in kvnode/, by its path in the repository."""
+    return {
+        path.relative_to(ROOT): path.read_text()
+        for path in sources()
+        if path.is_relative_to(ROOT / "kvnode") and path.suffix != ".h"
+    }
+
+
+def check_names() -> list[str]:
+    """Finds variables that are called `one`. It searches the text, since `ast` reads no Cython."""
+    out = []
+    for place, text in package_texts().items():
+        code = STRING_OR_COMMENT.sub(lambda match: "\n" * match[0].count("\n"), text)
+        out += [
+            f"{place}:{number}: name `one` after what it holds"
+            for number, line in enumerate(code.splitlines(), 1)
+            if re.search(r"\bone\b", line)
+        ]
+    return out
+
+
+def check_callers() -> list[str]:
+    """Finds lists of callers in the docstrings of modules."""
+    return [
+        f"{place}: don't list the module's callers, because such a list goes out of date"
+        for place, text in package_texts().items()
+        if (preamble := PREAMBLE.match(text)) and CALLERS.search(preamble[1])
+    ]
+
+
 def check_sizes() -> list[str]:
     out = []
     for path in sources():
@@ -393,6 +427,8 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "helpers": check_helpers,
     "own-attributes": check_own_attributes,
     "test-imports": check_test_imports,
+    "names": check_names,
+    "callers": check_callers,
     "sizes": check_sizes,
     "outside": check_outside,
 }

@@ -12,13 +12,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import ROOT
+from tools.checks import PREAMBLE
 
 SUFFIXES = (".py", ".pyx", ".pxd")
-PREAMBLE = re.compile(r'(?:#.*\n|\n)*r?"""((?s:.*?))"""')
 TEXT = re.compile(r'"""(?s:.*?)"""|#.*')
 PATH = re.compile(r"(?<![\w/.])(?:\w+/)+\w+(?:\.p(?:yx|xd|y)\b)?|(?<![\w/.])\w+\.p(?:yx|xd|y)\b")
 QUOTED = re.compile(r"`([a-z][a-z_0-9]*)(?:\.\w+)*`")
-CALLERS = re.compile(r"Callers?: ((?s:.*?))\.(?:\s|$)")
 # These look like modules, but are paths in etcd's source or on disk, commands, or plain words.
 NOT_MODULES = {
     "api/v3rpc",
@@ -91,12 +90,6 @@ def missing(preamble: str, former: Set[str]) -> list[str]:
     names += [
         word for word in QUOTED.findall(preamble) if word in former or word not in words_in_code()
     ]
-    names += [
-        word
-        for callers in CALLERS.findall(preamble)
-        for word in re.split(r"(?:,|\sand)\s+", callers)
-        if word in former or re.fullmatch(r"[a-z]+(_[a-z]+)+", word)
-    ]
     return [name for name in names if name not in places() and name not in NOT_MODULES]
 
 
@@ -118,8 +111,7 @@ def test_preambles_name_no_module_that_is_gone() -> None:
         ("`conns` sends the responses.", "conns"),  # a variable has this name too
         ("See logrec.pyx and log_records.pyx.", "logrec.pyx"),
         ("Admission is `_core/gateway/admission`.", "_core/gateway/admission"),
-        ("Callers: server/offline/restore, cli/migrate.", "cli/migrate"),
-        ("Callers: native_requests, native_front and\nthe applier.", "native_front"),
+        ("See server/offline/restore and cli/migrate.", "cli/migrate"),
     ],
 )
 def test_a_module_that_is_gone_is_found(text: str, name: str) -> None:

@@ -109,3 +109,31 @@ def test_a_class_assigns_only_its_own_attributes(core: Path, line: str, is_allow
     (core / "queue.py").write_text("class Queue:\n    def clear(self):\n        self.size = 0\n")
     (core / "user.py").write_text(f"class Record:\n    name: str\n{line}\n")
     assert (checks.check_own_attributes() == []) == is_allowed
+
+
+@pytest.mark.parametrize("suffix", [".py", ".pyx", ".pxd"])
+@pytest.mark.parametrize(
+    "line", ['[f"#{one}" for one in rows]', "key = lambda one: 1", "cdef int one  # it's 1"]
+)
+def test_no_variable_is_called_one(core: Path, suffix: str, line: str) -> None:
+    allowed = '"""Says "one",\nor one."""\none_max = done("\\" one", \'one\')  # it\'s one\n'
+    (core / f"log{suffix}").write_text(allowed + line)
+    assert checks.check_names() == [
+        f"kvnode/_core/log/log{suffix}:4: name `one` after what it holds"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("sentence", "findings"),
+    [
+        ("Caller: applier.", 1),
+        ("Callers: applier, cli/.", 1),
+        ("Called\nby the applier.", 1),
+        ("Used by the applier.", 1),
+        ("Callers must hold the lock. It is called from one thread.", 0),
+    ],
+)
+def test_a_preamble_lists_no_callers(core: Path, sentence: str, findings: int) -> None:
+    text = f'# distutils: language = c++\n"""A log.\n\n{sentence}\n"""\n# Used by tests.\n'
+    (core / "log.pyx").write_text(text)
+    assert len(checks.check_callers()) == findings
