@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import cached_property
 from itertools import pairwise
+from typing import NamedTuple
 
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
@@ -34,8 +35,20 @@ from kvnode.pipeline.recorded_past import Excerpt, Gap, RecordedPast, RevisionOr
 _NO_END = b"\0"
 _CACHE_KIB = 64 << 10  # with the default of 2 MiB, nearly every change reads and writes a page
 _COLUMNS = "key", "mod_revision", "create_revision", "version", "value", "lease"
-_Row = tuple[bytes, int, int, int, bytes, int, int]
-"""`_COLUMNS`, and the revision from which the row counts. A deletion has version 0."""
+
+
+class _Row(NamedTuple):
+    """One version of a key in the SQLite table: `_COLUMNS`, and then `since`."""
+
+    key: bytes
+    mod_revision: int
+    create_revision: int
+    version: int
+    """It is 0 for a deletion."""
+    value: bytes
+    lease: int
+    since: int
+    """The first revision of the excerpt at which a read sees this row."""
 
 
 class ArchiveSource(RecordedPast):
@@ -184,7 +197,7 @@ def _snapshot_rows(archive: Archive, point: RestorePoint, prefix: bytes) -> Iter
 
 
 def _row(kv: KeyValue, since: int) -> _Row:
-    return kv.key, kv.mod_revision, kv.create_revision, kv.version, kv.value, kv.lease, since
+    return _Row(kv.key, kv.mod_revision, kv.create_revision, kv.version, kv.value, kv.lease, since)
 
 
 class _SqliteExcerpt(Excerpt):

@@ -82,8 +82,7 @@ class ChangeReader:
                 if not self._is_readable(small):
                     is_readable = False
                     continue
-                for _ in pieces(small, data):  # Decoding checks the file.
-                    pass
+                self._check_decodes(small, data)
                 if before:
                     _compare(before, pieces(before, before_data), small, pieces(small, data))
                 if before is None or small.last > before.last:
@@ -106,13 +105,23 @@ class ChangeReader:
         tie = next((tie for tie in ties if tie.name == snapshot.name), None)
         holders = self._holders(revision)
         if len(holders) > 1 and all(map(self._is_readable, holders)):
-            list(self.read(revision, revision))  # Reading compares them.
+            self._check_files_agree_at(revision)
         if tie and not self._has_fingerprint(tie.revision, tie.fingerprint):
             raise CorruptionError(
                 f"the changes don't continue this backup: its cluster's revision {tie.revision} is "
                 f"not in timeline {self._timeline}",
                 tie.name,
             )
+
+    def _check_files_agree_at(self, revision: int) -> None:
+        """Errors: CorruptionError if two files that hold this revision have different events."""
+        for _ in self.read(revision, revision):  # `read` compares all files that overlap.
+            pass
+
+    def _check_decodes(self, file: ChangeFile, stored: bytes) -> None:
+        """Errors: CorruptionError if a small file can't be decoded to its end."""
+        for _ in decode_pieces(self._archive, file, stored):
+            pass
 
     def _has_fingerprint(self, revision: int, fingerprint: int) -> bool:
         holders = self._holders(revision)

@@ -117,17 +117,14 @@ class Lineages:
         self._by_name: dict[str, Lineage] = {}  # the lowest number first
         self._unrecorded: list[Origin] = []
         self._group()
-        if not any(
-            lineage.backups for lineage in self.unretired
-        ):  # Two operators have each retired one.
+        if not any(lineage.backups for lineage in self.unretired):
             for lineage in self.stored:
                 lineage.retirements.clear()
 
     def _group(self) -> None:
         origins, retirements, _ = self.records
-        names = {origin.lineage for origin in origins} | {
-            retirement.lineage for retirement in retirements
-        }
+        names = {origin.lineage for origin in origins}
+        names |= {retirement.lineage for retirement in retirements}
         for name in sorted(names, key=lambda name: (number_of(name[1:]), name)):
             self._by_name[name] = Lineage(
                 name,

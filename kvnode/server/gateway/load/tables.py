@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from heapq import nlargest
-from typing import TypeVar
+from itertools import chain
+from typing import NamedTuple, TypeVar
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.load.load_meter import Row
@@ -34,15 +35,28 @@ DEPTH_MAX = 128  # a sampled key has no more folders
 SAMPLES_MIN = 3  # a key with fewer may owe them to chance
 CERTAIN_WEIGHT = 2  # a lighter sample was likely to be taken
 
-Sample = tuple[bytes, bool, float, int, int, int]
-"""See `KeySampler.start_period`."""
 _Name = TypeVar("_Name")
+
+
+class Sample(NamedTuple):
+    """One sampled request, or the response to a read. Its numbers are not weighted yet."""
+
+    key: bytes
+    is_range: bool
+    """The request covers a range that begins at `key`."""
+    weight: float
+    """How many such requests it stands for: 64 if it had one chance in 64 to be sampled."""
+    reads: int
+    writes: int
+    size: int
+    """In bytes."""
 
 
 @dataclass
 class _Period:
     started_at: float
-    samples: list[Sample]
+    samples: Sequence[tuple[object, ...]]
+    """The sampler appends the fields of each `Sample`. Plain tuples cost a request less."""
     rows: defaultdict[Label, Row] = field(default_factory=lambda: defaultdict(Row))
     name_counts: Counter[tuple[bytes, bytes]] = field(default_factory=Counter)
     users: set[bytes] = field(default_factory=set)
@@ -107,7 +121,7 @@ class LoadTables:
     def report(self, depth: int) -> kvnodepb.GatewayLoad:
         """Return the load of both periods. A prefix has at most `depth` folders."""
         now = self.clock()
-        samples = self.previous.samples + self.current.samples
+        samples = list(map(Sample._make, chain(self.previous.samples, self.current.samples)))
         return kvnodepb.GatewayLoad(
             period_ms=round(1000 * (now - self.previous.started_at)),
             clients=client_rows(self._client_columns()),
@@ -188,11 +202,11 @@ def _hot_key_rows(samples: list[Sample]) -> list[kvnodepb.KeyLoad]:
     counted = []
     estimates = defaultdict(list)
     for sample in samples:
-        key, _, weight, reads, writes, _ = sample
-        if weight < CERTAIN_WEIGHT and reads + writes <= 1:  # one key stands for a whole batch
+        is_batch = sample.reads + sample.writes > 1
+        if sample.weight < CERTAIN_WEIGHT and not is_batch:
             counted.append(sample)
         else:
-            estimates[key].append(sample)
+            estimates[sample.key].append(sample)
     for key_samples in estimates.values():
         if len(key_samples) >= SAMPLES_MIN:
             counted += key_samples

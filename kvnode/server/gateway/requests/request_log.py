@@ -16,6 +16,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from kvnode._core.shared.metrics import native_path
 from kvnode.base.codes import Code, Kind
@@ -58,6 +59,15 @@ _MESSAGES = {logging.WARNING: "refused a request", logging.DEBUG: "answered a re
 _MISSED_MESSAGES = {logging.WARNING: "more refused requests", logging.DEBUG: "more requests"}
 
 
+class _Line(NamedTuple):
+    """A line that waits for `flush`. The client's fields go between `head` and `details`."""
+
+    level: int
+    head: LogFields
+    client: ClientIdentity
+    details: LogFields
+
+
 class RequestLog:
     """`name_of` returns the name of a user's number. The owner calls `flush` once a second.
 
@@ -67,7 +77,7 @@ class RequestLog:
     def __init__(self, name_of: Callable[[int], str]) -> None:
         self.wants_all = log.isEnabledFor(logging.DEBUG)
         self._name_of = name_of
-        self._lines: list[tuple[int, LogFields, ClientIdentity, LogFields]] = []
+        self._lines: list[_Line] = []
         self._missed: Counter[int] = Counter()  # by level
         self._refusals: Counter[tuple[int, bytes, bytes]] = Counter()  # this period's lines
         self._refusals_left = REFUSALS_MAX
@@ -126,7 +136,7 @@ class RequestLog:
         if self._claim_refusal(client):
             head: LogFields = {"method": Kind.AUTHENTICATE.request.rpc, "code": code.name}
             details: LogFields = {} if user else {"reason": "no such user"}
-            self._lines.append((logging.WARNING, head, client, details))
+            self._lines.append(_Line(logging.WARNING, head, client, details))
 
     def write_now(
         self, message: str, client: ClientIdentity, details: Mapping[str, object]
@@ -139,7 +149,7 @@ class RequestLog:
     ) -> None:
         level = logging.WARNING if outcome in REFUSALS else logging.DEBUG
         head: LogFields = {"method": path, "code": outcome}
-        self._lines.append((level, head, client, details | {"time spent": seconds(took_us)}))
+        self._lines.append(_Line(level, head, client, details | {"time spent": seconds(took_us)}))
 
     def flush(self) -> None:
         """Writes the lines that were added since the last call."""

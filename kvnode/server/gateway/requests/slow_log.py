@@ -49,6 +49,16 @@ Times = tuple[int, int, int, int]
 """When a request arrived, was queued, was started and ended, in monotonic microseconds."""
 
 
+class _Line(NamedTuple):
+    """A line that waits for `flush`. The client's fields go between `head` and `details`."""
+
+    head: LogFields
+    client: ClientIdentity
+    details: LogFields
+    times: Times | None
+    """None for a request that has no stages."""
+
+
 class _StageSpan(NamedTuple):
     stage: str
     start_us: int
@@ -125,7 +135,7 @@ class SlowLog:
         self._http2 = http2
         self._stages = stages
         self._name_of = name_of
-        self._lines: list[tuple[LogFields, ClientIdentity, LogFields, Times | None]] = []
+        self._lines: list[_Line] = []
         self._missed = 0
         requests.allow(LINES_MAX)
         http2.set_slow(threshold_us)
@@ -183,7 +193,7 @@ class SlowLog:
     ) -> None:
         if len(self._lines) < LINES_MAX:
             head: LogFields = {"method": method, "time spent": seconds(took_us), "code": code}
-            self._lines.append((head, client, details, times))
+            self._lines.append(_Line(head, client, details, times))
             self._requests.allow(LINES_MAX - len(self._lines))
         else:
             self._missed += 1
