@@ -1,4 +1,15 @@
-"""The archiver: keeps a cluster's snapshots and changes in an archive.
+"""The archiver, `kvnode backup --follow`: keeps a cluster's snapshots and changes in an archive.
+
+A restore needs a snapshot, and every change after it. The archiver stores both, notices when files
+are lost, and reports how many seconds of writes can't be restored yet. That is its *lag*. Several
+archivers may share an archive, without any lock. The terms:
+
+  - A *timeline* is a run of one cluster's revisions without a gap.
+  - A *lineage* holds the timelines of one cluster's data. A restored cluster begins a new one.
+  - A *capture* is one watch whose events are written to a timeline's files.
+  - A *probe* is a linearizable read of the cluster's revision, made every second. It counts as
+    stored once the archive has that revision, and so every write before the probe.
+  - A *tie* is a revision with the checksum of its events. It tells two copies of a cluster apart.
 
 It runs three loops. None waits for another's slow work, and each tries again after a failure:
 
@@ -62,14 +73,19 @@ RETRY_SECONDS_MAX = 600.0
 
 
 class _LineageSummary(NamedTuple):
-    """What the archiver keeps of `Lineages`, which holds the name of every file."""
+    """What the archiver keeps of `Lineages` between two checks.
+
+    `Lineages` holds the name of every file, so keeping it would let memory grow with the archive.
+    """
 
     timeline: str = ""
     unretired: Sequence[str] = ()
     """The names of the lineages that are not retired."""
     # The rest describes the lineage of `timeline`.
     last: int = 0
+    """Its highest revision."""
     ends: Sequence[Tie] = ()
+    """The last revision of each of its writers."""
     later_timelines: Sequence[str] = ()
     retirements: Sequence[Retirement] = ()
 
@@ -142,6 +158,7 @@ class Archiver:
         ]
         try:
             done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
+            # No loop ever returns, so `result` raises the error that has ended it.
             raise AssertionError(done.pop().result())
         finally:
             for loop in loops:
@@ -179,10 +196,13 @@ class Archiver:
                 raise
             except (KvnodeError, OSError) as error:
                 self._log(f"the watch has ended: {str(error) or 'no member responds'}")
-            # An error of the capture's last write takes the place of its cancellation.
+            # A cancelled capture still writes what it has received. If that write fails, its error
+            # replaces the CancelledError. Without this check, the archiver would then reconnect
+            # instead of stopping.
             if task.cancelling():
                 raise asyncio.CancelledError
             _free_closed_clients()
+            # A watch that has stored anything was no failure, so the next one starts at once.
             failures = failures + 1 if stored == self._stored_probe else 0
             if failures:
                 await asyncio.sleep(backoff.pause(failures - 1, random_fraction()))
@@ -198,7 +218,9 @@ class Archiver:
         choice = await self._chooser.choose(client.store_identity, compare)
         tail = choice.tail
         self._archive.refuse_plain_text_after(tail.name)
-        if tail.is_stored and not self._timeline:  # A restart must not hide the lag.
+        # The lag starts at 0 in a new process. If the archive ends an hour ago, an archiver that
+        # keeps crashing would look healthy. So count from the archive's last file.
+        if tail.is_stored and not self._timeline:
             tail_age_seconds = (now.time_ms - tail.end_ms) / 1000
             self._safe_at = min(self._safe_at, now.monotonic - tail_age_seconds)
         # A slow link may need longer for one message, so each failure doubles the timeout.
@@ -218,7 +240,9 @@ class Archiver:
         try:
             await current.run()
         except (CompactedError, NoEvidenceError, StoreReplacedError) as error:
-            # If a compaction has overtaken this watch, another archiver may have kept up.
+            # In two cases, the error does not end the timeline, and the next watch decides anew. If
+            # a compaction has overtaken a running watch, another archiver may have kept up, so
+            # there may be no gap. And a timeline without a file has nothing to continue.
             was_overtaken = isinstance(error, CompactedError) and current.continues
             if was_overtaken or not current.tail.is_stored:
                 raise
@@ -233,6 +257,7 @@ class Archiver:
             self._log(f"archiving timeline {timeline}, now at revision {probe.revision}")
         self._timeline = timeline
         self._stored_probe = probe
+        # Changes alone restore nothing. So the lag grows until the timeline has a snapshot.
         if self._snapshot and self._snapshot.timeline == timeline:
             self._safe_at = probe.monotonic
         self._advanced.set()
@@ -251,7 +276,8 @@ class Archiver:
                         await self._check(checks)
                         await self._maybe_take_snapshot(client)
                         failures = 0
-                        # If users keep changing, snapshots take at most half of the time.
+                        # Each change of users needs a snapshot. Pausing for as long as this one
+                        # took leaves the cluster half of the time, even if users keep changing.
                         took = time.monotonic() - started
                         pause = min(max(CHECK_SECONDS, took), self._every)
                         await self._sleep_within_timeline(pause)
@@ -262,7 +288,14 @@ class Archiver:
                 await self._sleep_within_timeline(pause)
 
     async def _check(self, checks: int) -> None:
-        """Does what is due after so many checks. It looks closer if anything has changed."""
+        """Looks for what others have added to the archive, and for files that are gone.
+
+        A bucket charges for each request, so most calls do nothing. One in LISTING_EVERY lists the
+        archive's top folder, and one in FULL_CHECK_EVERY also looks for lost files. A sign of
+        change, such as a new timeline or a missing last file, causes that full check at once.
+
+        checks: the number of calls so far. 0 forces a full check.
+        """
         current = self._capture
         assert current
         is_full = (
@@ -292,7 +325,11 @@ class Archiver:
         self._summary = summary
 
     async def _compare_lineage(self, current: ChangeCapture) -> None:
-        """Shows the capture what its own listings miss: backups, timelines and late files."""
+        """Gives the capture more archived revisions to compare with its cluster.
+
+        The capture lists only the end of its own timeline. But a copy of the cluster may have added
+        a plain backup or a later timeline, or a slow upload may have arrived behind that end.
+        """
         summary = self._summary
         if current.tail.timeline != summary.timeline:
             return
@@ -313,6 +350,8 @@ class Archiver:
             if known.manifest_path in names and await self._is_continued(known):
                 return
             await self._find_snapshot()  # Another archiver may have replaced and pruned it.
+            # Pruning always leaves a newer snapshot. If none or only an older one is left,
+            # something else has removed files.
             is_lost = self._snapshot is None or self._snapshot.number < known.number
         else:
             is_lost = known is not None and known.manifest_path not in names
@@ -325,6 +364,7 @@ class Archiver:
             )
 
     async def _find_snapshot(self) -> None:
+        """Sets `_snapshot` to the timeline's newest snapshot, or to None if that lacks a file."""
         snapshots = snapshots_of(self._timeline, await in_thread(self._archive.backups))
         is_usable = snapshots and await self._is_continued(snapshots[-1])
         self._snapshot = snapshots[-1] if is_usable else None
@@ -352,19 +392,31 @@ class Archiver:
             await self._check(checks=0)
 
     def _is_due(self, epoch: int) -> bool:
+        """Whether a snapshot is needed now. `epoch` changes with the cluster's users and roles."""
+        # A watch shows no changes of users or roles, so only a snapshot can record them.
         if self._snapshot is None or self._snapshot.auth_epoch != epoch:
             return True
         probe = self._stored_probe
-        # etcd has no stamps, so equal last revisions are no proof for the earlier ones.
+        # etcd does not record the time of a change. So a copy of etcd can have the same last
+        # revisions as the archive, but other keys from before them. A new process therefore does
+        # not rely on the snapshot that it finds.
         if not probe.node_ms and not self._has_taken_snapshot:
             return True
-        # A new manifest tells the other archivers that a retired lineage has come back.
+        # The operator has retired this lineage, but the cluster has written since, so it counts
+        # again. Other archivers look only for new manifests and records, so give them a manifest.
         for end in self._summary.retirements:
             if probe.revision > end.revision and self._snapshot.number <= end.number:
                 return True
         return abs(probe.time_ms - self._snapshot.time_ms) >= self._every * 1000
 
     async def _take_snapshot(self, client: Client, timeline: str, epoch: int) -> Backup:
+        """Downloads a snapshot, and adds it to `timeline` once the changes have reached it.
+
+        Suppose that the snapshot has revision 100, while the stored changes end at 98. Stored at
+        once, it would look as if its changes were lost. And the download uses its own connection,
+        which may have reached another cluster. So it waits for a later probe, and then compares
+        revision 100 with what the watch has seen (invariant 1).
+        """
         before = self._stored_probe
         with snapshot_backup.scratch_for(self._archive) as file:
             snapshot = await in_thread(
@@ -391,7 +443,14 @@ class Archiver:
             return await in_thread(partial(self._archive.add, file, snapshot))
 
     def _tie(self, snapshot: Backup, timeline: str, fingerprints: Fingerprints) -> Tie:
-        """Ties a snapshot to the last stored file. Errors: UnavailableError if they don't fit."""
+        """Returns the record by which a restore checks that the changes continue this snapshot.
+
+        It names the last stored file's revision and checksum. Both are in that file's name, so the
+        check needs no private key.
+
+        fingerprints: the checksums of the snapshot's last revision, or zeros if that is compacted.
+        Errors: UnavailableError if the timeline has ended, or the watch has seen other events.
+        """
         assert self._capture
         tail = self._capture.tail
         is_same_timeline = self._timeline == tail.timeline == timeline and self._capture.continues
@@ -411,7 +470,9 @@ class Archiver:
 
     async def _keep_tidy(self) -> None:
         await self._wait_until(lambda: self._timeline)
-        merged_revision = 0  # the changes up to here were of a finished hour at the last merge
+        # A merge leaves out the present hour. So the changes up to a round's probe are merged only
+        # in the next round, and this revision lags by one round.
+        merged_revision = 0
         while True:
             probe = self._stored_probe
             await in_thread(partial(self._tidy, probe))
@@ -420,7 +481,9 @@ class Archiver:
                 min(TIDY_SECONDS, self._keep / 2 or TIDY_SECONDS),
             )
             merged_revision = probe.revision
-            self._summarized_names = set()  # A retired lineage may have grown without a manifest.
+            # Make the next listing read the lineages again. A retired one may have got new change
+            # files, which the top folder does not show.
+            self._summarized_names = set()
 
     def _has_hour_to_merge(self, hour: int, merged_revision: int) -> bool:
         probe = self._stored_probe

@@ -1,5 +1,10 @@
 """Stores the events of one watch in change files, until the watch breaks.
 
+The files extend a *timeline*, which is a run of one cluster's revisions without a gap. Its last
+file is the *tail*. A *fingerprint* is a checksum of one revision's events, and a `Tie` is an
+archived revision with its fingerprint. If the cluster has other events at that revision, it is not
+the cluster that wrote the timeline. That is a *contradiction*, and it ends the capture.
+
 Three tasks share a buffer of events: `_read` fills it, `_store` writes it to a file every tick, and
 `_probe` checks that the watch keeps up.
 
@@ -9,7 +14,9 @@ versions of etcd leave out.
 
 A watch can't tell an idle cluster from a member that is cut off. So every tick makes a *probe*, a
 linearizable read of the revision. The probe is *reached* once the watch has responded after it, and
-has delivered that revision.
+has delivered that revision. If nothing has changed, an *empty file* records the probe's time: "at
+12:05, revision 80 was still the newest". Without it, a restore to 12:04 could not tell an idle
+cluster from a stopped archiver.
 
 Another archiver may write to the timeline too, and its cluster may be a copy of this one. So each
 write begins with a listing, and with a comparison of the files that have appeared.
@@ -17,7 +24,8 @@ write begins with a listing, and with a comparison of the files that have appear
 Invariants:
   1. A file is stored only if the cluster has the timeline's end. Two clusters can each add one file
      at the same moment, but whoever sees both adds no more.
-  2. Only events advance the position. A progress notification never does.
+  2. Only events advance the position, and a progress notification never does. So no file claims
+     a revision whose events have not arrived.
   3. Reading stops while FILE_BYTES wait for the storage. Only a larger revision exceeds that.
   4. What has been received is stored, also after the watch has failed.
 """
@@ -63,7 +71,7 @@ from kvnode.client.results import WatchHead
 TICK_SECONDS = 1.0
 FILE_BYTES = 8 * MIB
 EMPTY_FILE_SECONDS = 55.0
-"""An idle cluster gets an empty file this often. Each takes three requests."""
+"""An idle cluster gets an empty file this often. Each takes a listing, a write and a removal."""
 RECENT_SECONDS = 8.0
 """For so long after a change, empty files come sooner: the pause doubles from one tick."""
 STALL_SECONDS = 10.0
@@ -83,9 +91,11 @@ class RevisionProbe(NamedTuple):
     store: str
     revision: int
     monotonic: float
+    """The moment before the read was sent. `revision` has all writes acknowledged by then."""
     own_ms: int
+    """That moment by the archiver's clock, since 1970."""
     node_ms: int
-    """It is 0 on etcd, which does not tell its time."""
+    """The time by the member's clock. It is 0 on etcd, which does not tell its time."""
 
     @property
     def time_ms(self) -> int:
@@ -137,7 +147,7 @@ class ChangeCapture:
         self.tail = tail
         self.tails_missed = 0  # how often a listing lacked the last file
         self.events = ChangeBuffer(tail.last, keep_first=not tail.is_stored)
-        self.continues = False  # the fingerprint has been compared
+        self.continues = False  # the cluster has the tail's last revision, so writing may begin
         self._archived_revision = tail.last  # this archiver or another has stored it
         self._listed: list[Tie] = []  # revisions of the lineage that are still to be compared
         self._compared: set[str] = set()  # the labels of the files at the timeline's end
@@ -168,7 +178,9 @@ class ChangeCapture:
     def store_probe_after(self, moment: float) -> None:
         """Makes the next probe write a file, even if the cluster is idle, and list again after it.
 
-        So a snapshot joins no timeline to which another cluster has written at the same moment.
+        Two archivers of different clusters can both list, see nothing new, and write. Only a
+        listing after the write shows the other's file. A snapshot waits for that listing, so that
+        it joins no timeline with the changes of two clusters.
         """
         self._changed_at = self._empty_file_at = self._confirms_after = moment
 
@@ -196,7 +208,9 @@ class ChangeCapture:
             flush_seconds: float | None = FLUSH_SECONDS
             try:
                 done, _ = await asyncio.wait([storing, *tasks], return_when=asyncio.FIRST_COMPLETED)
-                flush_seconds = None  # Only a cancellation gives up received events.
+                # After a failure, wait for the last write however long it takes: the cluster may be
+                # lost, and these events with it. Only a cancellation limits the wait.
+                flush_seconds = None
                 done.pop().result()
             finally:
                 for task in tasks:
@@ -204,7 +218,8 @@ class ChangeCapture:
                 self._ended = True
                 self._due.set()
                 await asyncio.gather(*tasks, return_exceptions=True)
-                # A failure of the last write must not hide a contradiction.
+                # An error from here would replace the one that has ended the watch. That may be a
+                # contradiction, which the caller must see to begin a new lineage.
                 with suppress(TimeoutError, UnavailableError, NoEvidenceError):
                     await asyncio.wait_for(storing, flush_seconds)
 
@@ -223,6 +238,8 @@ class ChangeCapture:
                 if has_events:
                     self._heard_at = time.monotonic()
                 elif not head.created and head.revision >= events.first:
+                    # The member has nothing more to send. So if the first revision has not come, it
+                    # has no events, as in a new or restored cluster.
                     events.pass_first()
             finally:  # The revisions before an error are stored too.
                 if events.opening and not self.continues:
@@ -237,7 +254,12 @@ class ChangeCapture:
         raise ConnectionLost("the member has ended the watch")
 
     def _time_of_arrival(self) -> int:
-        """Dates etcd's events. As on a leader, the time stands still after a small step back."""
+        """Returns the time for events that have none, which are etcd's.
+
+        A restore to a time needs ascending times. So if the clock is set back a little, as by NTP,
+        this time stands still until the clock has caught up. A kvnode leader does the same. After a
+        larger step it follows the clock, or one wrong reading would date all later events.
+        """
         now = now_ms()
         is_small_step_back = 0 < self._arrival_ms - now <= CLOCK_STEP_MS_MAX
         if not is_small_step_back:
@@ -245,13 +267,17 @@ class ChangeCapture:
         return self._arrival_ms
 
     def _resume(self, in_cluster: Fingerprints) -> None:
+        """Checks the watch's first revision against the tail, and then allows writing."""
         if self.tail.is_stored:
             self._chooser.compare(self.tail, in_cluster, self.events.stamped)
             self._chooser.remember(self.origin, self.tail.last, in_cluster)
         self.continues = True
 
     async def _probe(self, stream: Stream) -> None:
+        """Probes every tick. It raises if the store is another one now, or the watch is stuck."""
         while True:
+            # Take this before the read. Events that arrive during it may be newer than its answer,
+            # and the revision would seem to have fallen.
             known = max(self.events.last, self._archived_revision)
             probe = await self._client.probe()
             if probe.store != self.origin.store:
@@ -262,6 +288,8 @@ class ChangeCapture:
                 )
             self._compare_listed()
             self._probes.append(probe)
+            # With a full buffer, `_read` waits for the storage, so silence is not the watch's
+            # fault. Otherwise ask for a response, because an idle watch sends none by itself.
             if self.events.size < FILE_BYTES:
                 stream.send(PROGRESS_REQUEST)
                 waited = time.monotonic() - max(self._heard_at, self._probes[0].monotonic)
@@ -282,6 +310,7 @@ class ChangeCapture:
         """
         self._compare_listed()
         files, marks = await in_thread(partial(list_end, self._archive.storage, self.tail))
+        # A mark is the revision of a backup that was ahead of the timeline when it was taken.
         for mark in marks:
             self._compare(mark)
             self._archived_revision = max(self._archived_revision, mark.revision)
@@ -304,16 +333,22 @@ class ChangeCapture:
         self._compared = {file.label() for file in files}
 
     def _compare_listed(self) -> None:
+        """Compares the revisions from `on_archive_listed`. Those ahead of the watch are kept."""
         for end in self._listed:
             self._compare(end)
         self._listed = [end for end in self._listed if end.revision > self.events.last]
 
     def _compare(self, archived: Tie) -> None:
+        """Raises StoreReplacedError if the watch has seen other events at this revision."""
         if fingerprints := self.events.fingerprints(archived.revision):
             Fingerprints(*fingerprints).check(archived)
 
     async def _compare_contents(self, file: ChangeFile) -> None:
-        """Without stamps, two clusters may agree on a file's last revision, but not on the rest."""
+        """Compares every revision of a file, which is needed only on etcd.
+
+        kvnode's fingerprints cover the time of a change, but etcd's can't. If one copy of etcd puts
+        a=1 and b=1, and another a=2 and b=1, their last revisions look the same.
+        """
         if is_encrypted(file.name):
             raise NoEvidenceError("an encrypted archive can't compare another archiver's files")
         stored = await in_thread(partial(self._archive.storage.read, file.name))
@@ -323,6 +358,7 @@ class ChangeCapture:
     # --- storing ----------------------------------------------------------------------------------
 
     async def _store(self) -> None:
+        """Writes one file each tick, or sooner if the buffer is full, and one more at the end."""
         loop = asyncio.get_running_loop()
         is_last = False
         due_at = loop.time() + TICK_SECONDS / 4
@@ -332,7 +368,8 @@ class ChangeCapture:
                     await self._due.wait()
             self._due.clear()
             due_at = loop.time() + TICK_SECONDS
-            # Both may change while this round waits for the storage.
+            # Read both before writing, because they may change meanwhile. A probe that is reached
+            # during the write may need events that are not in this file.
             is_last = self._ended
             reached = self._reached
             if not self.continues:
@@ -348,6 +385,11 @@ class ChangeCapture:
                 self._on_stored(self.tail.timeline, reached)
 
     async def _store_empty_file(self, probe: RevisionProbe) -> None:
+        """Records that the tail's last revision was still the newest at the probe's time.
+
+        Such files follow a change after about 1, 2, 4 and 8 seconds, so that the time just after it
+        can soon be restored. Then they become rare, because a bucket charges for each request.
+        """
         idle_seconds = max(0, probe.monotonic - self._changed_at)
         pause = idle_seconds if idle_seconds < RECENT_SECONDS else math.inf
         self._empty_file_at = probe.monotonic + min(pause, EMPTY_FILE_SECONDS)
@@ -379,7 +421,11 @@ class ChangeCapture:
         self._chooser.remember(self.origin, self.tail.last, fingerprints)
 
     async def _look_up_ttls(self, leases: list[int]) -> dict[int, int]:
-        """Returns the leases' TTLs, as far as the cluster answers."""
+        """Returns the granted TTLs in seconds by lease ID, as far as the cluster answers.
+
+        An event has only its lease's ID, but a restore must grant the lease again. The changes
+        don't wait for a cluster that is down: a missing TTL goes into a later file.
+        """
         ttls: dict[int, int] = {}
         for at in range(0, len(leases), LOOKUPS_AT_ONCE):
             batch = leases[at : at + LOOKUPS_AT_ONCE]
@@ -392,7 +438,7 @@ class ChangeCapture:
                 for id, answer in zip(batch, answers, strict=True)
                 if not isinstance(answer, BaseException)
             }
-            if batch[-1] not in ttls:
+            if batch[-1] not in ttls:  # Each further batch would probably time out too.
                 break
         return ttls
 

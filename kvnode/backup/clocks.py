@@ -1,4 +1,9 @@
-"""Reads the two clocks that must agree before anything expires."""
+"""Reads the two clocks that must agree before anything expires.
+
+With only one, a clock that jumps a year ahead would make every backup look old, and pruning would
+remove them. So a backup is dated by the later of two clocks, and its age is measured up to the
+earlier one. One wrong clock can then only keep a backup for too long.
+"""
 
 from __future__ import annotations
 

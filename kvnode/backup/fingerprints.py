@@ -1,8 +1,13 @@
 """Compares a cluster's revision with the archived one.
 
-A *fingerprint* is a checksum of one revision's events. It covers the time of their stamp. So once
-two copies of a cluster have parted, their fingerprints differ even if they make the same change.
-etcd has no stamps, so there one revision is not enough.
+If a cluster's disks are copied at revision 100, both copies have the same IDs, and each makes its
+own revision 101. An archive that mixed them would restore a state that never existed.
+
+A *fingerprint* tells them apart. It is a checksum of one revision's events, and of the time that
+kvnode stores with each revision, in its *stamp*. So the copies' fingerprints differ even if they
+make the same change. etcd has no stamps, so there one equal revision is not enough.
+
+A `Tie` is the archive's side of a comparison: a revision and its fingerprint.
 """
 
 from __future__ import annotations
@@ -48,14 +53,23 @@ class Fingerprints(NamedTuple):
     """It leaves out keys and values, so that an encrypted archive reveals neither."""
 
     def for_names_in(self, archive: Archive) -> int:
+        """Returns the checksum that may appear in file names, which are never encrypted."""
         return self.without_contents if archive.keys.encrypts else self.with_contents
 
     def contradicts(self, archived: Tie) -> bool:
-        """Missing events contradict nothing, because a compaction removes them."""
+        """Whether both sides have events at this revision, and they differ.
+
+        Missing events contradict nothing, because a compaction removes them. A name does not say
+        which of the two checksums it has, so either may match.
+        """
         return any(self) and archived.fingerprint not in (0, *self)
 
     def confirms(self, archived: Tie, has_stamps: bool) -> bool:
-        """Without contents, only a stamp's time tells two clusters apart. etcd has none."""
+        """Whether the archived checksum matches, and is strong enough to count as evidence.
+
+        On etcd, the checksum without contents covers only numbers such as the revision and the
+        version. Any two clusters that each create one key would match.
+        """
         return archived.fingerprint in (self if has_stamps else [self.with_contents])
 
     def check(self, archived: Tie) -> None:
@@ -69,8 +83,12 @@ def compare_history(client: Client, ties: Sequence[Tie], has_stamps: bool) -> Ve
     wanted = sorted({tie.revision for tie in ties if tie.fingerprint})
     in_cluster: dict[int, Fingerprints] = {}
     while wanted:
+        # One watch reads revisions that are close together. For 5, 7 and 90,000, two short watches
+        # are cheaper than one that replays everything in between.
         near = [revision for revision in wanted if revision < wanted[0] + RECENT_REVISIONS]
-        # The earlier start shows whether the first revision is the compacted one.
+        # Start one revision early. A watch *at* the compacted revision succeeds, but may lack its
+        # deletions, which would look like a contradiction. A watch before it fails, and so
+        # `read_fingerprints` knows to skip that revision.
         in_cluster |= read_fingerprints(client, near[0] - 1, near[-1])
         del wanted[: len(near)]
     pairs = [(in_cluster[tie.revision], tie) for tie in ties if tie.revision in in_cluster]
@@ -92,6 +110,7 @@ def read_fingerprints(client: Client, first: int, last: int) -> dict[int, Finger
     try:
         for events in client.past_events("", prefix=True, start_revision=first, stamps=True):
             for revision, revision_events in groupby(events, lambda event: event.kv.mod_revision):
+                # Encode the events again, so that the archiver's own code computes the checksums.
                 response = protos.WatchResponse.encode(
                     events=[_encode(event.kv) for event in revision_events]
                 )
@@ -121,7 +140,11 @@ def recent_ties(archive: Archive, tail: ChangeFile) -> list[Tie]:
 
 
 def ties_in(changes: Changes) -> list[Tie]:
-    """Returns a tie for each wanted revision of a file, unless its cluster had stamps."""
+    """Returns a tie for each wanted revision of a file, unless its cluster had stamps.
+
+    A file does not say whether its times are the cluster's, or were added by the archiver. But only
+    in the second case does a checksum without the times match the one in the file's name.
+    """
     events = changes.replay(ignore_stamps=True)
     if changes.file.fingerprint not in (events.closing or ()):
         return []

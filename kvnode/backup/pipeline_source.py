@@ -1,7 +1,11 @@
 """Makes an archive a source for the pipeline: history, diff, export, rollback and revert.
 
 The keys at a revision are those of a snapshot plus the changes after it. They are loaded into a
-temporary SQLite database, which has no name, and keeps the memory bounded.
+temporary SQLite database, which has no name, and keeps the memory bounded. Such an *excerpt* has
+the keys of one prefix for some revisions, and answers the same calls as a client. So the commands
+work on an archive as they do on a cluster.
+
+A *period* is a span of revisions that can be restored. Between two periods is a *gap*.
 
 Invariants:
   1. An excerpt has the keys that a restore would have. It never spans a gap, or two timelines.
@@ -143,7 +147,10 @@ def _gap_between(earlier: Period | None, later: Period | None) -> Gap:
 
 
 def _bounds(period: Period, since: RevisionOrTime, until: RevisionOrTime) -> tuple[int, int]:
-    """Returns the first and the last revision of a period's changes within the bounds."""
+    """Returns the first and the last revision of a period's changes within the bounds.
+
+    The period's first revision is that of its snapshot, so its changes begin one later.
+    """
 
     def revision_at(time_ms: int) -> int:
         if not period.covers(time_ms):
@@ -201,7 +208,12 @@ def _row(kv: KeyValue, since: int) -> _Row:
 
 
 class _SqliteExcerpt(Excerpt):
-    """Keeps one row for each key at the point, and one for each later change up to `last`."""
+    """Keeps one row for each key at the point, and one for each later change up to `last`.
+
+    Suppose that the point is revision 10, and a key was written at 3, 8 and 12. The first two both
+    get `since` 10, so the second replaces the first. The third gets `since` 12. A read takes each
+    key's row with the highest `since` up to its revision.
+    """
 
     def __init__(
         self, archive: Archive, point: RestorePoint, prefix: bytes, last: int, progress: Progress

@@ -6,16 +6,21 @@ snapshots before the base expire, and with them the changes that lead to it:
     snapshots    A ------- B ------- C ---|--- D ------- now
                  expired   expired   base |<-- --keep -->|
 
-A timeline that has ended before that time expires as a whole, if its lineage has a newer one or is
-retired.
+That applies to each *timeline*, which is a run of one cluster's revisions without a gap. A timeline
+that has ended before that time expires as a whole, but only if something replaces it. That is a
+newer timeline of the same cluster's data (its *lineage*). Another cluster's backups count only if
+the operator has given the lineage up (*retired* it). So a cluster that comes back empty can't push
+the real data out of the archive.
 
-The archiver calls `expire`, which takes these off the list, and removes them a day later. Each
-call decides anew, so a corrected flag or clock brings them back. `prune` removes them at once.
+`expire` first writes a marker, which hides a snapshot or timeline from restores, and removes the
+files a day later. Each call decides anew. So whoever typed `--keep 7m` for `7d`, or had a wrong
+clock, has a day to correct it. `prune` removes at once. A *plain backup* is one that was taken
+without --follow, and those are kept by number.
 
 Invariants:
   1. Every time within `keep` that could be restored still can, even if one clock is wrong.
   2. A lineage's last state stays until it is retired. Only `keep_last` removes plain backups.
-  3. A snapshot is removed only if a newer one has just been read.
+  3. A snapshot is removed only if a newer one has just been read, because that may be damaged.
   4. An interruption, or a second pruner, leaves every listed period whole.
 """
 
@@ -92,6 +97,7 @@ def _before_base(timeline: Timeline, cutoff_ms: int, now: ClockReadings) -> list
 
 
 def _last_written_ms(timeline: Timeline) -> int:
+    """Returns a timeline's highest time. After a clock was set back, that is not its last one."""
     times = [snapshot.latest_ms for snapshot in timeline.snapshots]
     times += [era.end_ms for period in timeline.periods for era in period.eras]
     if timeline.tail:
@@ -156,16 +162,20 @@ def prune(
 def keep_last(archive: Archive, count: int, newest: Backup) -> list[Backup]:
     """Removes the plain backups before the last `count` of a lineage, and returns them.
 
+    A retired lineage gets no new backups, so its old ones would stay for ever. They go too, once
+    this lineage has `count` newer ones, and the operator has had a day to notice a mistake.
+
     newest: the lineage's backup that was just verified. It always stays.
-    A lineage that was retired a day ago, by the storage's clock, loses such older backups too.
     """
     lineages = Lineages(archive)
     lineages.record_inferred()
+    # Given a backup's name, `named` returns its lineage with only that backup in it.
     only_newest = lineages.named(newest.name)
     own_lineage = lineages.named(only_newest.name)  # the whole lineage
     plain = [backup for backup in own_lineage.backups if not backup.timeline]
     old = [backup for backup in plain[:-count] if backup != newest]
     written = archive.storage.listing().files
+    # That manifest was just written, so its time is the present by the storage's clock.
     cutoff = written.get(newest.manifest_path, 0) - GRACE_MS / 1000
     for lineage in lineages.stored:
         is_past_grace = all(
@@ -201,7 +211,11 @@ def _bring_back(storage: Storage, expired: list[ExpiredPart]) -> Iterator[str]:
 
 
 def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
-    """Removes snapshots before their changes, so that no listed period lacks a file."""
+    """Removes expired parts, and yields a sentence for each step.
+
+    Snapshots go before their changes. If the process is killed in between, only unused changes are
+    left. In the other order, a restore would be offered a snapshot whose changes are gone.
+    """
     archive = lineages.archive
     storage = archive.storage
     names = {part.name for part in expired}
@@ -219,7 +233,9 @@ def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
         _check_successor(timeline, successor)
         if kept_revision > timeline.last and not _is_still_replaced(timeline):
             continue
-        with suppress(DiskError, OSError):  # A full volume has room for that only afterwards.
+        # Release 0.1 recorded no lineages, so they are inferred from the files that are about to
+        # go. Record them first. On a full volume that fails, and is repeated after the removal.
+        with suppress(DiskError, OSError):
             lineages.record_inferred()
         for snapshot in old:
             archive.remove(snapshot)
@@ -240,7 +256,11 @@ def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
 
 
 def _is_still_replaced(timeline: Timeline) -> bool:
-    """Looks again, because the old cluster may have written while the successor was read."""
+    """Whether a timeline has not grown, and still has a successor, by a new listing.
+
+    Verifying the successor can take minutes. The old cluster may have come back meanwhile, and its
+    new writes would be removed with the timeline.
+    """
     lineages = Lineages(timeline.archive)
     return any(
         current.name_and_end == timeline.name_and_end and lineages.successor(lineage, current)
@@ -250,6 +270,7 @@ def _is_still_replaced(timeline: Timeline) -> bool:
 
 
 def _check_successor(timeline: Timeline, snapshot: Backup) -> None:
+    """Reads the snapshot that will stay. Errors: CorruptionError if it could not be restored."""
     try:
         timeline.archive.verify(snapshot)
         for period in timeline.periods:

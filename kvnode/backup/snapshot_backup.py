@@ -2,6 +2,10 @@
 
 The snapshot is first downloaded into a local file (`scratch`). This way a slow object store does
 not pin pages of the member's database, and the snapshot is verified before it is stored.
+
+One archive may hold the backups of several clusters, or of copies of one. So two records are stored
+with a backup. Its `Origin` names its *lineage*, which groups the backups of one cluster's data. Its
+`Tie` has the checksum (*fingerprint*) of its last revision, by which that cluster is recognized.
 """
 
 from __future__ import annotations
@@ -39,7 +43,10 @@ def source_of(file: BinaryIO) -> EtcdDatabaseFile:
 
 
 def scratch_for(archive: Archive) -> BinaryIO:
-    """A plain snapshot must not touch the disk that holds encrypted backups."""
+    """Returns a temporary file for a download. The archive's folder is one of the fallbacks.
+
+    The download is not encrypted, so it must not touch the disk that holds encrypted backups.
+    """
     return scratch("" if archive.keys.encrypts else archive.storage.place)
 
 
@@ -63,7 +70,10 @@ def take(client: Client, archive: Archive, progress: Progress = no_progress) -> 
         tie = Tie(backup.name, backup.revision, fingerprint)
         lineage, tail = _find_lineage(client, archive, store)
         if tail and backup.compacted <= tail.last < backup.revision:
-            # An archiver may be following a copy. It sees the mark, or we see its files.
+            # The backup is ahead of the archived changes: say it has revision 105, and they end at
+            # 100. An archiver that follows a copy of this cluster could add a different 105. So
+            # leave a mark where archivers look before each write, and then look again. Either the
+            # archiver sees the mark, or we see its files, and one of us leaves the lineage.
             archive.storage.write(mark_path(tie._replace(name=tail.timeline)), b"")
             lineage, _ = _find_lineage(client, archive, store)
         write_record(archive.storage, Origin(lineage, backup.name, store))
@@ -73,7 +83,9 @@ def take(client: Client, archive: Archive, progress: Progress = no_progress) -> 
 
 def _find_lineage(client: Client, archive: Archive, store: str) -> tuple[str, ChangeFile | None]:
     """Returns the name of the cluster's lineage, and its last change file."""
-    lineages = Lineages(archive)  # first, so that an archiver's progress is no fallen revision
+    # List the archive before asking the cluster. Otherwise an archiver could store a newer revision
+    # in between, and the cluster would seem to have gone back.
+    lineages = Lineages(archive)
     lineages.record_inferred()
     identity = client.store_identity()
     if store_id_of(identity) != store:
@@ -117,6 +129,7 @@ def download(
         else:
             keys, newest = 0, newest_revision(source.file)
         meta = read_meta(source.file)
+        # A compaction may have removed the last revision's records, if they were deletions.
         revision = max(newest, meta.revision_min)
     if revision < now.revision:
         raise UnavailableError(

@@ -1,15 +1,21 @@
 """Decides which timeline and lineage a cluster continues.
 
+A *timeline* is a run of one cluster's revisions without a gap, and its last file is the *tail*. A
+*lineage* holds the timelines and backups of one cluster's data. A wrong choice would append one
+cluster's changes to another's, or let pruning take one cluster's backups for the other's old ones.
+
 The store ID is no proof, because a copied machine has it too. Each lineage with that ID is tried:
 
     the cluster has its last revision, with the same events     the timeline goes on
     that can't be compared, as after a compaction               a gap: a new timeline
     the events differ, or the revision has fallen               a contradiction: a new lineage
 
-The lineage that reaches furthest is tried first, because a copy also has its original's past.
+The lineage that reaches furthest is tried first, because a copy also has its original's past. If L1
+ends at revision 100, and L2 is that of a copy which went on to 150, the copy may match both.
 
 Invariant: the archive is listed before the cluster is asked. Otherwise another archiver's progress
-would look like a fallen revision.
+would look like a fallen revision: the cluster answers 100, that archiver stores 101, and the
+    listing is ahead of the cluster.
 """
 
 from __future__ import annotations
@@ -52,9 +58,13 @@ def choose_lineage(
     own_lineage: str = "",
     ended: Collection[str] = (),
 ) -> str:
-    """Returns the lineage of a new timeline or of a plain backup.
+    """Returns the lineage of a new timeline, or of a backup that is taken without --follow.
 
-    own: the lineage that the cluster had before a gap, if the caller knows it.
+    That is a lineage whose last revisions the cluster confirms. If they are compacted, nothing can
+    be compared, and only the most likely lineage with the cluster's ID may go on. Otherwise the
+    cluster gets a new one, so that a restore asks the operator instead of guessing.
+
+    own_lineage: the lineage that the cluster had before a gap, if the caller knows it.
     ended: lineages that the cluster has contradicted.
     Errors: those of `compare` and of the storage.
     """
@@ -78,6 +88,7 @@ def choose_lineage(
 def _candidates(
     same_id: list[Lineage], identity: StoreIdentity, ended: Collection[str]
 ) -> list[Lineage]:
+    """Returns the lineages that are not ahead of the cluster or ended, the furthest first."""
     candidates = [
         lineage
         for lineage in same_id
@@ -93,7 +104,11 @@ def _judge(
     tail: ChangeFile | None,
     ties: Sequence[Tie] = (),
 ) -> Verdict:
-    """Compares `ties` with the cluster. On etcd, it adds the revisions that lead to `tail`."""
+    """Compares archived revisions, the `ties`, with the cluster's history.
+
+    kvnode's checksums cover the time of a change. etcd has no such times, so two copies that make
+    the same last change would match. There, the revisions that lead to `tail` are compared too.
+    """
     has_stamps = identity.now_ms != 0
     if tail and not has_stamps:
         ties = [*ties, *recent_ties(archive, tail)]
@@ -112,7 +127,11 @@ class TimelineChooser:
     async def choose(
         self, identify: Callable[[], Awaitable[StoreIdentity]], compare: Compare
     ) -> Choice:
-        """Returns what to try next. Errors: those of the arguments and of the storage."""
+        """Returns what to try next. Errors: those of the arguments and of the storage.
+
+        After a reconnection, it first tries this archiver's own timeline. That needs only a listing
+        of the newest files, instead of the whole archive.
+        """
         archive = self._archive
         store = store_id_of(await identify())
         position = self._position
@@ -120,7 +139,7 @@ class TimelineChooser:
             tail = await in_thread(
                 partial(last_file, archive.storage, position.origin.name, position.revision)
             )
-            identity = await identify()
+            identity = await identify()  # again, because it must be newer than the listing
             if tail and tail.last <= identity.revision:
                 verdict = await in_thread(partial(_judge, archive, identity, compare, tail))
                 if verdict is not Verdict.CONTRADICTED:
@@ -133,6 +152,7 @@ class TimelineChooser:
     def _choose_among(
         self, lineages: Lineages, identity: StoreIdentity, compare: Compare
     ) -> Choice:
+        """Continues the first timeline that the cluster does not contradict, or begins one."""
         store = store_id_of(identity)
         own_lineage = self._position.origin.lineage if self._position else ""
         same_id = lineages.with_id_of(identity, own_lineage)
@@ -151,7 +171,12 @@ class TimelineChooser:
         return Choice(origin, tail)
 
     def _new_timeline(self, lineages: Lineages, lineage: str, store: str) -> Origin:
-        """Two archivers that start together get the same name. No other name is used again."""
+        """Names a new timeline, with the next free number.
+
+        If the highest number is recorded for this lineage but has no files yet, another archiver is
+        just beginning it. Both then share that timeline, instead of storing everything twice. No
+        other name is used again.
+        """
         used = {timeline.name for timeline in lineages.timelines} | self._ended
         if self._position:
             used.add(self._position.origin.name)
@@ -163,7 +188,14 @@ class TimelineChooser:
         return Origin(lineage, f"{number + 1:04}-{store}", store)
 
     def compare(self, tail: ChangeFile, in_cluster: Fingerprints, has_stamps: bool) -> None:
-        """Checks the revision `tail.last`. Errors: StoreReplacedError, NoEvidenceError."""
+        """Checks that the cluster's revision `tail.last` is the archived one.
+
+        In an encrypted archive, the checksum in a file's name leaves out keys and values, which
+        proves nothing on etcd. If this archiver has seen that revision, it remembers the full
+        checksum. So a mere reconnection causes no gap.
+
+        Errors: StoreReplacedError if they differ, NoEvidenceError if they can't be compared.
+        """
         archived = tail.end
         position = self._position
         in_cluster.check(archived)
@@ -177,7 +209,7 @@ class TimelineChooser:
             )
 
     async def record(self, origin: Origin) -> None:
-        """Call this before each write to a timeline. Errors: the storage's."""
+        """Stores a timeline's lineage, once. Call it before each write. Errors: the storage's."""
         if origin != self._recorded:
             await in_thread(partial(write_record, self._archive.storage, origin))
             self._recorded = origin

@@ -200,7 +200,9 @@ class Archive:
         try:
             parts = self._add_parts(file, name, manifest.bytes, progress)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):  # The changes need that space.
+            # Parts normally stay for a retry. But on a full volume, they would keep the archiver
+            # from storing changes.
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 self._remove_parts(name)
             raise
         backup = replace(manifest, name=name, parts=parts, number=number)
@@ -211,6 +213,11 @@ class Archive:
     def _add_parts(
         self, file: BinaryIO, name: str, size: int, progress: Progress
     ) -> tuple[str, ...]:
+        """Stores the parts, and returns their names.
+
+        A name has the part's checksum. So if an interrupted backup has a part of that name, it is
+        copied within the storage, which saves the upload.
+        """
         known = {
             part: folder
             for folder in self._unfinished()
@@ -265,7 +272,10 @@ class Archive:
         self._remove_parts(backup.name)
 
     def remove_abandoned(self, newest: Backup) -> None:
-        """Removes the unfinished backups that are a day older than `newest`."""
+        """Removes the unfinished backups that are a day older than `newest`.
+
+        Both times are the storage's, so a wrong clock here can't remove a running backup's parts.
+        """
         now = self.storage.listing().files.get(newest.manifest_path, 0)
         for folder in self._unfinished():
             written = max(self.storage.listing(folder).files.values(), default=now)

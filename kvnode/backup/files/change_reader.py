@@ -1,5 +1,10 @@
 """Reads a range of revisions from small and merged files.
 
+A *small file* has about a second of changes, and a *merged file* packs up to an hour of small
+files. Two archivers cut their files at different revisions, so files may overlap. From the files
+1-4, 3-6 and 7-9, a read of 2 to 8 yields 2-4, 5-6 and 7-8. It also checks that the first two files
+agree about 3 and 4.
+
 Invariants:
   1. A reader gets each revision once and in order, or an error. None is skipped.
   2. If a merge has removed a listed file, the reader lists again, and goes on.
@@ -71,7 +76,10 @@ class ChangeReader:
             raise _removed(last)
 
     def verify(self, first: int, last: int) -> bool:
-        """Returns False if it could check only the checksums, because there is no private key."""
+        """Checks that the revisions `first` to `last` are all there, and intact.
+
+        Returns False if it could check only the checksums, because there is no private key.
+        """
         pieces = partial(decode_pieces, self._archive)  # A whole file may be very large.
         before: ChangeFile | None = None  # the small file with the highest revision so far
         before_data = b""
@@ -96,6 +104,10 @@ class ChangeReader:
 
     def check_snapshot(self, snapshot: Backup) -> None:
         """Checks that the changes are those of a snapshot's cluster. It needs no private key.
+
+        Otherwise a restore could apply the changes of one copy of a cluster to the keys of another.
+        A snapshot's *tie* records a revision of its cluster, with the checksum (*fingerprint*) of
+        that revision's events. The change files must have the same.
 
         A snapshot of release 0.1 has no tie. But if it is of another cluster, that cluster's files
         overlap the others at its revision.
@@ -128,13 +140,16 @@ class ChangeReader:
         ends = [*holders, *self._files]  # An empty file has a fingerprint too.
         if any((file.last, file.fingerprint) == (revision, fingerprint) for file in ends):
             return True
-        # A merge may have kept only the file of an archiver that cuts elsewhere.
+        # A name has only the fingerprint of the file's last revision. The tie may name the end of
+        # file 1-4, while a merge has kept only another archiver's 1-6. Then the fingerprint must be
+        # computed from the events. Without the key, only a file that ends at this revision with
+        # another fingerprint counts against the snapshot.
         if not all(map(self._is_readable, holders)):
             return all(file.last != revision for file in holders)
         return any(
             fingerprint in (changes.replay(ignore_stamps).fingerprints(revision) or ())
             for changes in self._decode(revision, revision, backward=False)
-            for ignore_stamps in (False, True)
+            for ignore_stamps in (False, True)  # The cluster may have been kvnode or etcd.
         )
 
     def _holders(self, revision: int) -> list[ChangeFile]:
@@ -155,7 +170,9 @@ class ChangeReader:
                 try:
                     yield decode_changes(self._archive, small, contents[small])
                 except CorruptionError:
-                    check_sum(file.name, stored)  # names the merged file
+                    # If this is a damaged merged file, report its name. The user would not find the
+                    # small file in the archive.
+                    check_sum(file.name, stored)
                     raise
 
     def _fetch(self, first: int, last: int, backward: bool) -> Iterator[StoredFile]:
@@ -172,6 +189,7 @@ class ChangeReader:
                     yield file, stored
                 return
             except FileNotFoundError:
+                # A merge has probably replaced the file since it was listed (invariant 2).
                 missing = next(file for file in rest if file not in done)
                 self._files = list_files(storage, self._timeline)
                 if missing in self._files:

@@ -1,15 +1,21 @@
 """Names, writes and lists the change files of an archive.
 
+A TIMELINE is a run of one cluster's revisions without a gap. The archiver adds a *small file* about
+every second, and later packs each hour's into a *merged file*.
+
     changes/TIMELINE/small/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.zst
     changes/TIMELINE/merged/LAST-FIRST-START-END-FINGERPRINT-<SHA-256>.merged    see merged_files
     changes/TIMELINE/small/REVISION-mark-FINGERPRINT
 
 A file holds the revisions FIRST to LAST, which were written from START to END, in milliseconds
-since 1970. FINGERPRINT identifies the events of LAST. Revisions have 19 digits, and LAST comes
+since 1970. FINGERPRINT is a checksum of LAST's events. Revisions have 19 digits, and LAST comes
 first. So a listing can begin at the file that holds a given revision.
 
 An *empty file* has no revisions: FIRST is LAST + 1. It says that LAST was still the newest at END.
-A *mark* has no contents. It shows the archivers a revision that a plain backup has reached first.
+So a restore can tell an idle cluster from a stopped archiver.
+
+A *mark* has no contents. A backup that is ahead of the timeline leaves one, with its own revision.
+Archivers list this folder before each write, and so notice if their cluster is not the backup's.
 
 The data of a small file is a protobuf message:
 
@@ -77,6 +83,7 @@ class ChangeFile(NamedTuple):
 
     @property
     def end(self) -> Tie:
+        """The file's last revision with its fingerprint, for a comparison with a cluster."""
         return Tie(self.timeline, self.last, self.fingerprint)
 
     def label(self, kind: str = SMALL) -> str:
@@ -87,7 +94,10 @@ class ChangeFile(NamedTuple):
         )
 
     def steps_back_from(self, before: ChangeFile) -> bool:
-        """Whether the clock was set back between a file and this one, which continues it."""
+        """Whether the clock was set back between a file and this one, which continues it.
+
+        Overlapping files come from two archivers, so their times overlap with a correct clock too.
+        """
         overlaps = self.first <= before.last
         return not overlaps and self.start_ms < before.end_ms - CLOCK_STEP_MS_MAX
 
@@ -179,7 +189,10 @@ def list_files(storage: Storage, timeline: str, since: int = 0) -> list[ChangeFi
     It leaves out small files that have been merged.
     """
     files = set(_scan_both(storage, timeline, since))
-    if len(runs_of(files)) > 1:  # A listing can miss a file that is added while it runs.
+    # A listing can miss a file that is added while it runs, and still show the next one. That looks
+    # like a hole. So list again, and ignore what is newer than the first listing, where the same
+    # could happen again.
+    if len(runs_of(files)) > 1:
         end = max(file.last for file in files)
         files = {file for file in _scan_both(storage, timeline, since) if file.first <= end + 1}
     return sorted(files)
@@ -228,6 +241,7 @@ def tail_of(files: Iterable[ChangeFile]) -> ChangeFile | None:
 
 
 def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFile]:
+    """Yields the small files that are not merged, and then the merged files."""
     start = f"{since:019}"
     merged = runs_of(scan(storage, timeline, MERGED, start))
     yield from _scan_unmerged(storage, timeline, start, merged)
@@ -238,11 +252,16 @@ def _scan_both(storage: Storage, timeline: str, since: int) -> Iterator[ChangeFi
 def _scan_unmerged(
     storage: Storage, timeline: str, after: str, merged: list[FileRun]
 ) -> Iterator[ChangeFile]:
-    """Skips the small files that `merged` holds. Millions stay if the archiver may not delete."""
+    """Yields the small files that `merged` does not hold.
+
+    If the archiver may not delete, 2.6 million merged small files stay each month. So at the first
+    of them, the listing starts again after the whole run, instead of passing over each.
+    """
     while True:
         for file in scan(storage, timeline, SMALL, after):
             run = next((run for run in merged if run.holds(file)), None)
             if run:
+                # This sorts just before an empty file at the run's end, which is still needed.
                 after = f"{run.last:019}-{run.last + 1:019}"
                 break
             yield file

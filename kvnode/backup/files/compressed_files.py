@@ -39,6 +39,10 @@ _SKIPPABLE_FRAME = 0x184D2A50  # RFC 8878, section 3.1.2
 
 
 def _compress(data: bytes) -> bytes:
+    """Compresses data, and pads the result if a reader would refuse it (invariant 4).
+
+    8 MiB of zeros shrink to a few hundred bytes. They get about 72 KiB in a frame that zstd skips.
+    """
     packed: bytes = zstd.compress(data)
     excess = len(data) - _expanded_bytes_max(packed)
     if excess > 0:

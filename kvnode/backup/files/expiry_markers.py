@@ -1,6 +1,7 @@
 """Lists what has expired in an archive, but is not removed yet.
 
-backup/retention writes a marker for each:
+Files are removed a day after they expire, so that a wrong --keep or clock can still be corrected.
+A marker records when that day began, and survives a restart:
 
     expired/NAME-TIME    no contents: the snapshot or timeline NAME expired at TIME, in milliseconds
 

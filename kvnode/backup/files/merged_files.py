@@ -1,5 +1,9 @@
 """Merges the small files of finished hours into large files.
 
+The archiver writes a small file of changes every second. In 30 days that would be 2.6 million
+files, each with a request of its own in a restore. Merging leaves about 720. It copies the stored
+bytes as they are, so it needs no private key.
+
 A merged file is an index in ASCII, an empty line, and then the stored bytes of the small files:
 
     kvnode merged changes 2             the format
@@ -16,7 +20,8 @@ Invariants:
   2. The same small files give the same merged file. If two archivers choose different ones, their
      merged files overlap, which does no harm.
   3. Times decide only where a merged file ends. A wrong clock can't make a merge lose anything.
-  4. The small files with a timeline's last revision stay. So one listing shows where it ends.
+  4. The small files with a timeline's last revision stay, even if they are merged. Before each
+     write, an archiver lists only the small files to see where the timeline ends.
 """
 
 from __future__ import annotations
@@ -155,6 +160,8 @@ def remove_merged(storage: Storage, timeline: str) -> None:
     runs = runs_of(merged)
     if not runs:
         return
+    # Files that end before `end` may go. Those with the last merged revision go only if a newer
+    # small file exists (invariant 4).
     end = runs[-1].last
     if any(scan(storage, timeline, SMALL, f"{end + 1:019}")):
         end += 1
@@ -192,5 +199,6 @@ def _write_again(storage: Storage, damaged: ChangeFile) -> None:
     small = sorted(file for file in candidates if file.first >= damaged.first and not file.is_empty)
     if small:
         merged, stored = encode_merged([(file, storage.read(file.name)) for file in small])
+        # The name has the checksum, so an equal name proves that these are the original bytes.
         if merged.name == damaged.name:
             storage.write(merged.name, stored)

@@ -1,12 +1,16 @@
 """Writes and lists what an archive knows about its lineages.
 
+A *lineage* holds the backups and the runs of changes (*timelines*) of one cluster's data. Records
+keep the data of two clusters apart, even if one is a copy of the other and has its ID.
+
 A *record* is a file without contents, beside the manifests. So one listing shows them all.
 
     LINEAGE.has.NAME.STORE               the timeline or plain backup NAME came from this store ID
     LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
     BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
 
-Invariant: a record is written before the files that it describes, and listed after them.
+Invariant: a record is written before the files that it describes, and listed after them. So a
+reader that sees a backup also sees its records, and does not take it for one of release 0.1.
 Release 0.1 ignores records, so they change no format.
 """
 
@@ -39,7 +43,10 @@ class Origin(NamedTuple):
 
 
 class Retirement(NamedTuple):
-    """The operator gave up a lineage, whose highest revision and backup number were these."""
+    """The operator gave up a lineage, whose highest revision and backup number were these.
+
+    It holds only while the lineage has nothing newer, because a cluster that writes is in use.
+    """
 
     lineage: str
     revision: int
@@ -53,7 +60,11 @@ class Retirement(NamedTuple):
 class Tie(NamedTuple):
     """The cluster of the backup or timeline `name` had a revision with this fingerprint.
 
-    For a backup, that is its own revision, or one just after it.
+    A *fingerprint* is a checksum of one revision's events. It ties the backup to one history: a
+    cluster or a change file with other events at that revision belongs to another.
+
+    For a backup, the revision is its own, or one just after it. Only those ties are stored as
+    records. A timeline's come from its change files.
     """
 
     name: str

@@ -80,6 +80,7 @@ class Folder:
     @contextmanager
     def _locate(self, name: str, make_folders: bool = False) -> Iterator[Location]:
         folder, _, file = name.rpartition("/")
+        # Only the folder goes through pathlib, with a placeholder for the name (see above).
         any_file = self.root / folder / "*"
         with locate(any_file, follow_last=False, make_folders=make_folders) as location:
             yield location.beside(file)
@@ -99,7 +100,7 @@ class Folder:
         self.write(new, self.read(name))
 
     def remove(self, names: Iterable[str]) -> None:
-        """Removes files, ignoring missing ones."""
+        """Removes files, ignoring missing ones. As in a bucket, no empty folder stays."""
         for name in names:
             with suppress(FileNotFoundError), self._locate(name) as location:
                 os.unlink(location.name, dir_fd=location.folder)
@@ -168,6 +169,7 @@ class Bucket:
         """Calls `send` until it succeeds, at most ATTEMPTS times. `what` names it in messages."""
         seconds = STALL_SECONDS
         attempt = 1
+        # Each timeout needs a client of its own. Doubling keeps their number small.
         while seconds < upload_bytes / UPLOAD_BYTES_PER_SECOND:
             seconds *= 2
         while True:
@@ -175,6 +177,7 @@ class Bucket:
                 return send(self._store_for(seconds))
             except (self._error_type, OSError) as error:
                 cause = cause_of(error)
+                # Callers expect missing files. A missing bucket must not pass for one.
                 if isinstance(error, FileNotFoundError) and "NoSuchBucket" not in cause.text:
                     raise
             failure = f"{self.place}: cannot {what}: {cause.text}"

@@ -1,5 +1,8 @@
 """Finds which times a run of change files covers, although clocks jump.
 
+A restore to a time must find the one revision that was the newest then. The files are ordered by
+revision, and each has the times of its first and last change.
+
 An *era* is a part of a run in which the times ascend. A correct clock gives one era.
 
 A clock that is set back begins a new era. Here it was ten minutes ahead, so the times from 12:01
@@ -11,6 +14,9 @@ A *leap* is a step of more than a day. It must not spoil all the days that it pa
 run has a leap back, the matching leap forward begins an era too, and covers no time:
 
     Jan 4, Jan 5 | Feb 14 | Jan 5, Jan 6
+
+Without the first cut, one era would last until Feb 14. The next 40 days would all count as having
+occurred twice, and none of their times could be restored.
 """
 
 from __future__ import annotations
@@ -67,7 +73,11 @@ def eras_of(files: list[ChangeFile]) -> list[ClockEra]:
 
 
 def repeated_times(eras: list[ClockEra]) -> list[tuple[int, int]]:
-    """Returns the first and the last time of each span that occurred twice."""
+    """Returns the first and the last time of each span that occurred twice.
+
+    After a small step back, that is the whole step: from where the clock went to where it had been.
+    After a leap, the days in between never occurred, so only the eras' overlap counts.
+    """
     spans = set()
     for earlier, later in combinations(eras, 2):
         start_ms, end_ms = later.start_ms, earlier.end_ms

@@ -1,7 +1,17 @@
 """Groups an archive's timelines and plain backups into lineages.
 
-A *lineage* is the life of one cluster's data. Its name is L, a running number, and the store ID
-with which it began. Whoever adds a timeline or a backup records its lineage (files/records).
+A *timeline* is a run of one cluster's revisions without a gap, with its snapshots. A *plain backup*
+is a snapshot that was taken without --follow. A *lineage* holds all of these for the life of one
+cluster's data. Its name is L, a running number, and the store ID with which it began:
+
+    L1-66e5    timeline 0001, revisions 2 to 500
+               timeline 0002, revisions 800 to 900    the archiver had missed a compaction
+    L2-14ae    timeline 0003                          a cluster that was restored from L1
+
+The files can't show whether L2 has replaced L1, or was only a test. So a restore asks, and pruning
+keeps the last state of both, until the operator gives one up. That is called *retiring* it.
+
+Whoever adds a timeline or a backup records its lineage, as an `Origin` (files/records).
 
 Invariants:
   1. Revisions are compared only within a lineage. There, the highest is the newest.
@@ -31,7 +41,7 @@ def store_id_of(identity: StoreIdentity) -> str:
 
 @dataclass
 class Lineage:
-    """What an archive has of one lineage. `plain` are its backups that have no timeline."""
+    """What an archive has of one lineage. Its timelines and plain backups are oldest first."""
 
     name: str
     origins: list[Origin] = field(default_factory=list)
@@ -66,10 +76,12 @@ class Lineage:
 
     @property
     def newest_timeline(self) -> Timeline | None:
+        """The timeline with the highest revision. Among equals, it is the one that began last."""
         return max(reversed(self.timelines), key=lambda timeline: timeline.last, default=None)
 
     @property
     def tail(self) -> ChangeFile | None:
+        """The change file with the lineage's newest changes."""
         return self.newest_timeline.tail if self.newest_timeline else None
 
     @property
@@ -85,17 +97,30 @@ class Lineage:
 
     @property
     def last_number(self) -> int:
-        """The highest number of its backups. A change of users raises only this."""
+        """The highest running number of its backups.
+
+        A change of users makes no revision, but causes a snapshot. So only this number shows it.
+        """
         return max((backup.number for backup in self.backups), default=0)
 
     @property
     def is_retired(self) -> bool:
+        """Whether the operator has retired it, and nothing has been added since.
+
+        A cluster that still writes is still in use, so its data must not expire unnoticed.
+        """
         return any(
             self.last <= end.revision and self.last_number <= end.number for end in self.retirements
         )
 
     def has_id_of(self, identity: StoreIdentity) -> bool:
-        """An upgrade or a live move brings a store ID. From then on, only that ID counts."""
+        """Whether a store has this lineage's ID. That is needed to continue it, but is no proof.
+
+        etcd and release 0.1 have no store ID, so their lineages are named after the cluster ID. An
+        upgrade or a live move gives the same data a store ID, and the lineage goes on. Once that ID
+        is recorded, the cluster ID no longer counts, because any cluster with the same flags has
+        it.
+        """
         first = store_of(self.name)
         if upgraded := {origin.store for origin in self.origins} - {first}:
             return store_id_of(identity) in upgraded
@@ -117,11 +142,17 @@ class Lineages:
         self._by_name: dict[str, Lineage] = {}  # the lowest number first
         self._unrecorded: list[Origin] = []
         self._group()
+        # `retire` refuses the last lineage, but two operators can retire one each at the same
+        # moment. Then nothing would be left to restore, so no retirement counts.
         if not any(lineage.backups for lineage in self.unretired):
             for lineage in self.stored:
                 lineage.retirements.clear()
 
     def _group(self) -> None:
+        """Puts each timeline and plain backup into its lineage.
+
+        It takes the oldest first, because `_infer` compares a part with those before it.
+        """
         origins, retirements, _ = self.records
         names = {origin.lineage for origin in origins}
         names |= {retirement.lineage for retirement in retirements}
@@ -144,7 +175,11 @@ class Lineages:
                 (lineage or self._infer(part, part.cluster)).plain_backups.append(part)
 
     def _order_of(self, part: Timeline | Backup) -> float:
-        """A timeline began before its own snapshots, and before those of later timelines."""
+        """Returns a key that sorts timelines and plain backups by when they began, without a clock.
+
+        All snapshots of an archive have running numbers. A timeline began before its own snapshots,
+        and before those of later timelines. So it takes the lowest of their numbers.
+        """
         if isinstance(part, Backup):
             return part.number
         later = self.timelines[self.timelines.index(part) :]
@@ -154,7 +189,12 @@ class Lineages:
         )
 
     def _infer(self, part: Timeline | Backup, store: str) -> Lineage:
-        """Applies the rule for a gap to what has no record, because release 0.1 wrote it."""
+        """Chooses the lineage of a part that has no record, because release 0.1 wrote it.
+
+        Its cluster can't be asked any more. So it joins the newest lineage with its ID, unless the
+        revision has fallen. Backups at the revisions 500, 900 and then 3 give two lineages: before
+        the third, the cluster was emptied.
+        """
         same_id = [lineage for lineage in self.stored if store_of(lineage.name) == store]
         if same_id and _can_follow(part, same_id[-1]):
             lineage = same_id[-1]
@@ -175,7 +215,12 @@ class Lineages:
         return [lineage for lineage in self.stored if not lineage.is_retired]
 
     def successor(self, lineage: Lineage, timeline: Timeline) -> Backup | None:
-        """Returns a backup that lets a whole timeline expire, or None if that must stay."""
+        """Returns a backup that lets a whole timeline expire, or None if that must stay.
+
+        In a retired lineage, that is the newest backup of a lineage that stays. Otherwise it is the
+        last snapshot of the lineage's newest timeline, if that can be restored. So the newest
+        timeline itself has no successor, however old it is.
+        """
         if lineage.is_retired:
             return next(kept.backups[-1] for kept in reversed(self.unretired) if kept.backups)
         newest = lineage.newest_timeline
@@ -184,7 +229,12 @@ class Lineages:
         return None
 
     def ends_of(self, lineage: Lineage) -> list[Tie]:
-        """Returns the revisions with which a lineage's writers have ended."""
+        """Returns the revisions and checksums that a cluster must match to continue a lineage.
+
+        The last change file is not enough, because a copy of the cluster may have written it. So
+        the newest plain backup counts too, and so do the last two files that overlap. Those show if
+        two clusters have written at the same moment.
+        """
         newest = [backup.name for backup in lineage.plain_backups[-1:]]
         ends = [tie for tie in self.records.ties if tie.name in newest]
         if (timeline := lineage.newest_timeline) and timeline.tail:
@@ -192,7 +242,11 @@ class Lineages:
         return ends
 
     def unexpired(self) -> list[Lineage]:
-        """Returns `stored` without the timelines and the snapshots that have expired."""
+        """Returns `stored` without the timelines and the snapshots that have expired.
+
+        A timeline's marker counts only while it has a successor. Its cluster may have come back
+        since the marker was written.
+        """
         expired = expired_names(self.archive.storage)
         lineages = []
         for lineage in self.stored:
@@ -229,10 +283,10 @@ class Lineages:
         raise NotArchivedError(f"there is no backup {name}; `kvnode backup list` shows the names")
 
     def with_id_of(self, identity: StoreIdentity, preferred: str) -> list[Lineage]:
-        """Returns the lineages that a store may continue: the newest first, but retired ones last.
+        """Returns the lineages that a store may continue, the most likely first.
 
-        Across a gap, it continues the first of them, unless its revision has fallen.
-        own: the name of a lineage that comes before all others, or "".
+        That is the lineage named `preferred`, if any. The others follow from new to old, with the
+        retired ones last. The order decides when a compaction has left nothing to compare.
         """
         candidates = [
             lineage
@@ -248,7 +302,11 @@ class Lineages:
         return f"L{number}-{store}"
 
     def record_inferred(self) -> None:
-        """Records the lineages of 0.1's files. Pruning may remove the evidence for them."""
+        """Writes the missing records for the files of release 0.1.
+
+        `_infer` needs the earlier backups to see that a revision has fallen. Once pruning has
+        removed those, it could group or number the rest differently.
+        """
         while self._unrecorded:
             write_record(self.archive.storage, self._unrecorded[0])
             del self._unrecorded[0]
@@ -271,7 +329,7 @@ class Lineages:
 
 
 def _can_follow(part: Timeline | Backup, lineage: Lineage) -> bool:
-    """Whether nothing that a lineage had before contradicts a timeline or a backup."""
+    """Whether a timeline or a backup goes on from a lineage's earlier parts, without going back."""
     if isinstance(part, Backup):
         earlier = [backup for backup in lineage.backups if backup.number < part.number]
         return all(backup.revision <= part.revision for backup in earlier)

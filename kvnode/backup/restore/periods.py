@@ -8,6 +8,9 @@ change files follow one another. So a timeline has one period, unless files are 
     files         1-4  5-8  9-12  (missing)  17-19  20-24
     periods         3 ------- 12                  20 - 24
 
+A restore may also name a time. An *era* is a part of a period in which the times ascend. There is
+only one, unless the clock was set back (clock_eras).
+
 Invariants:
   1. Every revision of a period restores. So does every time of its eras, unless it occurred twice.
   2. Order comes from numbers and revisions, never from a clock.
@@ -53,8 +56,10 @@ class Period:
         self.reader = ChangeReader(archive, self.timeline, files)
         self.eras = eras_of(files)
         self.repeated_times = repeated_times(self.eras)
-        # The first file may begin before the snapshot. If the snapshot's time does not fit, the
-        # end of that file is the first time that is certain.
+        # The first file may begin before the snapshot, as 1-4 does in the example above. Those
+        # times can't be restored, so the period starts at the snapshot's time. If a wrong clock has
+        # put that outside the era, it starts at the file's end, which the snapshot's revision can't
+        # be after.
         era = self.eras[0]
         taken_ms = snapshots[0].time_ms
         era.start_ms = taken_ms if era.covers(taken_ms) else files[0].end_ms
@@ -90,6 +95,7 @@ class Period:
         return revision
 
     def _search(self, first: int, last: int, time_ms: int) -> int:
+        """Returns the revision at a time within one file, whose name gives only its two ends."""
         for changes in self.reader.read(first, last):
             if changes.file.end_ms > time_ms:
                 for event in changes.events():
@@ -142,7 +148,11 @@ class Timeline:
 
     @property
     def name_and_end(self) -> str:
-        """A text that changes with each new revision or snapshot."""
+        """A text that changes with each new revision or snapshot.
+
+        An expiry marker names a timeline by it. So the marker stops matching if the cluster writes
+        again, and the new writes are not removed.
+        """
         return f"{self.name}.{self.last}.{self.snapshots[-1].number if self.snapshots else 0}"
 
     def can_follow(self, earlier: Timeline) -> bool:
@@ -170,7 +180,8 @@ class Timeline:
 def load_timelines(archive: Archive, backups: list[Backup]) -> list[Timeline]:
     """Returns the timelines, the lowest number first. Errors: the storage's.
 
-    backups: from `archive.backups()`. They are listed first, so the change files reach them.
+    backups: from `archive.backups()`. They must be listed before the change files. Otherwise a
+        snapshot that is stored in between would seem to lack its changes.
     """
     names = {
         *list_timelines(archive.storage),

@@ -1,5 +1,12 @@
 """Chooses the snapshot and the changes for a restore.
 
+To restore revision 150 from snapshots at 10, 100 and 200, it takes the one at 100, and the changes
+101 to 150. If that snapshot turns out to be damaged, the one at 10 gives the same keys.
+
+A *period* is a snapshot and the changes that follow it without a gap. A *lineage* holds all periods
+and backups of one cluster's data. Two clusters can both have a revision 150, so the lineage is
+chosen first. A *retired* lineage is one that the operator has given up.
+
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
   2. If several lineages could be meant, and more than one is not retired, the user must choose.
@@ -20,6 +27,7 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.files.folders import scratch
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 
+# Changes hold only keys and leases. Users and roles come from the snapshot alone.
 _OLDER_USERS = "The keys are exact, but users and roles may be older"
 
 
@@ -125,6 +133,10 @@ def choose(
 
 
 def _refuse_if_newest_is_damaged(point: RestorePoint, damaged: list[str]) -> None:
+    """Keeps yesterday's backup from passing for the newest, if today's manifest can't be read.
+
+    With a period there is no such danger, because its changes lead to the newest keys anyway.
+    """
     taken_at, _, _ = point.snapshot.name.rpartition("-")  # Names sort by their time.
     if not point.period and damaged and max(damaged) > taken_at:
         raise CorruptionError(
@@ -158,7 +170,9 @@ def _at_time(lineages: list[Lineage], time_ms: int) -> RestorePoint:
             f"the archive does not have {when}: {_why_not(lineages, time_ms)}; {SEE_LIST}"
         )
     period, *others = covering(only_lineage(candidates, f"cover {when}"))
-    # Timelines of two archivers may overlap. Periods with different revisions had a wrong clock.
+    # Two archivers may have stored the same revisions in two timelines, and then either will do.
+    # But if revisions 1-50 and 80-90 both claim this time, a clock was wrong, and we can't tell
+    # which.
     if any(later.first > period.last for later in others):
         raise NotArchivedError(f"{when} is in several periods; give a revision")
     revision = period.revision_at(time_ms)
@@ -203,7 +217,11 @@ def _at_revision(lineages: list[Lineage], revision: int) -> RestorePoint:
 
 
 def _newest(lineage: Lineage) -> RestorePoint:
-    """Returns a lineage's last state. An older state must not pass for it."""
+    """Returns a lineage's last state. Errors: CorruptionError if that can't be restored.
+
+    If the archive reaches revision 900, but a file is missing after 500, restoring 500 would lose
+    writes unnoticed. So the error names the older states, and the user has to ask for one.
+    """
     timeline = lineage.newest_timeline
     backups = lineage.backups
     for period in reversed(lineage.periods):
