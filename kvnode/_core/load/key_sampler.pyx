@@ -1,8 +1,17 @@
 """Samples the keys of requests, for the prefixes and the hottest keys of `kvnode top`.
 
+A counter for each key would cost every request a lookup, and memory without a bound. Here, a
+request that is not sampled costs a subtraction.
+
 Each request, each response to a read, and each KiB of either is one chance to be sampled. So a few
-large lists are found among many small gets. A period starts by taking every chance, and then takes
-fewer and fewer. The gaps are random, so that a client's rhythm can't hide a key.
+large lists are found among many small gets.
+
+On average, one chance in `stride` is taken. The stride is 1 at the start of a period of a few
+seconds, and doubles after each 256 samples. So a light load is counted exactly, and a heavy one
+stays cheap. A get that is sampled at a stride of 64 has the *weight* 64: it stands for 64 gets.
+
+The gaps are random. With a fixed gap of 64, a client that alternates between two keys would only
+ever show one of them.
 
 Invariants:
   1. A sample is weighted by the inverse of its probability, so sums of samples estimate the totals.
@@ -40,6 +49,7 @@ cdef class KeySampler:
         self, int kind, kv_slice body, uint64_t items, uint64_t size, int64_t n
     ) except -1:
         """Records a sample that had n chances, and chooses the next one."""
+        # The probability that at least one of n chances is taken.
         cdef double probability = 1 - pow(1 - 1.0 / self.stride, n)
         cdef uint64_t writes = items if counts_as_write(kind, body) else 0
         key, is_range = self.any_key(kind, body)
@@ -48,6 +58,8 @@ cdef class KeySampler:
         self.taken += 1
         if self.taken % SAMPLES_PER_STRIDE == 0:
             self.stride *= 2
+        # Draw the gap from a geometric distribution. That equals a draw for each chance, but needs
+        # only one random number for each sample.
         cdef double fraction = (self.next_random() + 0.5) / pow(2, 32)
         self.chances_left = <int64_t> ceil(log(fraction) / log(1 - 1.0 / self.stride))
         return 0
@@ -65,6 +77,8 @@ cdef class KeySampler:
         while next_field(&fields):
             if first <= delimited_number(&fields) <= last:
                 seen += 1
+                # Reservoir sampling: the k-th field replaces the choice with probability 1 / k. So
+                # one pass gives each field the same chance.
                 if self.next_random() % seen == 0:
                     chosen = fields.data
         return chosen

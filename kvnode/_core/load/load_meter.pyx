@@ -1,9 +1,17 @@
 # distutils: language = c++
 """Counts the load of each client, and applies its rate limit. docs/design/load.md has the reasons.
 
-`http2/streams` and `gateway/native_requests` pass every request through `try_start`. Each account
-points to its client's row and limit, so counting takes two comparisons and a few additions. Rows
-and limits belong to server/gateway/load, and outlive the connections. It provides three callbacks:
+Every request passes `try_start` (in the .pxd), so a lookup in Python each time would be too slow.
+Instead, each connection's account has a `Client`, which caches pointers to its row of totals and to
+its limit. Setting them is called *binding*. Counting then takes two comparisons and a few
+additions.
+
+The pointers go out of date when a new period starts or a limit changes. `unbind_all` then raises
+the meter's *epoch*, without visiting any connection. A client with an older epoch is bound again
+when it is next counted.
+
+Rows and limits belong to server/gateway/load, and outlive the connections. So a script that
+connects for each request adds to one row. That folder provides three callbacks:
 
 - `name_of(number)` returns a user's name, or "".
 - `row_of(label)` returns the Row for a *label*, which is (user, host, name).
@@ -12,6 +20,7 @@ and limits belong to server/gateway/load, and outlive the connections. It provid
 Invariants:
   1. Accounts keep these answers until `unbind_all`.
   2. `name_of` is never called while a response is written, because it may reopen the database.
+     So only `learn_name` calls it, when a request starts, and `bind` uses the cached name.
 """
 
 from kvnode._core.load.request_outline cimport (
@@ -94,11 +103,12 @@ cdef class LoadMeter:
             label = self.label(client, user)
             row = self.row_of(label)
             limit = self.limit_of(label[0], label[1])
-            self.referenced.update((row, limit))
+            self.referenced.update((row, limit))  # the C pointers don't keep them alive
             client.totals = &row.totals
             if limit is not None:
                 client.limit = <void *> limit
-        # Without the name, the next request must look again, or it would escape its user's limit.
+        # Limits are set by a user's name. If that is not cached, the lookup above has missed the
+        # user's limit. So stay unbound, and the next request learns the name and looks again.
         cdef bint has_name = user == USER_NOBODY or user in self.user_names
         client.epoch = self.epoch if has_name else <uint64_t> UNBOUND
         return 0

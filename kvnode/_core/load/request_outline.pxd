@@ -1,4 +1,8 @@
-"""What the load meter needs to know about a request. The request may be malformed."""
+"""Classifies an encoded request for the load meter: how it counts, and how a rate limit treats it.
+
+This runs before validation, so that invalid requests are counted and slowed too. The request may
+therefore be malformed. Its fields are only scanned, and nothing here fails or allocates.
+"""
 
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -119,6 +123,10 @@ cdef inline bint is_small_write(int kind, kv_slice body) noexcept nogil:
     """Whether a write is cheap, whatever the store holds.
 
     It is short and *plain*: it names only single keys, and neither returns nor copies a value.
+
+    Such a write may release a lock that other clients need. So a rate limit lets it overtake, while
+    its client still pays for a large read. A put with prev_kv is not plain, because its client
+    could use it to read without paying.
     """
     if body.n > SMALL_WRITE_BYTES_MAX:
         return False
@@ -132,7 +140,13 @@ cdef inline bint is_small_write(int kind, kv_slice body) noexcept nogil:
 
 
 cdef inline bint is_exempt(int kind, kv_slice request) noexcept nogil:
-    """Whether rate limits ignore a request. With an empty one: whether they ignore responses."""
+    """Whether rate limits ignore a request. With an empty one: whether they ignore responses.
+
+    A limit must slow a client, and not break it. A late keep-alive would end its lease, and a late
+    health check could get the node restarted. Revoking and closing free what the client holds. An
+    operator must be able to lift a limit on their own address. In a watch stream, only the
+    creation of a watch waits, because other clients cause its new events.
+    """
     if kind == KIND_WATCH:
         return not count_fields(request, FIELD_WATCH_CREATE_REQUEST)
     return kind == PROBE or kind in (

@@ -1,17 +1,28 @@
-"""The rate limits of one gateway.
+"""The rate limits of one gateway, with which an operator slows down a user or an address.
 
-A limit keeps two times, which its requests move on. The *count* lets `rate` requests start each
-second. The *debt* also includes their bytes and their work, which are charged when they are known.
-A small write (`_core/load/request_outline`) waits only for the count, because it may release a lock
-that unlimited clients need. All other requests wait for both.
+A limited client waits in a queue. It gets an error only if that is full, or a write waits too long.
+
+A limit works like two token buckets. Each is kept as the time until which it is used up:
+
+  - The *count* (`count_until`) advances by 1 / `rate` seconds for each request.
+  - The *debt* (`debt_until`) also advances for bytes and work. The cost of a read is known only
+    afterwards, so the requests after it pay. 16 KiB count as one request: at a rate of 10, a list
+    of 1,600 KiB makes the next read wait for 10 s.
+
+Suppose that this client holds a lock. Its keep-alives are never limited. If its unlock waited for
+those 10 s, so would all clients that need the lock, although they have no limit. So a *small
+write*, a short put or delete of single keys, has its own queue and waits only for the count. All
+other requests wait for both.
 
 Invariants:
   1. The requests of a limit start in the order of their arrival, whatever their connection. But a
      small write overtakes those that wait for the debt, and takes turns with those that don't. It
-     never overtakes a write of its own *pipeline*, which is a native connection.
+     never overtakes a write of its own *pipeline*, which is a native connection. Such a client
+     sends writes without waiting for responses, and relies on their order.
   2. A request whose client has given up is not charged.
   3. When a limit ends, all its requests start.
   4. A write never starts after its deadline. It is refused then, and its client may send it again.
+     Otherwise a write that its client has given up could overwrite newer ones.
 """
 
 from __future__ import annotations
@@ -40,7 +51,9 @@ log = logging.getLogger("gateway")
 BURST_SECONDS = 0.1  # an idle client saves up the rate of this long
 CHECK_SECONDS = 0.1  # between two searches for requests that were given up or have expired
 PAUSE_SECONDS_MIN = 0.002
-SMALL_WRITES_RESERVE = 1 / 8  # they may take this much of the queue's size, even if it is full
+# Small writes may take this share of the queues' size even if reads have filled them. etcd's Go
+# client does not repeat a refused unlock, so its lock would stay held.
+SMALL_WRITES_RESERVE = 1 / 8
 LOGIN_PAUSE_SECONDS_MIN = 0.1  # meanwhile, the other members learn whose the new token is
 LOGIN_PAUSE_SECONDS_MAX = 0.5  # a keep-alive may wait for the login, and a lease may have only 2 s
 
@@ -59,6 +72,8 @@ class Target(NamedTuple):
 
 
 class _Held(NamedTuple):
+    """A request that waits. `RateLimit.hold` describes the fields."""
+
     label: Label
     items: int
     size: int
@@ -110,7 +125,11 @@ def _address_of(caller: Caller) -> bytes:
 
 
 def queue_bytes_max(config: Config) -> int:
-    """Return a size that leaves a limited connection memory and streams for its keep-alives."""
+    """Return how much memory the waiting requests of one limit may take.
+
+    Each also keeps an HTTP/2 stream open. If they took all streams or all memory of a connection,
+    its keep-alives could not pass, and the limit would end the client's leases.
+    """
     for_streams = config.max_concurrent_streams // 2 * limits.RATE_LIMIT_REQUEST_BYTES
     return min(config.gateway_budget.rate_limit_queue, for_streams)
 
@@ -153,7 +172,11 @@ class RateLimit:
     def try_start(
         self, items: int, size: int, is_small_write: bool = False, pipeline: int = 0
     ) -> bool:
-        """Charge a new request, or return False if it must wait."""
+        """Charge a new request, or return False if it must wait.
+
+        It also waits if a queued request is due and only the timer has not fired yet. Otherwise new
+        requests could take every turn.
+        """
         now = self.loop.time()
         queue = self._queue_for(is_small_write, pipeline)
         if self._due_at(queue) > now or self._maybe_next_queue(now):
@@ -162,7 +185,11 @@ class RateLimit:
         return True
 
     def schedule_login(self) -> float:
-        """Return the seconds until a login is answered. Logins have the rate to themselves."""
+        """Return the seconds until a login is answered.
+
+        Logins are spaced by the rate, but wait for neither the count nor the debt. etcd's Go client
+        logs in for each new stream, including that of its keep-alives.
+        """
         now = self.loop.time()
         due = max(self.last_login_at + 1 / self.rate, now + LOGIN_PAUSE_SECONDS_MIN)
         self.last_login_at = min(due, now + LOGIN_PAUSE_SECONDS_MAX)
@@ -180,10 +207,14 @@ class RateLimit:
         is_small_write: bool = False,
         pipeline: int = 0,
     ) -> bool:
-        """Call `resume` in the request's turn, if it `is_wanted` then.
+        """Queue a request that `try_start` has turned down. Return False if the queues are full.
 
-        A write has `refuse`, which is called instead if its deadline comes first.
-        Return False if the queues are full.
+        items, size: the number of requests in it, which is 1 unless it is a batch, and its bytes.
+        resume: is called in the request's turn, if it `is_wanted` then.
+        refuse: only a write has it. It is called instead if the deadline comes first.
+        must_fit: queue it even above the size limit. Refusing a message in an open stream would end
+            all watches of that stream.
+        pipeline: identifies its native connection, or is 0.
         """
         queue = self._queue_for(is_small_write, pipeline)
         if not (must_fit or self._has_room(queue, size)):
@@ -217,7 +248,7 @@ class RateLimit:
         return self.small_writes if is_small_write and not follows_write else self.others
 
     def _has_room(self, queue: _Queue, size: int) -> bool:
-        """A request of any size fits into empty queues."""
+        """Return whether a request may wait. Any size fits if none waits, or it might never run."""
         reserve = SMALL_WRITES_RESERVE * self.queue_bytes_max
         if queue is self.small_writes and queue.memory_bytes < reserve:
             return True
@@ -231,19 +262,29 @@ class RateLimit:
         return max(self.count_until, self.debt_until) if queue is self.others else self.count_until
 
     def _maybe_next_queue(self, now: float) -> _Queue | None:
-        """Return the queue whose first request may start now (invariant 1)."""
+        """Return the queue whose first request may start now (invariant 1).
+
+        If both are due, a small write gets at least every second turn. By arrival alone, an unlock
+        behind 200 cheap reads would wait for 20 s at a rate of 10.
+        """
         due = [queue for queue in self._busy_queues() if self._due_at(queue) <= now]
         if self.small_writes in due and self.last_served is self.others:
             return self.small_writes
         return min(due, key=lambda queue: queue.requests[0].arrival_number, default=None)
 
     def _advance(self, until: float, requests: float) -> float:
+        """Return the time `until`, moved on by the cost of so many requests.
+
+        It starts at most BURST_SECONDS ago. Otherwise an idle hour would buy an hour's requests.
+        """
         return max(until, self.loop.time() - BURST_SECONDS) + requests / self.rate
 
     def _charge_start(self, queue: _Queue, items: int, size: int) -> None:
         self.last_served = queue
         self.count_until = self._advance(self.count_until, 1)
-        if queue is self.others:  # steady small writes would keep the debt from ever being paid
+        # Small writes add no debt. They don't wait for it, so at the full rate they would add it as
+        # fast as time pays it off, and the other queue would never be due.
+        if queue is self.others:
             self.charge(items, size)
 
     def _set_timer(self) -> None:
@@ -285,6 +326,7 @@ class RateLimit:
         return True
 
     def _call(self, hook: Hook) -> None:
+        """Run a request's callback. If it fails, the requests after it must still start."""
         try:
             hook()
         except Exception as error:
@@ -293,7 +335,10 @@ class RateLimit:
 
 
 class RateLimits:
-    """`on_change` must make the accounts look up their limits again."""
+    """The limits that are in force, by user or address.
+
+    Each connection caches its limit, so `on_change` must make them look it up again.
+    """
 
     def __init__(
         self, turns: TurnScheduler, deadlines: Deadlines, queue_bytes_max: int, on_change: Hook
@@ -343,9 +388,10 @@ class RateLimits:
             self.lift(target)
 
     def pace_failed_login(self, caller: Caller, respond: Hook) -> None:
-        """Let the refusal wait for the limit of the caller's address.
+        """Let the refusal of a login wait for the limit of the caller's address.
 
-        The limit of the user is left alone, because anybody can claim a name.
+        The user's limit is not charged. Anybody can claim a name, and could use up that user's rate
+        with wrong passwords.
         """
         address = _address_of(caller)
         limit = self.limit_of(b"", address)
@@ -356,7 +402,10 @@ class RateLimits:
             self.pace_login("", caller, respond)
 
     def pace_login(self, user: str, caller: Caller, respond: Hook) -> None:
-        """Answer a limited client after a short pause. That slows a loop, but no keep-alive."""
+        """Answer a limited client's login after a short pause.
+
+        That slows a client that logs in in a loop, but is too short to let a lease expire.
+        """
         limit = self.limit_of(user.encode(), _address_of(caller))
         if limit is None:
             respond()

@@ -1,7 +1,13 @@
 """Asks all gateways of the cluster for their load, and answers such questions.
 
+Each gateway knows only its own clients. `kvnode top` can't ask them all itself: the kernel chooses
+a connection's gateway, and a client often reaches only a load balancer. So the gateway that gets
+the request sends it to every member, and collects the answers of their gateways. That is a
+*survey*.
+
 A survey may also set or lift a rate limit. Its frames pass through consensus
-(server/consensus/survey_router), but not through the log, so it needs no quorum.
+(server/consensus/survey_router), but not through the log. So it needs no quorum, and works when the
+cluster is too overloaded to commit anything.
 
 Invariants:
   1. A survey ends after ANSWER_SECONDS at the latest. Its response names who has not answered.
@@ -44,6 +50,8 @@ Request = kvnodepb.LoadRequest | kvnodepb.LimitRequest
 
 @dataclass
 class _AskedMember:
+    """What one member has answered so far. Each answer says how many gateways it has."""
+
     row: Member
     gateway_count: int | None = None
     """None until the first answer, and 0 if no answer will come."""
@@ -51,6 +59,7 @@ class _AskedMember:
 
     @property
     def is_too_old(self) -> bool:
+        """Whether it runs release 0.1, which knows no surveys. It is neither asked nor awaited."""
         return self.row.format == FORMAT_FIRST and not self.loads
 
     @property
@@ -120,6 +129,7 @@ class Surveys:
             self._start_next()
 
     def _start_next(self) -> None:
+        """Start the oldest waiting survey and a pause, or end the pause if none waits."""
         self.is_pausing = bool(self.waiting)
         if not self.waiting:
             return
@@ -135,7 +145,8 @@ class Surveys:
         for member, asked in members.items():
             if member == own_id or not asked.is_too_old:
                 self.send(Frame.SURVEY, survey_of(member).encode())
-        self._on_answer(self._answer(survey_of(own_id)))  # this works even if consensus hangs
+        # This gateway answers itself directly, so that it reports even if consensus hangs.
+        self._on_answer(self._answer(survey_of(own_id)))
 
     def _on_answer(self, answer: SurveyAnswer) -> None:
         survey = self.open.get(answer.token)
@@ -171,6 +182,7 @@ class Surveys:
                 self._on_answer(SurveyAnswer.decode(payload))
                 return
             survey = Survey.decode(payload)
+            # Consensus passes a survey to all gateways. The one that asks has answered already.
             if (survey.asking_member, survey.asking_gateway) != (self.node.member_id, self.gateway):
                 self.send(Frame.SURVEY_ANSWER, self._answer(survey).encode())
         except DecodeError as error:

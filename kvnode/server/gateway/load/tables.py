@@ -1,5 +1,12 @@
 """The recent load of one gateway, and its report. `_core/load` does the counting.
 
+`kvnode top` shows which clients and keys cause the load. Clients are counted exactly, with a row
+for each *label*: a user, an address, and the name that the client gives itself. Keys are too many
+for that, so they are estimated from samples.
+
+Every 5 s, a new *period* starts with an empty table. A report covers it and the one before, which
+is the last 5 to 10 s. So one report gives rates, and no row ever has to be evicted.
+
 Invariants:
   1. Two periods are kept. Their rows don't depend on connections, so a client that has left stays.
   2. A period has a bounded number of rows. A client that finds no room is counted under OTHERS.
@@ -32,8 +39,8 @@ OTHERS = b"(others)"
 NO_FOLDER = b"(no folder)"
 RANGE_MARK = b"..."
 DEPTH_MAX = 128  # a sampled key has no more folders
-SAMPLES_MIN = 3  # a key with fewer may owe them to chance
-CERTAIN_WEIGHT = 2  # a lighter sample was likely to be taken
+SAMPLES_MIN = 3  # that an estimate for one key needs; see `_hot_key_rows`
+CERTAIN_WEIGHT = 2  # below this weight, a sample overstates its key by less than one request
 
 _Name = TypeVar("_Name")
 
@@ -62,6 +69,11 @@ class _Period:
     users: set[bytes] = field(default_factory=set)
 
     def row_of(self, label: Label) -> Row:
+        """Return a client's row, or a shared one if there is no room.
+
+        A client chooses its own name. The names of one user at one address are limited, so that it
+        can't fill the table and hide the others.
+        """
         if label in self.rows:
             return self.rows[label]
         user, address, _ = label
@@ -75,7 +87,12 @@ class _Period:
 
 
 class LoadTables:
-    """`count_watches` is `WatchCalls.census`. `clock` returns seconds."""
+    """The two periods of a gateway.
+
+    name_of: returns the name of a user's number.
+    count_watches: returns (account, user, watches, lag in revisions) for each watch stream.
+    clock: returns seconds.
+    """
 
     def __init__(
         self,
@@ -99,13 +116,17 @@ class LoadTables:
         """Forget the older period."""
         self.previous = self.current
         self.current = _Period(self.clock(), self.accounts.load.keys.start_period())
-        self.accounts.load.unbind_all()
+        self.accounts.load.unbind_all()  # connections still point to the old period's rows
 
     def _row_of(self, label: Label) -> Row:
         return self.current.row_of(label)
 
     def work_counter(self, caller: Caller) -> Callable[[int], None]:
-        """Return how to charge units of work to a caller. It still works after the caller left."""
+        """Return a function that charges units of work to a caller.
+
+        It keeps the label and not the connection, because a defragmentation goes on after its
+        caller has left.
+        """
         number, author, _, name = caller.client
         common_name = author[1:] if author.startswith(CERTIFICATE) else b""
         user = (number and self.name_of(number & ~USER_OLD).encode()) or common_name
@@ -159,7 +180,10 @@ class LoadTables:
 
 
 def client_rows(columns: Mapping[str, Mapping[Label, int]]) -> list[kvnodepb.ClientLoad]:
-    """Return the clients that lead any column, and the sums of the others for each user."""
+    """Return the clients that lead any column, and the sums of the others for each user.
+
+    That bounds the report, and the reader can still sort by any column and see the true top rows.
+    """
     kept = _top_names(columns.values())
     users = {user for user, _, _ in kept}
     rows: dict[Label, Counter[str]] = defaultdict(Counter)
@@ -176,10 +200,12 @@ def client_rows(columns: Mapping[str, Mapping[Label, int]]) -> list[kvnodepb.Cli
 
 
 def _among_others(user: bytes, known_users: set[bytes]) -> Label:
+    """Return a shared row's label. Only known users get their own, which bounds such rows."""
     return (user if user in known_users else OTHERS), OTHERS, OTHERS
 
 
 def _top_names(columns: Iterable[Mapping[_Name, float]]) -> set[_Name]:
+    """Return the names that have one of the largest values in any column."""
     return {
         name
         for values in columns
@@ -188,6 +214,7 @@ def _top_names(columns: Iterable[Mapping[_Name, float]]) -> set[_Name]:
 
 
 def _prefix_rows(samples: list[Sample], depth: int) -> list[kvnodepb.KeyLoad]:
+    """Sum the samples by prefix. At depth 2, /registry/pods/a/b counts for /registry/pods/."""
     folders = re.compile(rb"/?(?:[^/]*/){0,%d}" % min(depth, DEPTH_MAX))
 
     def prefix_of(key: bytes, is_range: bool) -> bytes:
@@ -198,7 +225,15 @@ def _prefix_rows(samples: list[Sample], depth: int) -> list[kvnodepb.KeyLoad]:
 
 
 def _hot_key_rows(samples: list[Sample]) -> list[kvnodepb.KeyLoad]:
-    """Leave out the keys that were sampled by chance, whose weight would make them look hot."""
+    """Return the busiest keys, without those that only look busy by chance.
+
+    Suppose that a million keys are each read once, and one read in 1,000 is sampled. Each sampled
+    key then seems to have 1,000 reads. A key that is really busy is sampled again and again, so a
+    key needs SAMPLES_MIN samples.
+
+    Under a light load, nearly every request is sampled, and one sample is enough. That does not
+    hold for a batch, whose sample credits all its items to one random key.
+    """
     counted = []
     estimates = defaultdict(list)
     for sample in samples:
