@@ -222,7 +222,10 @@ class NodeInterface(Protocol):
         """Rebuild the database and call done(code, detail) once the new database is in use."""
 
     def wait_to_export(self, on_place: Callable[[], None]) -> Callable[[], None]:
-        """Call `on_place` later, when it may call `export`. Return how to stop waiting."""
+        """Queue for `export`, because only a few exports run at once.
+
+        `on_place` is called later, when it may start one. Return a function that leaves the queue.
+        """
 
     def export(self, on_chunk: Callable[[], None]) -> Export | None:
         """Start exporting the current state as an etcd database file followed by its checksum.

@@ -32,7 +32,9 @@ def revision_at(node: NodeInterface, request: kvnodepb.RevisionAtRequest, reply:
 def _report_now(node: NodeInterface, header: rpcpb.ResponseHeader, now_ms: int) -> Message:
     """Describe the store after a linearizable read, so that a recovery has been applied."""
     table = node.member_table()
-    if table.awaits_store_id:  # 0 would pass it off as a store of format 2. Clients try again.
+    # An ID of 0 means a store of format 2, which has none. A backup would then file this store
+    # under its cluster ID. The real ID comes soon, and clients repeat the call after UNAVAILABLE.
+    if table.awaits_store_id:
         raise refusal(Code.UNAVAILABLE, "the store is waiting for its ID")
     response = kvnodepb.RevisionAtResponse(header=header, revision=header.revision, now_ms=now_ms)
     if table.store_id is not None:

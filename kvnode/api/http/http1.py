@@ -486,7 +486,9 @@ class Http1Exchange:
         if headers.pop(b"connection", None) or self.connection.draining or undelimited:
             self.keep_alive = False
         if head["status"] in (503, 504) and self.connection.pipelined_bytes:
-            # This request may have timed out. The next ones are as old, but would count as new.
+            # This request may have timed out, and those pipelined after it have waited as long.
+            # They would get new deadlines when they are parsed, so a write could run long after its
+            # client gave up. Closing the connection drops them.
             self.keep_alive = False
         if self.chunked:
             headers[b"transfer-encoding"] = b"chunked"

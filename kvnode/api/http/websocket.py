@@ -158,6 +158,11 @@ class WebSocket(asyncio.Protocol):
         self.writable.set()
 
     def _check_silence(self, unsent_before: int) -> None:
+        """Send a ping, or disconnect a client that has stopped reading (invariant 3).
+
+        `unsent_before` is the unsent output at the last check. If it has shrunk, the client is only
+        slow.
+        """
         unsent = self.transport.get_write_buffer_size()
         is_open = self.protocol.state is State.OPEN
         keeps_up = unsent < unsent_before or (is_open and not unsent)

@@ -1,5 +1,8 @@
 """A gateway's read access to the database. Each turn has one snapshot, which is taken on first use.
 
+A *turn* is one iteration of the event loop, and a *snapshot* is a read transaction. A *generation*
+is one file of the database. A defragmentation or a repair replaces it with the next.
+
 Invariants:
   1. A snapshot is released at the end of its turn, so an idle gateway pins no pages.
   2. The applier commits before it responds, so a new snapshot has every acknowledged write.
@@ -98,6 +101,7 @@ class DatabaseView:
     def drop_flushed_tables(self) -> None:
         """Unmap the memtables that the applier has dropped, so that the kernel can free them."""
         if self.store is not None:
+            # The store updates its list of memtables whenever a read begins.
             self.begin_read().end()
 
     def get(self, tree: int, key: bytes) -> bytes | None:

@@ -1,5 +1,9 @@
 """The gateway process, which serves clients. The supervisor starts it. It only reads the database.
 
+A *turn* handles, as one batch, all that has arrived in an iteration of the event loop. The applier
+announces a commit with a HEAD frame. To save wake-ups, it does so only for the gateways that have
+set their bit in the shared counter WAITING.
+
 The work for each request is compiled. The `ports` read the requests, `_core/gateway/proposer`
 batches writes and matches their results, and `_core/gateway/read_queue` serves reads. `Gateway`
 runs the turns, and passes the frames of consensus and the applier to its parts. `GatewayProcess`
@@ -104,7 +108,11 @@ class Gateway:
     # --- turns ----------------------------------------------------------------------------------
 
     def turn(self) -> None:
-        """Run `pump`, then read the native socket if a send may have consumed its edge."""
+        """Run `pump`, then read the native socket if it may have input.
+
+        ZeroMQ's descriptor signals only a change, and a send may consume that signal. A request
+        that has arrived meanwhile would then stay unread.
+        """
         self.pump()
         if self.ports is not None and self.ports.native.messages.wants_turn:
             self.ports.native.on_socket(pumped=True)

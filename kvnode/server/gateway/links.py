@@ -1,4 +1,8 @@
-"""A gateway's connections to consensus and to the applier."""
+"""A gateway's connections to consensus and to the applier.
+
+The supervisor restarts a process that dies, and the gateway keeps its clients meanwhile. Nothing is
+queued while a link is down. Its owner resends what is still needed, in `on_up`.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +85,7 @@ class ReconnectingLink:
         if self.endpoint is None or self.peer is None:
             return False
         self.endpoint.send(self.peer, kind, *parts)
+        # A send may consume ZeroMQ's signal for new input, and then the loop would not wake up.
         if self.endpoint.pending():
             self.loop.call_soon(self.on_readable)
         return True

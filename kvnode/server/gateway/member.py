@@ -1,4 +1,9 @@
-"""This member, as the handlers of all protocols see it. `api/node` documents the methods."""
+"""This member, as the handlers of all protocols see it. `api/node` documents the methods.
+
+It has few rules of its own. It answers questions from the database and from the counters that the
+node's processes share, and passes requests to the part of the gateway that serves them. A member in
+*quarantine* has a damaged database that is being replaced, so nothing here reads it then.
+"""
 
 from __future__ import annotations
 
@@ -148,6 +153,7 @@ class LocalMember:
         return max(reader.compact_revision, 1), oldest_time_ms(reader)
 
     def _count_leases(self) -> dict[Label, int]:
+        """Return the number of leases that each client has granted, for a report of the load."""
         reader = self.snapshot()
         if isinstance(reader, Code):
             return {}

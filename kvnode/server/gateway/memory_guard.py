@@ -1,5 +1,7 @@
 """Keeps a gateway's measured memory within --max-all-clients-bytes.
 
+Each client has an *account*, which is charged for the requests and responses held for it.
+
 The accounts (`_core/admission/memory_accounts`) make clients wait long before this limit. But
 libzmq, OpenSSL, h11 and the WebSocket library allocate on their own, and hostile input can cost
 them many times its size. So this module measures the process. At the limit, it disconnects the
@@ -29,10 +31,10 @@ BUSY_SECONDS = 1.0
 FILL_BYTES_PER_SECOND = 1.5 * GIB  # libzmq's thread can buffer this much without waking the loop
 ROUND_SECONDS = 0.02  # evicted clients have this long to free their memory
 RELEASED_SECONDS = 1.0  # memory that clients have released is returned after this long
-GROWTH_BYTES = 4 * MIB
+GROWTH_BYTES = 4 * MIB  # after so much growth, what libzmq buffers for each client is counted again
 SMALL_BYTES = 256 * KIB
 PATIENCE_SECONDS = 0.25  # clients below SMALL_BYTES are spared for this long
-GIVE_UP_SECONDS = 10.0
+GIVE_UP_SECONDS = 10.0  # if evictions have not helped by then, the memory is not the clients'
 
 
 class ProcessMemory:
@@ -79,7 +81,7 @@ class MemoryGuard:
         self.fine_at = 0.0  # when memory was last below the limit
         self.evicted_at = 0.0
         self.uncharged_min = 0  # since the last collection
-        self.near_min_at = 0.0
+        self.near_min_at = 0.0  # when the uncharged memory was last close to that minimum
         self.busy_until = 0.0
         self.planned_seconds = 0.0  # the pause before the next tick
         self.schedule: Callable[[], object] = lambda: None
@@ -103,7 +105,12 @@ class MemoryGuard:
         self.schedule = schedule
 
     def pause_seconds(self) -> float:
-        """Return the time between ticks. libzmq can't fill the free memory in that time."""
+        """Return the time between ticks.
+
+        An idle gateway should sleep. But libzmq's thread buffers the input of native clients
+        without waking the loop, so the pause must be too short for it to fill the free memory. With
+        150 MiB free, that is at most 0.1 s.
+        """
         if self.now() < self.busy_until:
             return TICK_SECONDS
         if not self.sockets.count:
@@ -139,7 +146,9 @@ class MemoryGuard:
         if self.used > self.used_at_recount + GROWTH_BYTES:
             self.used_at_recount = self.used
             self.sockets.recount()
-            if self.used > self.budget.total:  # test_libzmq_is_stopped_above_the_limit needs this
+            # The next tick may come too late, because libzmq goes on reading until then
+            # (test_libzmq_is_stopped_above_the_limit).
+            if self.used > self.budget.total:
                 self.sockets.end_above(SMALL_BYTES)
 
     def tick(self) -> None:
@@ -187,8 +196,11 @@ class MemoryGuard:
         self.uncharged_min = self.uncharged_bytes()
 
     def evict(self) -> None:
-        """Disconnect the largest clients. Their real cost is taken to be in proportion to their
-        accounts."""
+        """Disconnect the largest clients, until the process should be back at `evict_to`.
+
+        A client's real cost is unknown, so it is taken to be in proportion to its account. If the
+        process must shrink by a fifth, clients with a fifth of all charged bytes are disconnected.
+        """
         self.evicted_at = self.now()
         exhausted_seconds = self.evicted_at - self.fine_at
         size_min = SMALL_BYTES if exhausted_seconds < PATIENCE_SECONDS else 0

@@ -1,5 +1,9 @@
 """Opens a gateway's own session, and reports when the gateway is ready.
 
+etcd's clients have no sessions, so the gateway numbers their writes in its own. That lets it resend
+a write without the risk of executing it twice. Each run of the process, an *incarnation*, opens a
+new session through the log.
+
 Invariant: an incarnation's session is registered before the first write of a client is accepted.
 """
 
@@ -28,7 +32,8 @@ class StartupPhase(Enum):
     """A gateway passes these in order."""
 
     AWAITING_FORMAT = auto()
-    """A new or restored cluster would execute requests by the rules of the first format."""
+    """A new or restored cluster has not chosen its format yet. Until it has, requests would be
+    executed by the rules of the oldest one, so the gateway sends none."""
     OPENING_SESSION = auto()
     JOINING = auto()
     """Clients are served, but this member does not have its final role yet."""

@@ -102,8 +102,9 @@ class Authenticator(StoredUsers):
     def log_in(
         self, name: str, password: str, caller: Caller, done: Callable[[int, str, int], None]
     ) -> None:
-        # A rate limit delays only the response. Before the check, a keep-alive's login and root's
-        # look like any other.
+        # A rate limit delays the response, and never the check of the password. Until that is done,
+        # the real root looks like a client that guesses root's password. Root would then wait
+        # behind those guesses, and could not log in to lift the limit.
         def on_outcome(code: int, token: str, user: int) -> None:
             respond = partial(done, code, token, user)
             if code in (Code.AUTH_FAILED, Code.NO_PASSWORD_USER):

@@ -148,6 +148,11 @@ class SimpleTokens:
         self.propose(tokens, expired=False)
 
     def expire_unused(self, now: float) -> None:
+        """Propose to delete the tokens that no gateway has reported for a TTL.
+
+        A token's `stamp` is the index of the entry that last reported it, so a new one shows a use.
+        The proposal names the stamp, so that a token that is reported meanwhile stays.
+        """
         tokens = []
         deadlines = {}
         for key, value in self.stored.scan(TOKEN):
@@ -173,6 +178,10 @@ class SimpleTokens:
             self.requests.propose(Kind.TOKENS, changes.SerializeToString(), self._on_proposed)
 
     def _on_proposed(self, code: int, _: bytes) -> None:
-        """Let the next tick repeat a lost report. The regular one could come after the expiry."""
+        """Make all used tokens due again, if a report may be lost.
+
+        With a TTL of 300 s, a token is reported every 150 s. After one lost report, the next would
+        come just as the leader deletes the token, although it is in use.
+        """
         if code == Code.TIMEOUT:
             self.reported = dict.fromkeys(self.reported, -math.inf)

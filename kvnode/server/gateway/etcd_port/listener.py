@@ -72,6 +72,7 @@ class ListeningPort(NamedTuple):
     http1_only: Http1Handler | None
     """If set, it gets all connections, and the port does not serve HTTP/2."""
     has_reserve: bool
+    """It accepts RESERVED_CONNECTIONS even if the gateway is full. The metrics port does."""
 
 
 def shut_down(sock: socket.socket) -> None:
@@ -141,6 +142,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         return TlsTransport(handshake, self, buffer, record_bytes, accounts)
 
     def _check_memory(self) -> None:
+        """Note that the client's handshake is under way, and end it if memory is exhausted."""
         self.in_handshake = True
         self.holder.accounts.maybe_measure()
         is_reserved = self.sock in self.listener.reserve
@@ -155,6 +157,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         shut_down(self.sock)
 
     def _end_if_idle(self) -> bool:
+        """Give way to a new connection, unless a handshake is under way. Return whether it did."""
         if not self.in_handshake:
             self.abort()
         return not self.in_handshake
@@ -279,11 +282,14 @@ class ClientListener:
         self.loop.call_later(ACCEPT_PAUSE_SECONDS, self._resume, port)
 
     def _accept(self, port: ListeningPort) -> None:
+        """Accept waiting clients. A full gateway first closes idle connections to make room."""
         has_closed = self.http2.accounts.make_room()
         for accepted in range(ACCEPT_MAX):
             is_full = not self.http2.accounts.can_connect()
             if is_full and (accepted or has_closed):
-                return  # the loop calls again if a client is really waiting
+                # Only the first client is known to wait, and a closed connection may not have freed
+                # its room yet. So close no more. The loop calls again if a client waits.
+                return
             if is_full and not port.has_reserve:
                 self._pause(port)
                 return
@@ -296,7 +302,8 @@ class ClientListener:
                 self._pause(port)
                 return
             if is_full:
-                # Busy clients must not fail a probe: test_a_full_node_answers_on_its_metrics_port.
+                # A liveness probe must get in, or Kubernetes would restart a node that is only
+                # full. The oldest such connection gives way, so nobody can occupy the reserve.
                 self.reserve = [reserved for reserved in self.reserve if reserved.fileno() >= 0] + [
                     sock
                 ]

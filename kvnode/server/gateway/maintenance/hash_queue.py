@@ -1,8 +1,14 @@
 """Computes Hash and HashKV, one slice per turn.
 
-Invariant: hashes run one at a time and use at most HASH_WORK per turn. Freeing waits for a hash,
-unless the quota runs short. If freeing overtakes a hash, the hash restarts. After
-ATTEMPTS_MAX it fails as compacted, because its caller may have no timeout.
+A hash reads the whole history. In one piece, it would keep the gateway from serving anybody else.
+So each iteration of the event loop, a *turn*, computes a slice with a new snapshot.
+
+Between two slices, the applier may *free* records that a compaction has made obsolete, and that the
+hash still needs. So the gateway publishes the hash's lowest revision, and freeing waits for it,
+unless the quota runs short. If freeing overtakes a hash, the hash restarts. After ATTEMPTS_MAX it
+fails as compacted, because its caller may have no timeout.
+
+Invariant: hashes run one at a time and use at most HASH_WORK per turn.
 
 Any number may wait, because each is charged to its connection, and leaves with it.
 """
@@ -99,6 +105,7 @@ class HashQueue:
             if job.code == Code.OK:
                 histogram = metrics.HASH_TIME if whole else metrics.HASH_KV_TIME
                 histogram.observe((monotonic_us() - added_us) * 1000)
+            # In the first slice, the revision was compacted from the start, so a retry can't help.
             was_overtaken = job.code == Code.COMPACTED and not first_slice
             if was_overtaken and attempt < ATTEMPTS_MAX:
                 self.queue[caller] = request._replace(attempt=attempt + 1)

@@ -182,6 +182,8 @@ class RunningExport:
                     return
                 self._send(self.spool.pop(CHUNK_BYTES))
             free = self.disk.free()
+            # Spool only if all the rest would fit too. A part would take disk space, and still not
+            # let the transaction end.
             rest = self.unsent_bytes - self.spool.unread
             if free - rest >= self.free_bytes_min + self.disk.reserve:
                 with suppress(OSError):  # a failing disk is like a full one

@@ -1,4 +1,9 @@
-"""The parts of the native protocol that Python handles: the handshake and infrequent requests."""
+"""The parts of the native protocol that Python handles: the handshake and infrequent requests.
+
+They use the same handlers as gRPC. One message can hold many of them, so they are queued, and each
+iteration of the event loop starts only a few for each connection. A connection is named by its
+slot, `conn`, and a `generation`. So a late response can't reach the next client in that slot.
+"""
 
 from __future__ import annotations
 

@@ -37,6 +37,7 @@ class AdminRequests:
     def change_member(
         self, op: MemberOp, member: int, row: Member | None, done: ChangeDone, author: bytes
     ) -> None:
+        """Ask consensus for a change. `done` gets the member's id, or the detail of an error."""
         token = self.changes.add(done)
         request = ChangeMember.of(token, op, member, row, author)
         now = self.turns.loop.time()
@@ -52,7 +53,11 @@ class AdminRequests:
         self.turns.soon()
 
     def on_member_changed(self, changed: MemberChanged) -> None:
-        """Handle a MEMBER_CHANGED frame from consensus, once this member has applied the change."""
+        """Handle a MEMBER_CHANGED frame from consensus, once this member has applied the change.
+
+        Consensus may report it before the applier has stored it. The response lists the members
+        from the database, and would lack the one that was just added.
+        """
         if changed.token in self.changes and self.cluster.counters.get(APPLIED) < changed.index:
             self.turns.loop.call_later(APPLIED_POLL_SECONDS, self.on_member_changed, changed)
         else:
@@ -70,7 +75,11 @@ class AdminRequests:
         self._count_defrag(token, count_work)
 
     def _count_defrag(self, token: int, count_work: Callable[[int], None]) -> None:
-        """Charge each second in advance, so that a long defragmentation shows while it runs."""
+        """Charge a running defragmentation to its client, once a second.
+
+        It works in the background, where no request counts the cost, so it has a fixed price.
+        Charged only at its end, it would be missing from `kvnode top` while it slows the node.
+        """
         if token in self.defrags:
             count_work(DEFRAG_WORK_PER_SECOND)
             self.turns.loop.call_later(1, self._count_defrag, token, count_work)

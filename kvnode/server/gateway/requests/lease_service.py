@@ -1,5 +1,8 @@
 """Forwards keep-alives and lease queries to consensus.
 
+They don't go through the log. The leader's *lessor* keeps each lease's remaining time in memory,
+and answers them.
+
 `_core/gateway/lease_calls` batches the requests of a turn, and this module sends one frame per
 kind.
 
@@ -7,7 +10,8 @@ Invariants:
   1. A request is sent again when consensus restarts, the leader changes, or the response is
      overdue. That ends at its deadline, or when its callers have left.
   2. From its first keep-alive on, the gateway writes a heartbeat every QUIET_SECONDS. The
-     lessor pauses its clock while the heartbeat is missing (state/lessor.py).
+     lessor pauses its clock while the heartbeat is missing (state/lessor.py). Otherwise a frozen
+     gateway would let leases expire whose keep-alives wait in its sockets.
   3. Without lease requests, a turn only checks a flag.
 """
 
@@ -80,7 +84,11 @@ class LeaseService:
             calls.serve_replies(view.snapshot(newest=True))
 
     def send_again(self, deadline_max: float = inf) -> None:
-        """Fail the requests that are over, and resend the others, up to a deadline."""
+        """Fail the requests that have expired or have no caller, and resend the others.
+
+        deadline_max: resend only those with a deadline up to this one. All requests have the same
+            timeout, so these are the older ones.
+        """
         if not self.calls.open_count:
             return
         self.calls.give_up(self.turns.loop.time(), Code.TIMEOUT)

@@ -63,6 +63,8 @@ def key_fields(kind: int, body: bytes) -> LogFields:
         return fields
     schema = _MESSAGES[kind].DESCRIPTOR
     data = memoryview(body)
+    # Descend into the first part until a message has a key: from a Txn to its first operation, and
+    # from there to the Put.
     for _ in range(_LEVELS_MAX):
         if schema is None:  # a key that a publication deletes
             return {"key": log_text(bytes(data))} | fields

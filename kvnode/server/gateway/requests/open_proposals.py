@@ -1,5 +1,9 @@
 """Sends a gateway's proposals to consensus and keeps them until they have results or time out.
 
+A *proposal* is a batch of clients' writes. The applier sends its results once it is executed. Each
+write has a number in a *session*, which remembers the latest outcomes in its *window*. So a write
+that arrives twice is executed once, and the copy gets the stored outcome.
+
 A proposal or its result can be lost, so it is sent again when:
   - the gateway reconnects to consensus (`Gateway.on_consensus_up`);
   - the leader changes (`on_leader`);
@@ -9,7 +13,8 @@ A proposal or its result can be lost, so it is sent again when:
 
 A late result proves no loss, because the link may be slow. So the gateway first sends an empty
 proposal. Proposals and results stay in order. Once the empty proposal has its result,
-the earlier proposals without one are lost.
+the earlier proposals without one are lost. For example, 7 and 8 are overdue, and the empty 9 is
+sent. If results arrive for 7 and 9, only 8 is sent again.
 
 A proposal that can't be sent any more ends with TIMEOUT, which means that its outcome is unknown.
 A copy that is already on its way is left alone. gRPC clients get TIMEOUT at the deadline, as from
@@ -61,6 +66,7 @@ class OpenProposal:
     sent_at: float
     times_overdue: int = 0
     clients_wait: bool = True
+    """False once its gRPC callers have got an error. Native callers may still wait."""
     repeated: bool = False
     """It was sent more than once, so an earlier copy may have been executed."""
 
@@ -92,7 +98,9 @@ class OpenProposals:
             now = self.turns.loop.time()
             if not self.open:
                 self.progress_at = now
-            deadline = self.proposer.deadlines.after_wait(deadline)  # for the session's window
+            # The writes may have waited for room in the window. If results kept arriving, the
+            # cluster was only busy, and this extends their deadline.
+            deadline = self.proposer.deadlines.after_wait(deadline)
             self.open[number] = OpenProposal(batch, deadline, opened_at=now, sent_at=now)
             if not (armed and hit("proposal")):
                 self._send(number)
@@ -114,8 +122,9 @@ class OpenProposals:
         proposal = self.open.pop(number)
         has_expired_here = proposal.opened_at < proposal.deadline < self.turns.loop.time()
         if has_expired_here and self.is_full():
-            # It has kept the gateway from reading, so the writes in the sockets may have failed
-            # too. Each batch of them would otherwise fill the memory for another timeout.
+            # A full gateway reads no clients. So while this proposal expired, more writes have
+            # waited in the sockets, and their callers may have given up too. Count them as that
+            # old. With new deadlines, each batch of them would fill the memory for another timeout.
             self.proposer.deadlines.expect_backlog(age=self.cluster.timeout)
         self.proposer.refuse(proposal.batch, code)
         self.turns.soon()
@@ -138,6 +147,7 @@ class OpenProposals:
         return self.turns.loop.time() - self.progress_at < MOVING_SECONDS
 
     def forget_finished(self) -> None:
+        """Drop the finished proposals. If the empty one is among them, resend what it overtook."""
         for number in self.proposer.take_finished():
             self.open.pop(number, None)
             if number == self.empty_number:
@@ -156,7 +166,8 @@ class OpenProposals:
             self.send_again()
         elif self.open:
             if self.empty_number is not None:
-                # Only a new one follows the proposals that consensus dropped without a leader.
+                # Consensus drops proposals while it has no leader. An empty proposal reveals only
+                # the losses before it, and this one may be older than those. So replace it.
                 self._end(self.empty_number, Code.TIMEOUT)
                 self.empty_number = None
             self._send_empty()

@@ -76,7 +76,12 @@ class OwnRequests:
         self.turns.soon()
 
     def wait_read_index(self, done: Callable[[int], None]) -> None:
-        """Call done(code) once this member has applied every write acknowledged so far."""
+        """Call done(code) once this member has applied every write acknowledged so far.
+
+        A linearizable read waits for exactly that. So it makes a cheap one, and drops the result. A
+        write that `done` proposes keeps the current request's deadline, instead of getting a new
+        one.
+        """
         self.read(_ANY_KEY, self.deadlines.keeping(lambda code, _: done(code)))
 
     def time_out(self, token: int) -> None:

@@ -1,7 +1,6 @@
 """Logs the requests that take longer than --warning-unary-request-duration, and why.
 
-`_core/gateway/slow_requests` reports reads and writes of all protocols. The gRPC server and
-`native/admin` report the other requests, which have no stages.
+The line of a read or a write divides its time into these *stages*. Other requests have none.
 
     waiting      in this gateway: for the client to send or read, for earlier requests, for the CPU
     committing   for consensus: a leader, the log's disk, and the responses of a majority
@@ -99,6 +98,7 @@ class StageSampler:
         now_us = monotonic_us()
         # A busy applier that keeps up has applied that index by now.
         stage = "applying" if self._counters.get(APPLIED) < commit else "committing"
+        # If the timer is much too late, this gateway was busy. Don't blame another process for it.
         end_us = min(now_us, start_us + 2 * self._interval_us)
         last = self._spans[-1] if self._spans else None
         if last is not None and last.stage == stage and last.end_us == start_us:

@@ -4,7 +4,8 @@ The hub gets a turn when the database has changed, requests have arrived, it has
 progress notifications are due.
 
 Invariants:
-  1. A turn's snapshot is taken after the requests that it serves have arrived.
+  1. A turn's snapshot is taken after the requests that it serves have arrived. With an older
+     one, a watch "from now" could deliver a write that was acknowledged before it was created.
   2. Without open streams, a turn only checks a flag.
 """
 
