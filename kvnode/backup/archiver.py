@@ -90,18 +90,18 @@ class _LineageSummary(NamedTuple):
     retirements: Sequence[Retirement] = ()
 
 
-def _summarize(archive: Archive, timeline: str) -> _LineageSummary:
+def _summarize(archive: Archive, timeline_name: str) -> _LineageSummary:
     lineages = Lineages(archive)
     unretired = [lineage.name for lineage in lineages.unretired]
     for lineage in lineages.stored:
         names = [timeline.name for timeline in lineage.timelines]
-        if timeline in names:
-            later = names[names.index(timeline) + 1 :]
+        if timeline_name in names:
+            later = names[names.index(timeline_name) + 1 :]
             ends = lineages.ends_of(lineage)
             return _LineageSummary(
-                timeline, unretired, lineage.last, ends, later, lineage.retirements
+                timeline_name, unretired, lineage.last, ends, later, lineage.retirements
             )
-    return _LineageSummary(timeline, unretired)
+    return _LineageSummary(timeline_name, unretired)
 
 
 class Archiver:
