@@ -108,16 +108,16 @@ def load(name: str) -> Command | dict[str, Command]:
     """Imports a command, or its subcommands by name. The subcommand named "" is the default."""
     entry = COMMANDS[name]
     module = __import__(f"kvnode.cli.{entry.module}", fromlist=[entry.attribute])
-    found: Command | dict[str, Command] = getattr(module, entry.attribute)
-    return found
+    command_or_group: Command | dict[str, Command] = getattr(module, entry.attribute)
+    return command_or_group
 
 
 def load_family(name: str) -> dict[str, Command]:
     """Imports a command and its subcommands. The keys are full names, such as "backup list"."""
-    found = load(name)
-    if isinstance(found, Command):
-        return {name: found}
-    return {f"{name} {word}".rstrip(): command for word, command in found.items()}
+    command_or_group = load(name)
+    if isinstance(command_or_group, Command):
+        return {name: command_or_group}
+    return {f"{name} {word}".rstrip(): command for word, command in command_or_group.items()}
 
 
 def by_heading() -> dict[str, dict[str, str]]:

@@ -206,10 +206,10 @@ def endpoints(args: Args) -> list[str]:
         refuse_logins([text])
     except CallerError as error:
         raise Fault(str(error), EXIT_ARGS) from None
-    found = [url.strip() for url in text.split(",") if url.strip()]
-    if not found:
+    addresses = [url.strip() for url in text.split(",") if url.strip()]
+    if not addresses:
         raise Fault("no endpoint given", EXIT_ARGS, f"give one such as {DEFAULT_ENDPOINT}")
-    return found
+    return addresses
 
 
 def output(args: Args, unsupported: Collection[str] = ()) -> Output:
@@ -259,10 +259,10 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
     given = credentials(args)
     schemes = sorted({url.partition("://")[0].strip() for url in urls})
     if all(map(given.encrypts, schemes)):
-        other = TLS_FIELDS if "tcp" in schemes else CURVE_FIELDS
+        unused_fields = TLS_FIELDS if "tcp" in schemes else CURVE_FIELDS
         typed = vars(args) | {"insecure": args.insecure_skip_tls_verify}
         given = given._replace(
-            **{name: given._field_defaults[name] for name in other if typed[name] is None}
+            **{name: given._field_defaults[name] for name in unused_fields if typed[name] is None}
         )
     elif not _is_on(args, "insecure_transport", default=True):
         raise Fault(

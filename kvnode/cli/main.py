@@ -124,21 +124,23 @@ def _run(name: str, words: list[str]) -> int:
 
 def _dispatch(name: str, words: list[str]) -> int:
     """Calls the command, or the subcommand that `words` name."""
-    found = load(name)
-    if isinstance(found, Command):
-        return found(name, words)
+    command_or_group = load(name)
+    if isinstance(command_or_group, Command):
+        return command_or_group(name, words)
     at = _command_at(words, _flags_of(name))
-    default = found.get("")
-    names_subcommand = at is not None and words[at] != "" and words[at] in found
+    default = command_or_group.get("")
+    names_subcommand = at is not None and words[at] != "" and words[at] in command_or_group
     if default and not names_subcommand:
         return default(name, words)
     if at is None:
         wants_help = not words or any(word in _HELP_COMMANDS for word in words)
         if is_own(name) and not wants_help:  # as in `upgrade --finish`
-            raise Fault(f"`kvnode {name}` needs a command: {' or '.join(found)}", EXIT_ARGS)
+            raise Fault(
+                f"`kvnode {name}` needs a command: {' or '.join(command_or_group)}", EXIT_ARGS
+            )
         raise HelpRequest(name)
-    word = _pick(words.pop(at), found, name)
-    return found[word](f"{name} {word}", words)
+    word = _pick(words.pop(at), command_or_group, name)
+    return command_or_group[word](f"{name} {word}", words)
 
 
 def split(words: list[str], program: str = "kvnode") -> tuple[str, list[str]]:
@@ -231,9 +233,9 @@ def _pick(word: str, names: Collection[str], group: str = "") -> str:
     """
     if word in names:
         return word
-    found = [name for name in names if name.startswith(word)]
-    if len(found) == 1:
-        return found[0]
+    matches = [name for name in names if name.startswith(word)]
+    if len(matches) == 1:
+        return matches[0]
     from kvnode.cli.command_suggestions import unknown_command
 
     raise unknown_command(word, names, group)

@@ -235,8 +235,8 @@ def dump(data: bytes) -> str:
 def spaced(data: bytes, fields: tuple[protocol.FixedField, ...]) -> str:
     """Formats a fixed layout as hex, with a space between fields."""
     words = []
-    for one in fields:
-        size = protocol.layout((one,)).size
+    for fixed_field in fields:
+        size = protocol.layout((fixed_field,)).size
         words.append(data[:size].hex())
         data = data[size:]
     return " ".join(words)
@@ -251,7 +251,7 @@ def _hex(data: bytes) -> str:
 
 
 def _name(names: type[IntEnum], number: int) -> str:
-    return next((one.name for one in names if one == number), f"unknown({number})")
+    return next((member.name for member in names if member == number), f"unknown({number})")
 
 
 def _fields(message_type: Any, body: bytes) -> str:

@@ -121,7 +121,11 @@ class Referee:
                 lowest_open=min(frame.lowest_open, write.sequence),
             )
             raise Violation(Rule.RESEND, same, frame)
-        used = {other.sequence for other in self.writes.values() if other.session == frame.session}
+        used = {
+            known_write.sequence
+            for known_write in self.writes.values()
+            if known_write.session == frame.session
+        }
         if request.sequence and request.sequence in used:
             raise Violation(Rule.NUMBERING, frame.only(request, sequence=max(used) + 1), frame)
         write.unrefused_attempts += 1

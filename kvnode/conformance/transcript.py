@@ -53,8 +53,8 @@ class Transcript:
         try:
             async with asyncio.timeout(self.timeout_seconds):
                 while not self.failure:
-                    if found := find():
-                        return found
+                    if result := find():
+                        return result
                     self._changed.clear()
                     await self._changed.wait()
         except TimeoutError:

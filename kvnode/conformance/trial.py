@@ -71,11 +71,11 @@ class Trial:
         """Returns the first true result of `find`."""
 
         def find_while_running() -> T | None:
-            found = find()
+            result = find()
             status = self.adapter.status
-            if not found and status is not None:
+            if not result and status is not None:
                 raise Violation(self.rule, expected, f"the adapter exited with status {status}")
-            return found
+            return result
 
         return await self.transcript.wait(find_while_running, self.rule, expected)
 

@@ -61,19 +61,19 @@ class ClusterRoutes:
         """
         started = time.time()
         with self._lock:
-            found = self._probe_members(scrape)
-            statuses = [one.status for one in found.values() if one.status]
-            metrics = {id: one.metrics for id, one in found.items() if one.metrics}
+            probe_by_id = self._probe_members(scrape)
+            statuses = [probe.status for probe in probe_by_id.values() if probe.status]
+            metrics = {id: probe.metrics for id, probe in probe_by_id.items() if probe.metrics}
             if scrape:
                 self._traffic.add(started, time.time(), metrics)
             # A member that is cut off may still believe in a leader of an earlier term.
             newest = max(statuses, key=lambda status: (status.raft_term, bool(status.leader)))
             index = max(status.raft_index for status in statuses)
             members = [
-                _describe_member(member, found.get(member.id), newest.leader, index)
+                _describe_member(member, probe_by_id.get(member.id), newest.leader, index)
                 for member in sorted(self._members, key=lambda member: member.name)
             ]
-            backup_ages = [one.backup_age_seconds for one in metrics.values()]
+            backup_ages = [reading.backup_age_seconds for reading in metrics.values()]
             errors = {status.header.member_id: status.errors for status in statuses}
             names = {member.id: member.name for member in self._members}
             return {
@@ -90,15 +90,15 @@ class ClusterRoutes:
     def _probe_members(self, scrape: bool) -> dict[int, _ProbeResult]:
         """Updates the member list, and returns the responses by member ID. Errors: the client's."""
         probes = self._probe_all(self._urls, scrape)
-        self._members = next((one.members for one in probes if one.members), self._members)
-        answered = {one.status.header.member_id for one in probes if one.status}
+        self._members = next((probe.members for probe in probes if probe.members), self._members)
+        answered = {probe.status.header.member_id for probe in probes if probe.status}
         missing = [member for member in self._members if member.id not in answered]
         advertised = {url for member in missing for url in self._advertised(member)}
         probes += self._probe_all(advertised - set(self._urls), scrape)
-        found = {one.status.header.member_id: one for one in probes if one.status}
-        if not found:
+        probe_by_id = {probe.status.header.member_id: probe for probe in probes if probe.status}
+        if not probe_by_id:
             raise probes[0].error or UnavailableError("no member responds")
-        return found
+        return probe_by_id
 
     def _advertised(self, member: MemberInfo) -> list[str]:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls

@@ -46,8 +46,8 @@ class EditRoutes:
         """
 
         def publish() -> bool:
-            found = self._client.range(path)
-            modified = found.kvs[0].mod_revision if found.kvs else 0
+            response = self._client.range(path)
+            modified = response.kvs[0].mod_revision if response.kvs else 0
             if modified != seen:
                 return False
             puts = {} if value is None else {path: value}
@@ -55,10 +55,12 @@ class EditRoutes:
             self._client.publish(
                 puts,
                 deletes,
-                compared_at=found.revision,
+                compared_at=response.revision,
                 message=message,
-                guards=[RangeGuard(path, b"", found.count)],
-                leases={stored.key: stored.lease for stored in found.kvs if stored.lease and puts},
+                guards=[RangeGuard(path, b"", response.count)],
+                leases={
+                    stored.key: stored.lease for stored in response.kvs if stored.lease and puts
+                },
             )
             return True
 
@@ -75,15 +77,17 @@ class EditRoutes:
         """Deletes a folder, unless a key in it was written after the revision `counted_at`."""
 
         def publish() -> bool:
-            found = self._client.range(path, prefix=True, keys_only=True, limit=PUBLISH_CHANGES_MAX)
-            if found.more:
+            response = self._client.range(
+                path, prefix=True, keys_only=True, limit=PUBLISH_CHANGES_MAX
+            )
+            if response.more:
                 raise CallerError(_TOO_LARGE)
-            if any(stored.mod_revision > counted_at for stored in found.kvs):
+            if any(stored.mod_revision > counted_at for stored in response.kvs):
                 return False
             self._client.publish(
                 {},
-                [stored.key for stored in found.kvs],
-                compared_at=found.revision,
+                [stored.key for stored in response.kvs],
+                compared_at=response.revision,
                 message=message,
             )
             return True

@@ -51,7 +51,7 @@ class HistoryRoutes:
         if unchanged := maybe_unchanged(self._client, [span], since):
             return unchanged
         now = self._client.range(span.start, count_only=True).revision
-        found = pipeline.history(
+        history = pipeline.history(
             self._client,
             prefix=path if folder else b"",
             key=b"" if folder else path,
@@ -61,11 +61,15 @@ class HistoryRoutes:
         )
         return {
             "revision": now,
-            "compacted": found.compacted,
-            "more": len(found.revisions) > limit,
+            "compacted": history.compacted,
+            "more": len(history.revisions) > limit,
             "revisions": [
-                {"revision": one.revision, "stamp": describe_stamp(one.stamp), **_summary(one)}
-                for one in found.revisions[:limit]
+                {
+                    "revision": revision.revision,
+                    "stamp": describe_stamp(revision.stamp),
+                    **_summary(revision),
+                }
+                for revision in history.revisions[:limit]
             ],
         }
 
@@ -102,7 +106,7 @@ class HistoryRoutes:
 
     def usage(self, path: Key, progress: Progress) -> Json:
         """Returns what fills a folder: its subfolders, and its largest and busiest keys."""
-        found = pipeline.usage(
+        usage = pipeline.usage(
             self._client,
             prefix=path,
             depth=1,
@@ -111,13 +115,13 @@ class HistoryRoutes:
             progress=progress,
         )
         return {
-            "revision": found.revision,
-            "has_history": found.has_history,
-            "total": _size(found.total),
-            "folder_count": found.folder_count,
-            "folders": [*map(_size, found.folders)],
-            "largest": [*map(_size, found.largest)],
-            "most_written": [*map(_size, found.most_written)],
+            "revision": usage.revision,
+            "has_history": usage.has_history,
+            "total": _size(usage.total),
+            "folder_count": usage.folder_count,
+            "folders": [*map(_size, usage.folders)],
+            "largest": [*map(_size, usage.largest)],
+            "most_written": [*map(_size, usage.most_written)],
         }
 
     def export(

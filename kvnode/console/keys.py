@@ -44,8 +44,8 @@ class KeyBrowser:
         read = partial(self._client.range, revision=revision, serializable=True, stamps=True)
         # One more entry starts the next page, and the key after it shows that it is complete.
         page_keys = limits.CONSOLE_PAGE_ENTRIES + 2
-        found = folder_entries(read, path, self._access.spans(path, start), page_keys)
-        entries = list(islice(found, limits.CONSOLE_PAGE_ENTRIES + 1))
+        all_entries = folder_entries(read, path, self._access.spans(path, start), page_keys)
+        entries = list(islice(all_entries, limits.CONSOLE_PAGE_ENTRIES + 1))
         page = entries[: limits.CONSOLE_PAGE_ENTRIES]
         rest = entries[limits.CONSOLE_PAGE_ENTRIES :]
         previews = self._previews(page, revision) if values else {}
@@ -65,8 +65,8 @@ class KeyBrowser:
         unchanged = None if stale else maybe_unchanged(self._client, [KeySpan.of_key(path)], since)
         if unchanged:
             return unchanged
-        found = self._client.range(path, revision=revision, serializable=True, stamps=True)
-        return {"revision": found.revision, "stale": stale, "key": with_value(found)}
+        response = self._client.range(path, revision=revision, serializable=True, stamps=True)
+        return {"revision": response.revision, "stale": stale, "key": with_value(response)}
 
     def search(self, prefix: Key, text: Key, values: bool = False, start: Key = FIRST) -> Json:
         """Scans a bounded part of a prefix for keys, or values, that contain a text in any case.
@@ -85,7 +85,7 @@ class KeyBrowser:
         size = 0
         has_text = text_checks.matcher(text)
         next_name = None
-        keys = (one for span in spans for page in reader.pages(*span) for one in page)
+        keys = (kv for span in spans for page in reader.pages(*span) for kv in page)
         for stored in keys:
             has_read_enough = (
                 scanned == limits.CONSOLE_SCAN_KEYS or size > limits.CONSOLE_SCAN_BYTES
@@ -103,9 +103,11 @@ class KeyBrowser:
         """Returns the number of keys in the spans, and the revision at which they were counted."""
         count = revision = 0
         for span in spans:
-            found = self._client.range(*span, revision=revision, count_only=True, serializable=True)
-            count += found.count
-            revision = revision or found.revision
+            response = self._client.range(
+                *span, revision=revision, count_only=True, serializable=True
+            )
+            count += response.count
+            revision = revision or response.revision
         return count, revision
 
     def _previews(self, page: list[FolderEntry], revision: int) -> dict[bytes, Json]:
@@ -115,10 +117,11 @@ class KeyBrowser:
         for is_key, neighbours in groupby(page, lambda entry: entry.stored is not None):
             if not is_key:
                 continue
-            while keys := [one.key for one in islice(neighbours, _PREVIEWS_PER_READ)]:
-                if sum(one["size"] for one in previews.values()) > limits.CONSOLE_PREVIEW_BYTES:
+            while keys := [kv.key for kv in islice(neighbours, _PREVIEWS_PER_READ)]:
+                read_bytes = sum(preview["size"] for preview in previews.values())
+                if read_bytes > limits.CONSOLE_PREVIEW_BYTES:
                     return previews
-                previews |= {key: _preview(one.value) for key, one in reader.find(keys).items()}
+                previews |= {key: _preview(kv.value) for key, kv in reader.find(keys).items()}
         return previews
 
 
@@ -153,11 +156,11 @@ def _preview(value: bytes) -> Json:
     return {"preview": value[:_PREVIEW_BYTES], "size": len(value)}
 
 
-def with_value(found: RangeResult) -> Json | None:
+def with_value(response: RangeResult) -> Json | None:
     """Describes the one key of a response, if there is one."""
-    if not found.kvs:
+    if not response.kvs:
         return None
-    (stored,) = found.kvs
+    (stored,) = response.kvs
     return {
         **_describe(stored),
         "value": stored.value,

@@ -62,16 +62,18 @@ class LeaseRoutes:
         }
         locks = []
         for folder in sorted(folders):
-            found = self._client.range(
+            response = self._client.range(
                 folder,
                 prefix=True,
                 sort_target="CREATE",
                 sort_order="ASCEND",
                 limit=CONSOLE_PAGE_ENTRIES,
             )
-            if found.kvs:
-                queue = [*map(_describe_lock_key, found.kvs)]
-                locks.append({"name": name_of(folder[:-1]), "count": found.count, "queue": queue})
+            if response.kvs:
+                queue = [*map(_describe_lock_key, response.kvs)]
+                locks.append(
+                    {"name": name_of(folder[:-1]), "count": response.count, "queue": queue}
+                )
         return {"locks": locks, "unchecked": max(0, len(ids) - CONSOLE_LEASES_MAX)}
 
     def _ids(self) -> list[int]:
@@ -90,7 +92,7 @@ class LeaseRoutes:
         ids = set()
         size = 0
         keys = (
-            one for span in self._access.spans(b"") for page in reader.pages(*span) for one in page
+            kv for span in self._access.spans(b"") for page in reader.pages(*span) for kv in page
         )
         for stored in islice(keys, CONSOLE_SCAN_KEYS):
             ids.add(stored.lease)

@@ -44,10 +44,13 @@ def problems(value: bytes, format: Literal["json", "yaml"]) -> list[str]:
     out.begin("value")
     with out.parsing(value):
         parse(value, format, out, any_tags=True)
-    found = [f"Line {one.line}: {one.reason}" for one in out.contents.problems[:_PROBLEMS_MAX]]
-    if format == "json" and not found:
+    messages = [
+        f"Line {problem.line}: {problem.reason}"
+        for problem in out.contents.problems[:_PROBLEMS_MAX]
+    ]
+    if format == "json" and not messages:
         try:
             msgspec.json.decode(value, type=msgspec.Raw)  # that parser accepts NaN and Infinity
         except msgspec.DecodeError as error:
             return [str(error)]
-    return found
+    return messages

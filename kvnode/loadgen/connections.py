@@ -45,8 +45,8 @@ _CLOSED = "the server closed the connection"
 
 def reserve_descriptors(target: Target, count: int) -> None:
     """Raises the limit on open files, if `count` connections need that. Errors: CallerError."""
-    each = NATIVE_DESCRIPTORS if target.endpoints[0].scheme == "tcp" else 1
-    needed = count * each + OTHER_DESCRIPTORS
+    per_connection = NATIVE_DESCRIPTORS if target.endpoints[0].scheme == "tcp" else 1
+    needed = count * per_connection + OTHER_DESCRIPTORS
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and needed > soft:
         try:

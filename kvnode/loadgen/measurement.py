@@ -110,17 +110,17 @@ class LoadDriver:
             RequestTemplate(number, operation, keys[operation.keys])
             for number, operation in enumerate(workload.operations.values())
         ]
-        watchers = [one for one in workload.watchers for _ in range(one.streams)]
+        watchers = [group for group in workload.watchers for _ in range(group.streams)]
         self._streams = [
             LoadWatchStream(
                 number=len(templates),
-                keys=keys[one.keys],
-                watchers=one,
+                keys=keys[group.keys],
+                watchers=group,
                 revision=revision,
                 tally=self._tally,
                 phase=(number + 0.5) / len(watchers),
             )
-            for number, one in enumerate(watchers)
+            for number, group in enumerate(watchers)
         ]
         self._links = connections(target, workload.all_conns)
         self._loop = SendLoop(

@@ -48,7 +48,9 @@ def parse_objectives(
     compactions = set()
     for workload in workloads:
         names.update(workload.names)
-        compactions |= {name for name, one in workload.operations.items() if one.kind == "compact"}
+        compactions |= {
+            name for name, operation in workload.operations.items() if operation.kind == "compact"
+        }
     objectives = [_parse(part) for part in text.replace(" ", "").split(",") if part]
     for objective in objectives:
         if objective.operation not in names:
@@ -89,12 +91,12 @@ def misses(objectives: Sequence[Objective], measurements: Sequence[Measurement])
     A failed request has no latency. So no request may fail, unless an objective allows errors.
     """
     names = measurements[0].operations
-    found = []
+    missed = []
     for objective in objectives:
         if objective.operation in names:
             value, text = objective.value(over_rounds(measurements, objective.operation))
             if not _SIGNS[objective.sign](value, objective.bound):
-                found.append(f"{objective.text} ({text})")
+                missed.append(f"{objective.text} ({text})")
     may_fail = {objective.operation for objective in objectives if objective.measure == "errors"}
     if objectives and ALL not in may_fail:
         failed = sum(
@@ -103,5 +105,5 @@ def misses(objectives: Sequence[Objective], measurements: Sequence[Measurement])
             for name in names.keys() - may_fail - {ALL}
         )
         if failed:
-            found.append(f"no errors ({failed:,})")
-    return found
+            missed.append(f"no errors ({failed:,})")
+    return missed

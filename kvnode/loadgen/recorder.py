@@ -102,7 +102,7 @@ class Recorder:
             own = samples.compress(samples["operation"] == number)
             if len(own):
                 totals.add(own)
-        self.count = sum(one.count for one in compress(self._totals, self._in_all))
+        self.count = sum(totals.count for totals in compress(self._totals, self._in_all))
         if len(samples) and samples["at_ns"][-1] > end_seconds * 1e9:
             self._after_end.append(samples[samples["at_ns"] > end_seconds * 1e9])
         for (number, text), count in errors.items():
@@ -168,8 +168,10 @@ class Recorder:
         last = last[last["unanswered"] == 0]
         is_late = last["at_ns"] / 1e9 > drained
         seconds = max(end_seconds, int(last["at_ns"][~is_late].max(initial=0)) / 1e9)
-        found = {
+        figures_by_name = {
             name: totals.figures(seconds, last[is_late & (last["operation"] == number)])
             for number, (name, totals) in enumerate(zip(self.names, self._totals, strict=True))
         }
-        return found | {ALL: combine(list(compress(found.values(), self._in_all)), seconds)}
+        return figures_by_name | {
+            ALL: combine(list(compress(figures_by_name.values(), self._in_all)), seconds)
+        }

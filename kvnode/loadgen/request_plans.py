@@ -32,11 +32,11 @@ def sources(workload: Workload, skipped: int = 0) -> list[RequestSource]:
     """
     numbered = list(enumerate(workload.operations.values()))
     groups = [
-        ({number: one}, one.own_rate, one.clients or workload.clients)
-        for number, one in numbered
-        if one.own_rate
+        ({number: operation}, operation.own_rate, operation.clients or workload.clients)
+        for number, operation in numbered
+        if operation.own_rate
     ]
-    if mix := {number: one for number, one in numbered if not one.own_rate}:
+    if mix := {number: operation for number, operation in numbered if not operation.own_rate}:
         groups.insert(0, (mix, workload.rate, workload.clients))
     return [
         RequestSource(plans(workload, group, rate, skipped), rate, clients)
@@ -53,10 +53,10 @@ def plans(
     number for sizes and limits. `rate` is per second, or 0 if there is no schedule.
     """
     rng = np.random.default_rng([workload.seed, *operations])
-    weights = np.array([one.weight for one in operations.values()])
+    weights = np.array([operation.weight for operation in operations.values()])
     draws = {
-        number: _key_draw(one, workload.keys[one.keys].count, rng)
-        for number, one in operations.items()
+        number: _key_draw(operation, workload.keys[operation.keys].count, rng)
+        for number, operation in operations.items()
     }
     for first in itertools.count(0, PLAN_REQUESTS):
         plan = np.zeros((4, PLAN_REQUESTS), np.int64)

@@ -50,8 +50,10 @@ class Figures(Struct):
     """The histogram's PERCENTILES, for other programs. It is empty if the histogram is."""
 
     def __post_init__(self) -> None:
-        found = zip(PERCENTILES, self.latencies(list(PERCENTILES.values())), strict=True)
-        self.latency_ms = {name: round(value * 1000, 3) for name, value in found if isfinite(value)}
+        named_latencies = zip(PERCENTILES, self.latencies(list(PERCENTILES.values())), strict=True)
+        self.latency_ms = {
+            name: round(value * 1000, 3) for name, value in named_latencies if isfinite(value)
+        }
 
     @property
     def failed(self) -> int:
@@ -60,8 +62,10 @@ class Figures(Struct):
 
     def latencies(self, percentiles: Sequence[float]) -> list[float]:
         """Returns the latency at each percentile (0 to 100), or NaN if there is none."""
-        found = HdrHistogram.decode(self.histogram).get_percentile_to_value_dict(percentiles)
-        return [found.get(percentile, float("nan")) / 1e6 for percentile in percentiles]
+        by_percentile = HdrHistogram.decode(self.histogram).get_percentile_to_value_dict(
+            percentiles
+        )
+        return [by_percentile.get(percentile, float("nan")) / 1e6 for percentile in percentiles]
 
     def latency(self, percentile: float) -> float:
         """Like `latencies`, for one percentile."""
@@ -141,7 +145,11 @@ class Measurement(Struct):
 
 def over_rounds(measurements: Sequence[Measurement], operation: str) -> Figures:
     """Returns an operation's figures over all measurements of a target."""
-    parts = [one.operations[operation] for one in measurements if operation in one.operations]
+    parts = [
+        measurement.operations[operation]
+        for measurement in measurements
+        if operation in measurement.operations
+    ]
     return combine(parts, sum(part.seconds for part in parts))
 
 
@@ -213,7 +221,7 @@ def merge_runs(runs: dict[str, Run]) -> Run:
     for label, run in runs.items():
         names = {name: f"{label}/{name}" if len(run.targets) > 1 else label for name in run.targets}
         merged.targets |= {names[name]: about for name, about in run.targets.items()}
-        merged.capacities |= {names[name]: found for name, found in run.capacities.items()}
+        merged.capacities |= {names[name]: capacity for name, capacity in run.capacities.items()}
         for case in run.cases:
             first = cases.setdefault(
                 (case.workload.name, case.load), Case(case.workload, load=case.load, paired=False)

@@ -96,7 +96,7 @@ def sweep(
     """
     unit = "nodes" if workload_at(first).nodes else "requests/s"
     searches = {sandbox: CapacitySearch(min(first, most), most) for sandbox in sandboxes}
-    while pending := [(one, search) for one, search in searches.items() if search.load]:
+    while pending := [(sandbox, search) for sandbox, search in searches.items() if search.load]:
         for sandbox, search in pending:
             case = next((case for case in run.cases if case.load == search.load), None)
             if case is None:
@@ -129,6 +129,6 @@ def _try_load(
     missed = misses(objectives, measurements) if measurements else []
     if not missed:
         return ""
-    limited = any(one.generator_limited for one in measurements)
+    limited = any(measurement.generator_limited for measurement in measurements)
     doubt = ", but the generator was the limit" if limited else ""
     return f"it missed {', '.join(missed)}{doubt}"

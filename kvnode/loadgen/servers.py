@@ -61,7 +61,8 @@ def _product(client: Client) -> str:
         with suppress(RequestError):  # older versions show their status only to root
             return f"etcd {client.status().version}"
         return "etcd"
-    return "kvnode " + " and ".join(sorted({one.version for one in members if one.version}))
+    versions = {member.version for member in members if member.version}
+    return "kvnode " + " and ".join(sorted(versions))
 
 
 def _name(member: MemberInfo) -> str:
@@ -130,11 +131,11 @@ class ServerMetrics:
 
     def read(self) -> dict[int, Reading]:
         """Returns the counters of each member that responds, by its ID."""
-        found: dict[int, Reading] = {}
+        by_member: dict[int, Reading] = {}
         with ThreadPoolExecutor(len(self._urls)) as pool:
             for reading in filter(None, pool.map(self._maybe_read, self._urls)):
-                found.setdefault(reading.member_id, reading)
-        return found
+                by_member.setdefault(reading.member_id, reading)
+        return by_member
 
     def since(self, before: dict[int, Reading]) -> tuple[dict[str, ServerFigures], list[str]]:
         """Returns what each member has done since `read`, by name, and notes on the others."""

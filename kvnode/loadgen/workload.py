@@ -114,7 +114,7 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def all_conns(self) -> int:
         """Watches have their own connections, so that responses don't wait behind events."""
-        return self.conns + min(sum(one.streams for one in self.watchers), self.conns)
+        return self.conns + min(sum(group.streams for group in self.watchers), self.conns)
 
     @property
     def names(self) -> list[str]:
@@ -122,7 +122,7 @@ class Workload(Struct, forbid_unknown_fields=True, kw_only=True):
         names = list(self.operations)
         if self.watchers:
             names.append(WATCH)
-        if any(one.progress_every for one in self.watchers):
+        if any(group.progress_every for group in self.watchers):
             names.append(PROGRESS)
         return names
 
@@ -253,7 +253,9 @@ def _change(workload: Workload, field: str, value: Any) -> None:
         workload.watchers = workload.watchers or [Watchers(first_keys)]
         parts = workload.watchers
     else:
-        parts = [one for one in operations if one.kind in _KINDS_WITH.get(field, KINDS)]
+        parts = [
+            operation for operation in operations if operation.kind in _KINDS_WITH.get(field, KINDS)
+        ]
     if not parts:
         raise ValueError(f"none of its operations can have `{field}: {value}`")
     for part in parts:
@@ -274,8 +276,10 @@ def _fill_in_key_set(workload: Workload) -> None:
 
 def _fill_in_preload(workload: Workload) -> None:
     """A put or a swap needs no existing key, unless a watch wants the previous value."""
-    needed = {one.keys for one in workload.operations.values() if one.kind in _NEED_KEYS}
-    needed |= {one.keys for one in workload.watchers if one.prev_kv}
+    needed = {
+        operation.keys for operation in workload.operations.values() if operation.kind in _NEED_KEYS
+    }
+    needed |= {group.keys for group in workload.watchers if group.prev_kv}
     for name, shape in workload.keys.items():
         if shape.preload is None:
             shape.preload = name in needed

@@ -114,7 +114,9 @@ class ChangeSetDigest:
 
     def add(self, revision: int, changes: list[Change]) -> None:
         """Adds all changes of a revision, sorted by key. Revisions may come in any order."""
-        data = msgspec.msgpack.encode([(one.key, one.previous, one.value) for one in changes])
+        data = msgspec.msgpack.encode(
+            [(change.key, change.previous, change.value) for change in changes]
+        )
         self._hashes.append((revision, sha256(data).digest()))
 
     def text(self, store: StoreIdentity) -> str:

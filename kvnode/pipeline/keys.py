@@ -34,7 +34,7 @@ def printable(data: bytes) -> str:
     """Returns bytes as one line of text. It escapes whatever a terminal would hide or obey."""
     text = data.replace(b"\\", b"\\\\").decode(errors="backslashreplace")
     if not text.isascii():
-        text = _DECEPTIVE.sub(lambda found: ascii(found[0])[1:-1], text)
+        text = _DECEPTIVE.sub(lambda match: ascii(match[0])[1:-1], text)
     return one_line(text)
 
 
@@ -126,8 +126,8 @@ class Exclusions(KeyPatterns):
 
 def common_length(first: Sequence[object], second: Sequence[object]) -> int:
     """Returns the length of the longest start that both sequences share."""
-    for index, (one, other) in enumerate(zip(first, second, strict=False)):
-        if one != other:
+    for index, (left, right) in enumerate(zip(first, second, strict=False)):
+        if left != right:
             return index
     return min(len(first), len(second))
 

@@ -14,10 +14,10 @@ from kvnode.base.files.safe_paths import locate
 @contextmanager
 def private_file(path: str | os.PathLike[str]) -> Iterator[BinaryIO]:
     """Opens a file that replaces `path` when it is complete, with mode 0600."""
-    with locate(path) as found:
-        if found.is_special():  # a device or a pipe must not be replaced
-            with open(found.open_special(), "wb") as device:
+    with locate(path) as location:
+        if location.is_special():  # a device or a pipe must not be replaced
+            with open(location.open_special(), "wb") as device:
                 yield device
         else:
-            with atomic_file(found, shared=True) as file:
+            with atomic_file(location, shared=True) as file:
                 yield file

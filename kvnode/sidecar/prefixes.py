@@ -37,11 +37,11 @@ def _read_newest(client: Client, prefixes: Sequence[bytes]) -> Contents:
         return page
 
     pager = Pager(read)
-    found: dict[bytes, KeyValue] = {}
+    kv_by_key: dict[bytes, KeyValue] = {}
     for prefix in prefixes:
         for page in pager.pages(*prefix_range(prefix)):
-            found.update((kv.key, kv) for kv in page)
-    return Contents(list(found.values()), revision, time.time())
+            kv_by_key.update((kv.key, kv) for kv in page)
+    return Contents(list(kv_by_key.values()), revision, time.time())
 
 
 def require_keys(prefixes: Iterable[bytes], contents: Contents) -> None:

@@ -135,15 +135,15 @@ class _KeyFunctions:
         if start and not start.endswith(b"/"):
             start += b"/"
         later = self._sorted[bisect_left(self._sorted, start) :]
-        found = {
+        values = {
             _text(key[len(start) :]): self._value(key)
             for key in takewhile(lambda key: key.startswith(start), later)
             if key != start
         }
-        if not found:
+        if not values:
             self.empty_folders.add(start)
         self._jinja.note_folder(start)
-        return found
+        return values
 
     def folders(self, folder: str = "") -> list[str]:
         """Returns the names of the folders directly below a folder, in order."""

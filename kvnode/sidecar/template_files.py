@@ -32,11 +32,15 @@ class TemplateFiles(BaseLoader):
         Errors: TemplateSyntaxError; ValueError if one is not UTF-8, or the folder is too large.
         """
         names: list[str | None] = [name]  # it grows during the loop; None is a computed name
-        for one in filter(None, names):
-            path = self._path(one)
-            if ".." not in one.split("/") and self._is_new_file(path) and self._read_file(path):
-                jinja.get_template(one)  # only compiling finds an unknown filter
-                names += meta.find_referenced_templates(self._parse(jinja, one))
+        for included in filter(None, names):
+            path = self._path(included)
+            if (
+                ".." not in included.split("/")
+                and self._is_new_file(path)
+                and self._read_file(path)
+            ):
+                jinja.get_template(included)  # only compiling finds an unknown filter
+                names += meta.find_referenced_templates(self._parse(jinja, included))
         if None in names:
             self._read_folder()
 

@@ -177,8 +177,8 @@ def guard_builtins(jinja: SandboxedEnvironment) -> None:
     def default(value: object, default_value: object = "", boolean: bool = False) -> object:
         return plain_default(tested(value) if boolean else value, default_value, boolean)
 
-    def compare(check: Callable[..., object], test: _Test, one: object, other: object) -> bool:
-        return test(check(one, other), check(other, one))
+    def compare(check: Callable[..., object], test: _Test, value: object, other: object) -> bool:
+        return test(check(value, other), check(other, value))
 
     def is_in(value: object, seq: Any) -> bool:
         items = filters[_INDEXED](seq) if isinstance(seq, Collection) else list(seq)
@@ -188,8 +188,8 @@ def guard_builtins(jinja: SandboxedEnvironment) -> None:
                 equated(item, value)
         return value in items
 
-    def add(one: Any, other: Any) -> Any:
-        return (filters[_COMPUTED](one) if _spells_number(other) else one) + other
+    def add(left: Any, right: Any) -> Any:
+        return (filters[_COMPUTED](left) if _spells_number(right) else left) + right
 
     jinja.binop_table["+"] = add
     filters.update(default=default, d=default)

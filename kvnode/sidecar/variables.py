@@ -135,7 +135,7 @@ def _lists_by_variable(names: Iterable[bytes], keep_names: bool) -> dict[bytes, 
             folder = variable_name(name[: item.start()], keep_names)
             folders[variable_name(name, keep_names)] = folder
             numbers[folder].add(int(item[1] or item[2]))
-    lists = {folder for folder, found in numbers.items() if max(found) == len(found) - 1}
+    lists = {folder for folder, indexes in numbers.items() if max(indexes) == len(indexes) - 1}
     return {name: folder for name, folder in folders.items() if folder in lists}
 
 

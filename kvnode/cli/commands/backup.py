@@ -232,7 +232,7 @@ def _retire_command(args: Args, name: str) -> str:
 
 def _warn_of_doubt(args: Args, lineages: Lineages) -> None:
     if len(lineages.unretired) > 1:
-        names = ", ".join(one.name for one in lineages.unretired)
+        names = ", ".join(lineage.name for lineage in lineages.unretired)
         report(
             f"Warning: a restore would ask which lineage you mean: {names}",
             f"`kvnode backup list` shows them, and `{_retire_command(args, 'NAME')}` gives one up",
@@ -255,12 +255,13 @@ def list_backups(args: Args) -> None:
 
     lineages = Lineages(open_archive(args))
     unexpired = lineages.unexpired()
-    kept = {backup.name for one in unexpired for backup in one.backups}
-    rows = [_lineage_row(one) for one in lineages.stored]
+    kept = {backup.name for lineage in unexpired for backup in lineage.backups}
+    rows = [_lineage_row(lineage) for lineage in lineages.stored]
     rows += [
-        _backup_row(one, bool(one.timeline) and one.name not in kept) for one in lineages.backups
+        _backup_row(backup, bool(backup.timeline) and backup.name not in kept)
+        for backup in lineages.backups
     ]
-    rows += _period_rows([period for one in unexpired for period in one.periods])
+    rows += _period_rows([period for lineage in unexpired for period in lineage.periods])
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
@@ -275,8 +276,8 @@ def _lineage_row(lineage: Lineage) -> _Row:
         "name": lineage.name,
         "last": lineage.last,
         "retired": lineage.is_retired,
-        "timelines": [one.name for one in lineage.timelines],
-        "backups": [one.name for one in lineage.backups],
+        "timelines": [timeline.name for timeline in lineage.timelines],
+        "backups": [backup.name for backup in lineage.backups],
     }
     return row, f"lineage {lineage}"
 
@@ -369,20 +370,22 @@ def verify(args: Args) -> int:
     archive = open_archive(args)
     lineages = Lineages(archive)
     backups = [
-        one
-        for one in lineages.backups
-        if one.name in names or (one.has_damaged_manifest and not names)
+        backup
+        for backup in lineages.backups
+        if backup.name in names or (backup.has_damaged_manifest and not names)
     ]
-    others = [name for name in names if name not in {one.name for one in backups}]
+    others = [name for name in names if name not in {backup.name for backup in backups}]
     chosen = [lineages.named(name) for name in others] if names else lineages.unexpired()
-    backups += [backup for one in chosen for backup in one.backups]
-    timelines = [timeline for one in chosen for timeline in one.timelines]
+    backups += [backup for lineage in chosen for backup in lineage.backups]
+    timelines = [timeline for lineage in chosen for timeline in lineage.timelines]
     if not backups and not names:
         raise Fault(f"there is no backup in {args.archive}")
     if args.against:  # first, because the cluster will compact the archive's last revision
         _compare_with_cluster(args, lineages, names[0] if names else "")
     _warn_of_doubt(args, lineages)
-    passed = [_check(one.name, partial(_verify_backup, args, archive, one)) for one in backups]
+    passed = [
+        _check(backup.name, partial(_verify_backup, args, archive, backup)) for backup in backups
+    ]
     passed += map(_check_timeline, timelines)
     return 0 if all(passed) else EXIT_ERROR
 
@@ -409,7 +412,9 @@ def _check_timeline(timeline: Timeline) -> bool:
     """Reads the changes of every period. Prints the result, and returns whether it has passed."""
 
     def verify() -> bool:
-        readable = [one.reader.verify(one.first + 1, one.last) for one in timeline.periods]
+        readable = [
+            period.reader.verify(period.first + 1, period.last) for period in timeline.periods
+        ]
         for period in timeline.periods:
             for snapshot in period.snapshots:
                 period.reader.check_snapshot(snapshot)
@@ -487,7 +492,7 @@ def restore(args: Args) -> None:
         point = choose(archive, name, args.at or 0, lineages=lineages)
     if args.bump_revision is None:
         # Clients may have seen any revision of any timeline.
-        highest = max(one.last for one in lineages.stored)
+        highest = max(lineage.last for lineage in lineages.stored)
         args.bump_revision = max(highest - point.revision, 0) + REVISION_BUMP
     _restore_point(args, lineages, point)
 
@@ -497,9 +502,9 @@ def _restore_point(args: Args, lineages: Lineages, point: RestorePoint) -> None:
 
     def changes() -> Iterator[Changes]:
         start = point.snapshot.revision  # after the download, which may choose an older one
-        for one in point.changes():
-            bar.progress("replaying", one.last - start, point.revision - start)
-            yield one
+        for batch in point.changes():
+            bar.progress("replaying", batch.last - start, point.revision - start)
+            yield batch
 
     try:
         done = restore_member(

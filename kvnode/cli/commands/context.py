@@ -117,8 +117,8 @@ def _name(args: Args) -> str:
 def _write(text: str, *path: str) -> None:
     """Replaces a file atomically."""
     with (
-        locate(config_path(*path), make_folders=True) as found,
-        atomic_file(found, shared=True) as file,
+        locate(config_path(*path), make_folders=True) as location,
+        atomic_file(location, shared=True) as file,
     ):
         file.write(text.encode())
 

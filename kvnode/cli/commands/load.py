@@ -147,11 +147,11 @@ def set_limit(args: Args) -> None:
         raise Fault("--rate is required", EXIT_ARGS, "for example, --rate 10")
     duration_ms = ceil(1000 * getattr(args, "for"))
     load = _change_limit(args, user=user, address=address, rate=args.rate, duration_ms=duration_ms)
-    for found in load.limits:
-        if (found.user, found.address) == (log_text(user.encode()), address):
+    for rate_limit in load.limits:
+        if (rate_limit.user, rate_limit.address) == (log_text(user.encode()), address):
             if not _wants_json(args):
-                write_line(limit_line(found))
-            if not any(map(found.applies_to, load.clients)):
+                write_line(limit_line(rate_limit))
+            if not any(map(rate_limit.applies_to, load.clients)):
                 report("Warning: no recent client matches this limit", "`kvnode top` lists them")
 
 

@@ -97,11 +97,15 @@ def _read_survivors(paths: list[str]) -> list[Survivor]:
     clusters = {survivor.cluster for survivor in usable}
     if len(members) < len(usable) or len(clusters) > 1:
         ids = ", ".join(
-            f"{one.path} is member {one.member:x} of cluster {one.cluster:x}" for one in usable
+            f"{survivor.path} is member {survivor.member:x} of cluster {survivor.cluster:x}"
+            for survivor in usable
         )
         raise Fault(f"these are not different members of one cluster: {ids}", EXIT_ARGS)
     # Raft would elect the member whose log ends with the highest term, then the highest index.
-    usable.sort(key=lambda one: (one.last_term, one.last_index, not one.banned), reverse=True)
+    usable.sort(
+        key=lambda survivor: (survivor.last_term, survivor.last_index, not survivor.banned),
+        reverse=True,
+    )
     return usable
 
 

@@ -170,9 +170,11 @@ def _check_placeholders(args: Args, file_count: int) -> None:
     known = [f"{{file{number}}}" for number in range(1, file_count + 1)]
     if file_count == 1:
         known.insert(0, "{file}")
-    for found in PLACEHOLDER.finditer(f"{args.check} {args.reload}"):
-        if found[0] not in known:
-            raise Fault(f"{found[0]} does not name one file; use {' or '.join(known)}", EXIT_ARGS)
+    for placeholder in PLACEHOLDER.finditer(f"{args.check} {args.reload}"):
+        if placeholder[0] not in known:
+            raise Fault(
+                f"{placeholder[0]} does not name one file; use {' or '.join(known)}", EXIT_ARGS
+            )
     if args.check and not PLACEHOLDER.search(args.check):
         raise Fault(
             f"--check lacks {known[0]}, so it would not see the new contents",

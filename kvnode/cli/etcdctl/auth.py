@@ -299,7 +299,8 @@ def _warn_of_kept_permission(
         permissions = client.role_get(role).permissions
     except KvnodeError:
         return  # the grant itself has succeeded
-    if kept := {one.type for one in permissions if (one.key, one.range_end) == span} - {granted}:
+    types = {grant.type for grant in permissions if (grant.key, grant.range_end) == span}
+    if kept := types - {granted}:
         report(
             f"Warning: role {role} still has {' and '.join(sorted(kept)).lower()} on these keys",
             "revoke the permission, and grant it again. That is needed on etcd, and on a cluster "

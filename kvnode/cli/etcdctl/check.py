@@ -255,8 +255,8 @@ async def _clean_up(args: Args, client: AsyncClient) -> None:
         return
     for url in endpoints(args):
         write_line(f'Defragmenting "{url}"')
-        async with connect_with(AsyncClient, args, url) as other:
-            await other.defragment()
+        async with connect_with(AsyncClient, args, url) as member_client:
+            await member_client.defragment()
         write_line(f'Defragmented "{url}"')
 
 

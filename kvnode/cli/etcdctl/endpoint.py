@@ -275,15 +275,15 @@ def all_endpoints(args: Args) -> list[str]:
             f"failed to fetch endpoints from etcd cluster member list: {error}",
             hint=hint_for(error),
         ) from None
-    found: list[str] = []
+    urls: list[str] = []
     for member in response.members:
         if not connected.startswith("tcp:"):
-            found += member.client_urls
+            urls += member.client_urls
         elif member.zmq_urls:
-            found += member.zmq_urls
+            urls += member.zmq_urls
         elif response.header.member_id == member.id:
             # It advertises no native URL because it listens on loopback, on this machine.
-            found.append(connected)
+            urls.append(connected)
         else:
             why = (
                 f"{member.name} has no native URL, set its --listen-zmq-urls to an address that "
@@ -292,6 +292,6 @@ def all_endpoints(args: Args) -> list[str]:
                 else "it has not started yet"
             )
             report(f"Warning: member {member.id:x} is left out: {why}")
-    if not found:
+    if not urls:
         raise Fault("no member of the cluster has a native URL", hint="set --listen-zmq-urls")
-    return found
+    return urls

@@ -230,19 +230,19 @@ def put_body(args: Args) -> bytes:
 
 def _put_options(args: Args, value: bytes) -> dict[str, Any]:
     """Converts the arguments of `put` to a request's fields. `value` is used if they have none."""
-    found = args.positional
-    if not found:
+    arguments = args.positional
+    if not arguments:
         raise Fault(_PUT_USAGE, EXIT_ARGS, "kvnode put KEY VALUE, or kvnode put KEY < FILE")
-    if args.ignore_value and len(found) > 1:
+    if args.ignore_value and len(arguments) > 1:
         raise Fault("put command needs only 1 argument when 'ignore-value' is set", EXIT_ARGS)
-    if len(found) > 1:
-        value = os.fsencode(found[1])
+    if len(arguments) > 1:
+        value = os.fsencode(arguments[1])
         hint = 'a value with spaces needs quotes: `kvnode put KEY "two words"`'
         warn_if_dropped(args, 2, f"{hint}. For a key that expires, use --ttl SECONDS")
     elif not value and not args.ignore_value:
         raise Fault(_PUT_USAGE, EXIT_ARGS, 'an empty value is written as kvnode put KEY ""')
     return {
-        "key": os.fsencode(found[0]),
+        "key": os.fsencode(arguments[0]),
         "value": value,
         "lease": lease_id(args.lease, "bad lease ID"),
         "prev_kv": args.prev_kv,
@@ -300,7 +300,7 @@ def del_body(args: Args) -> bytes:
 
 def _del_options(args: Args) -> dict[str, Any]:
     """Returns the request's fields for `del`. Warns and waits if a range lacks --range."""
-    found = positional(
+    arguments = positional(
         args,
         1,
         "del command needs one argument as key and an optional argument as range_end",
@@ -308,9 +308,9 @@ def _del_options(args: Args) -> dict[str, Any]:
         optional=1,
     )
     key, end = _range_of(args)
-    if len(found) == 2 and not args.range:
+    if len(arguments) == 2 and not args.range:
         report(
-            f'Warning: Keys between "{found[0]}" and "{found[1]}" will be deleted. Please '
+            f'Warning: Keys between "{arguments[0]}" and "{arguments[1]}" will be deleted. Please '
             "interrupt the command within next 2 seconds to cancel. You can provide `--range` "
             "flag to avoid the delay."
         )

@@ -130,15 +130,15 @@ def parse_compare(line: str) -> bytes:
 
 def parse_request(line: str) -> bytes:
     """Encodes a get, put or del line as a RequestOp. Errors: Fault."""
-    found = split_words(line)
-    if len(found) < 2:
+    words = split_words(line)
+    if len(words) < 2:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, _HINT)
     shapes = {
         "get": (kv.get, kv.get_body, messages.op_range),
         "put": (kv.put, kv.put_body, messages.op_put),
         "del": (kv.delete, kv.del_body, messages.op_delete_range),
     }
-    name, *arguments = found
+    name, *arguments = words
     if name not in shapes:
         raise Fault(f"invalid txn request: {line}", EXIT_INPUT, "requests are get, put and del")
     command, body, op = shapes[name]

@@ -99,7 +99,11 @@ def limit_line(limit: RateLimit) -> str:
 
 def problem_lines(load: ClusterLoad) -> list[str]:
     """Names the members whose answers are missing."""
-    return [f"Warning: member {one.name}: {one.problem}" for one in load.members if one.problem]
+    return [
+        f"Warning: member {member.name}: {member.problem}"
+        for member in load.members
+        if member.problem
+    ]
 
 
 def _text_cells(clients: Sequence[ClientLoad], text: str, name_width: int) -> list[str]:

@@ -22,7 +22,8 @@ class Output:
     """The values of -w and --hex. Raises Fault for a format that is unknown or `unsupported`."""
 
     def __init__(self, name: str, as_hex: bool, unsupported: Collection[str] = ()) -> None:
-        hint = f"use -w {' or '.join(one for one in FORMATS if one not in unsupported)}"
+        supported = [format for format in FORMATS if format not in unsupported]
+        hint = f"use -w {' or '.join(supported)}"
         if name not in FORMATS:
             raise UsageFault("unsupported output format", EXIT_FEATURE, hint)
         if name in unsupported:

@@ -58,11 +58,11 @@ def du(args: Args) -> None:
     }
     with open_display(args) as display, _without_garbage_collection():
         if args.snapshot is not None:
-            found = _snapshot_usage(args.snapshot, display, options)
+            usage = _snapshot_usage(args.snapshot, display, options)
         else:
             with connect(args, timeout=CALL_SECONDS) as client, _prefix_hint():
-                found = pipeline.usage(client, warn=False, progress=display.progress, **options)
-        display.usage(found)
+                usage = pipeline.usage(client, warn=False, progress=display.progress, **options)
+        display.usage(usage)
 
 
 def _snapshot_usage(path: str, display: Display, options: dict[str, Any]) -> Usage:

@@ -144,13 +144,13 @@ class Display(ProgressBar):
         if self._as_json:
             _write_json_history(history, revisions, shown)
             return
-        for one, changes in revisions:
-            write_line(_heading(one.revision, one.stamp))
+        for revision, changes in revisions:
+            write_line(_heading(revision.revision, revision.stamp))
             self._write_keys(
-                one,
+                revision,
                 count=len(changes) or _HISTORY_KEYS,
                 indent="  ",
-                end=f"; in all {_counts_text(one)}",
+                end=f"; in all {_counts_text(revision)}",
                 values=changes,
                 shown=shown,
             )
@@ -167,10 +167,10 @@ class Display(ProgressBar):
             _write_json_rows(head={}, name="keys", rows=map(_blame_fields, chain(block, keys)))
             return
         while block:
-            names = [printable(one.key) for one in block]
+            names = [printable(stored.key) for stored in block]
             width = min(max(map(len, names)), _ALIGNED_WIDTH_MAX)
-            for name, one in zip(names, block, strict=True):
-                write_line(f"{name:{width}}  {_heading(one.mod_revision, one.stamp)}")
+            for name, stored in zip(names, block, strict=True):
+                write_line(f"{name:{width}}  {_heading(stored.mod_revision, stored.stamp)}")
             block = [*islice(keys, _ALIGNED_KEYS)]
 
     def exported(self, exported: Exported) -> None:
@@ -312,12 +312,12 @@ def _write_json_history(
         ]
     fields["revisions"] = [
         {
-            "revision": one.revision,
-            **stamp_text.as_json(one.stamp),
-            **_counts(one),
-            "first_keys": _first_keys(one, changes, shown),
+            "revision": revision.revision,
+            **stamp_text.as_json(revision.stamp),
+            **_counts(revision),
+            "first_keys": _first_keys(revision, changes, shown),
         }
-        for one, changes in revisions
+        for revision, changes in revisions
     ]
     write_line(_json(fields))
 

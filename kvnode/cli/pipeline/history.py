@@ -67,7 +67,7 @@ def history(args: Args) -> None:
         limit = args.limit
         if limit is None and sys.stdout.isatty() and output(args).name == "simple":
             limit = _HISTORY_ON_TERMINAL
-        found = pipeline.history(
+        listing = pipeline.history(
             store,
             prefix=args.prefix,
             key=os.fsencode(key),
@@ -81,19 +81,19 @@ def history(args: Args) -> None:
         )
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
-        values = pipeline.history_values(store, found) if shown else None
+        values = pipeline.history_values(store, listing) if shown else None
         display.history(
-            found, values, shown, f"no revision {nothing}{_scope_hint(key, args.prefix)}"
+            listing, values, shown, f"no revision {nothing}{_scope_hint(key, args.prefix)}"
         )
-    reached_limit = bool(limit) and len(found.revisions) == limit
+    reached_limit = bool(limit) and len(listing.revisions) == limit
     if reached_limit and args.limit is None:
         report(f"Note: on a terminal the list stops after {limit} revisions; --limit 0 lists all")
-    if args.since and found.compacted and not reached_limit:
+    if args.since and listing.compacted and not reached_limit:
         raise Fault(
             "the list is incomplete, because the period begins before the oldest history",
-            hint=f"--since {found.compacted} lists all that is left",
+            hint=f"--since {listing.compacted} lists all that is left",
         )
-    if args.since and any(gap.is_hole for gap in found.gaps):
+    if args.since and any(gap.is_hole for gap in listing.gaps):
         raise Fault(
             "the list may be incomplete, because the archive has a gap in this period",
             hint="`kvnode backup list` shows the periods without one",

@@ -57,16 +57,16 @@ def validate(args: Args) -> None:
     from kvnode import pipeline
 
     with _source_faults(args):
-        found = pipeline.validate(
+        validated = pipeline.validate(
             _files(args),
             prefix=args.prefix,
             schema=args.schema,
             override=args.override,
             max_record_bytes=args.max_record_bytes,
         )
-    noun = "key" if found.keys == 1 else "keys"
-    write_line(f"valid; {found.keys:,} {noun}")
-    report_warnings(found.warnings)
+    noun = "key" if validated.keys == 1 else "keys"
+    write_line(f"valid; {validated.keys:,} {noun}")
+    report_warnings(validated.warnings)
 
 
 @client_command(

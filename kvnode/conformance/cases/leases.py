@@ -125,12 +125,15 @@ class TrialLease:
 async def _is_lost_in_time(trial: Trial) -> bool:
     def hold(message: Message) -> None:
         responses = message.frame.responses
-        for one in list(responses):
-            is_renewal = one.kind == Kind.LEASE_KEEP_ALIVE and not one.code
-            if is_renewal and lease.id == RESPONSE_TYPES[one.kind].FromString(one.body).ID:
-                responses.remove(one)
+        for response in list(responses):
+            is_renewal = response.kind == Kind.LEASE_KEEP_ALIVE and not response.code
+            if (
+                is_renewal
+                and lease.id == RESPONSE_TYPES[response.kind].FromString(response.body).ID
+            ):
+                responses.remove(response)
                 message.withheld = not responses
-                frame = Frame(Opcode.RESPONSES, responses=[one])
+                frame = Frame(Opcode.RESPONSES, responses=[response])
                 message.connection.record("held", frame)
                 held.append((message.connection, frame))
 

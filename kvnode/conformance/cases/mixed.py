@@ -209,5 +209,5 @@ class MixedRun:
         attempts = self.network.attempts
         replies = self.trial.adapter.replies
         await self.trial.wait(
-            lambda: any(attempts[one.label] or replies[one.id] for one in writes), "a PUT"
+            lambda: any(attempts[write.label] or replies[write.id] for write in writes), "a PUT"
         )

@@ -103,7 +103,7 @@ async def _pauses(trial: Trial, attempt: MessageFilter, fault: Fault, puts: int)
     trial.inject(when(attempt, fail))
     trial.proxy.cut()
     await trial.finish(*[trial.start_put() for _ in range(puts)])
-    starts = sorted([*failures, *(one.opened_at for one in trial.proxy.connections)])
+    starts = sorted([*failures, *(connection.opened_at for connection in trial.proxy.connections)])
     hurried = 0
     for failure, start in pairwise(starts):
         if failure in failures:

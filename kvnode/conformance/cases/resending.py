@@ -133,7 +133,7 @@ async def _evicting(trial: Trial, sequence: int) -> Fault:
     return when(
         lambda message: (
             message.frame.session == session
-            and any(one.sequence == sequence for one in message.frame.requests)
+            and any(request.sequence == sequence for request in message.frame.requests)
         ),
         faults.refuse(Code.OUTCOME_UNKNOWN),
     )

@@ -84,7 +84,7 @@ async def resume_in_history(trial: Trial) -> None:
 
     def drop_events(message: Message) -> None:
         responses = message.frame.responses
-        responses[:] = [one for one in responses if not watch_response(one).events]
+        responses[:] = [response for response in responses if not watch_response(response).events]
         message.withheld = not responses
 
     await trial.connect(Rule.RESUME)
@@ -127,7 +127,7 @@ async def resume_in_split_message(trial: Trial) -> None:
     """The connection is cut after the first part of an event."""
 
     def is_split(message: Message) -> bool:
-        return any(one.state & State.PART for one in message.frame.responses)
+        return any(response.state & State.PART for response in message.frame.responses)
 
     def cut_after_first_part(message: Message) -> None:
         message.connection.deliver(replace(message.frame, responses=message.frame.responses[:1]))
@@ -159,13 +159,15 @@ async def resume_after_no_leader(trial: Trial) -> None:
 
 
 def _is_created(message: Message) -> bool:
-    return any(watch_response(one).created for one in message.frame.responses)
+    return any(watch_response(response).created for response in message.frame.responses)
 
 
 async def _report_progress(trial: Trial, created: OneTimeFault, revision: int) -> None:
     """Sends a progress response for the watch that `created` has seen."""
     message = await trial.wait(lambda: created.message, "a WATCH")
-    item = next(one for one in message.frame.responses if watch_response(one).created)
+    item = next(
+        response for response in message.frame.responses if watch_response(response).created
+    )
     progress = watch_response(item)
     progress.ClearField("created")
     progress.header.revision = revision  # foreign: a protobuf message

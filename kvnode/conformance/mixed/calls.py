@@ -115,7 +115,7 @@ class RandomCalls:
             return RandomCall(op, fields, label=Kind.RANGE, puts=[], since=since)
         if op == "put_batch":
             keys = random.choices([*history.keys, b""], k=random.randint(1, 6))
-            puts = [{"key": one, "value": b"%s%d" % (tag, n)} for n, one in enumerate(keys)]
+            puts = [{"key": key, "value": b"%s%d" % (tag, n)} for n, key in enumerate(keys)]
             return RandomCall(op, {"puts": puts}, label=tag, puts=puts, since=since)
         (size,) = random.choices(list(SIZE_WEIGHTS), list(SIZE_WEIGHTS.values()))
         fields = {"key": key, "value": tag + random.randbytes(max(size - random.randrange(99), 0))}
@@ -182,13 +182,13 @@ class RandomCalls:
             held = fields["succeeded"] = self._condition_held(call, wrote=bool(stored))
             if call.fields["branch"] != ("success" if held else "failure"):
                 wanted = []
-        found = [(kv.key, kv.lease) for kv in stored]
-        if found != wanted or revisions != sorted(revisions):
+        actual = [(kv.key, kv.lease) for kv in stored]
+        if actual != wanted or revisions != sorted(revisions):
             raise self.violation(
                 call,
                 Rule.OUTCOME,
                 f"the keys and leases {wanted} in this order, "
-                f"but the store has {found} at {revisions}",
+                f"but the store has {actual} at {revisions}",
             )
         if any(call.reply.get(name) != value for name, value in fields.items()):
             raise self.violation(call, Rule.RESPONSE, f"a reply with {to_json(fields)}")
@@ -204,18 +204,18 @@ class RandomCalls:
         return bool(call.fields["version"] == (kv.version if kv else 0))
 
     def _is_in_doubt(self, call: RandomCall) -> bool:
-        if any(one.state & State.FINAL for one in self.network.refusals(call.label)):
+        if any(refusal.state & State.FINAL for refusal in self.network.refusals(call.label)):
             return False
         return any(
-            one.response is None or one.response.code in MAYBE
-            for one in self.network.attempts[call.label]
+            attempt.response is None or attempt.response.code in MAYBE
+            for attempt in self.network.attempts[call.label]
         )
 
     def _check_read(self, call: RandomCall) -> None:
         states = self.history.states_since(call.since)
         if call.op == "get":
             attempts = self.network.attempts[call.label]
-            if any(RangeRequest.FromString(one.body).serializable for one in attempts):
+            if any(RangeRequest.FromString(attempt.body).serializable for attempt in attempts):
                 raise self.violation(call, Rule.BODY, "a RANGE without serializable")
             key = call.fields["key"]
             text = call.reply.get("value")
@@ -223,9 +223,9 @@ class RandomCalls:
             right = any(value == (keys[key].value if key in keys else None) for keys in states)
         else:
             prefix = call.fields["prefix"]
-            found = list(map(b64decode, call.reply.get("keys", ())))
+            returned = list(map(b64decode, call.reply.get("keys", ())))
             right = any(
-                found == sorted(key for key in keys if key.startswith(prefix))
+                returned == sorted(key for key in keys if key.startswith(prefix))
                 for keys in reversed(states)
             )
         if not right or "error" in call.reply:
@@ -238,12 +238,12 @@ class RandomCalls:
     def _check_failure(self, call: RandomCall, one_connection: bool) -> None:
         """Requires a reason for the failure of a call that had time."""
         refusals = self.network.refusals(call.label)
-        codes = {one.code for one in refusals}
+        codes = {refusal.code for refusal in refusals}
         too_large = len(call.fields.get("value", b"")) > CREDIT_BYTES
         if too_large:
             codes.add(Code.REQUEST_TOO_LARGE)
         if call.puts:
-            not_final = too_large or any(not one.state & State.FINAL for one in refusals)
+            not_final = too_large or any(not refusal.state & State.FINAL for refusal in refusals)
             may_doubt = not one_connection or self._is_in_doubt(call)
             if self.network.session_lost or (not_final and may_doubt):
                 codes.add(Code.OUTCOME_UNKNOWN)

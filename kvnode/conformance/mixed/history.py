@@ -51,4 +51,7 @@ class StoreHistory:
     def states_since(self, revision: int) -> list[Keys]:
         """Returns the keys at this revision, and at each later one."""
         revisions = list(self._states)
-        return [self._states[one] for one in revisions[bisect_right(revisions, revision) - 1 :]]
+        return [
+            self._states[changed_at]
+            for changed_at in revisions[bisect_right(revisions, revision) - 1 :]
+        ]

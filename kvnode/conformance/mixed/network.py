@@ -116,9 +116,9 @@ class FaultyNetwork:
         """Returns the delivered refusals after which a binding may give up."""
         ignored = AGAIN | {Code.OK, Code.APPLIED, Code.OUTCOME_UNKNOWN, Code.CANCELLED}
         return [
-            one.response
-            for one in self.attempts[label]
-            if one.response and one.response.code not in ignored
+            attempt.response
+            for attempt in self.attempts[label]
+            if attempt.response and attempt.response.code not in ignored
         ]
 
     @contextmanager
@@ -180,12 +180,18 @@ class FaultyNetwork:
     def _regrouped(self, responses: list[ResponseItem]) -> list[ResponseItem]:
         """Splits some messages of streams, and shuffles all. Those with one id keep their order."""
         by_id: dict[int, deque[ResponseItem]] = defaultdict(deque)
-        for one in responses:
-            if one.state & State.MORE and len(one.body) > 1 and self._random.random() < 0.3:
-                at = self._random.randrange(1, len(one.body))
-                by_id[one.id].append(replace(one, state=one.state | State.PART, body=one.body[:at]))
-                one.body = one.body[at:]
-            by_id[one.id].append(one)
+        for response in responses:
+            if (
+                response.state & State.MORE
+                and len(response.body) > 1
+                and self._random.random() < 0.3
+            ):
+                at = self._random.randrange(1, len(response.body))
+                by_id[response.id].append(
+                    replace(response, state=response.state | State.PART, body=response.body[:at])
+                )
+                response.body = response.body[at:]
+            by_id[response.id].append(response)
         order = [number for number, parts in by_id.items() for _ in parts]
         self._random.shuffle(order)
         return [by_id[number].popleft() for number in order]
@@ -194,8 +200,8 @@ class FaultyNetwork:
 
     def _remove(self, message: Message, item: RequestItem | ResponseItem, code: int = 0) -> None:
         frame = message.frame
-        frame.requests = [one for one in frame.requests if one is not item]
-        frame.responses = [one for one in frame.responses if one is not item]
+        frame.requests = [request for request in frame.requests if request is not item]
+        frame.responses = [response for response in frame.responses if response is not item]
 
     def _refuse(self, message: Message, item: RequestItem | ResponseItem, code: int) -> None:
         self._remove(message, item)

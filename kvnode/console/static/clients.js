@@ -74,9 +74,9 @@ function Load({ query, rows, unlisted, notes }) {
         ${isSampled ? "These rates are estimated from samples of the last 5 to 10 seconds."
           : "Rates cover the last 5 to 10 seconds on all members. A watch's lag is in revisions."}
         ${!sort && " The row that stands out most comes first."}</span>
-      ${by === "prefix" && html`Depth<div class="btn-group">${DEPTHS.map((one) => html`
-        <${Button} aria-pressed=${one === depth}
-                   onClick=${() => go("clients", { ...query, depth: one })}>${one}<//>`)}</div>`}
+      ${by === "prefix" && html`Depth<div class="btn-group">${DEPTHS.map((choice) => html`
+        <${Button} onClick=${() => go("clients", { ...query, depth: choice })}
+                   aria-pressed=${choice === depth}>${choice}<//>`)}</div>`}
     </div>
     <section class="load" aria-label="Load">
       <${Table} head=${[TABS[by], ...columns.map(heading)]}>${rows.map((row) => html`

@@ -43,7 +43,7 @@ export function History({ kind, path = "", from, to }) {
     // A rollback to the newest revision would change nothing. There the button undoes the diff.
     const target = newer >= revisions[0]?.revision ? older : newer;
     // The list already knows the changes of a single revision. A comparison reads the whole folder.
-    const known = older === newer - 1 && revisions.find((one) => one.revision === newer);
+    const known = older === newer - 1 && revisions.find((entry) => entry.revision === newer);
     const open = (Open, revision) => () => setDialog({ Open, revision });
     return html`
       <div class="history">
@@ -87,16 +87,16 @@ export function History({ kind, path = "", from, to }) {
 }
 
 const RevisionList = ({ revisions, more, view, path, isKey, selected, onMore }) => html`
-  <nav class="list-group" aria-label="Revisions">${revisions.map((one) => html`
-    <a key=${one.revision} class="list-group-item list-group-item-action"
-       href=${link(view, { path, to: one.revision })} aria-current=${one.revision === selected}>
+  <nav class="list-group" aria-label="Revisions">${revisions.map((entry) => html`
+    <a key=${entry.revision} class="list-group-item list-group-item-action"
+       href=${link(view, { path, to: entry.revision })} aria-current=${entry.revision === selected}>
       <div class="toolbar m-0 gap-1 justify-content-end">
-        <span class="me-auto">Revision ${one.revision}</span><${Counts} summary=${one} />
+        <span class="me-auto">Revision ${entry.revision}</span><${Counts} summary=${entry} />
       </div>
-      ${one.stamp?.message && html`<div class="text-truncate">${subject(one.stamp)}</div>`}
-      <${Stamp} stamp=${one.stamp} />
+      ${entry.stamp?.message && html`<div class="text-truncate">${subject(entry.stamp)}</div>`}
+      <${Stamp} stamp=${entry.stamp} />
       ${!isKey && html`<div class="small text-body-secondary text-truncate">
-        ${one.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
+        ${entry.keys.slice(0, 5).map((key) => key.path.slice(path.length)).join(", ")}</div>`}
     </a>`)}
     ${more && html`
       <button class="list-group-item list-group-item-action text-primary-emphasis"
@@ -125,8 +125,8 @@ const Counts = ({ summary }) => Object.entries(ACTIONS).map(([action, kind]) => 
 function useVersions(path, ...revisions) {
   const both = revisions.map((revision) => useData("key", { path, revision }, { live: false }));
   return {
-    data: both.every((one) => one.data) && both.map((one) => one.data.key),
-    error: both.find((one) => one.error)?.error,
+    data: both.every((request) => request.data) && both.map((request) => request.data.key),
+    error: both.find((request) => request.error)?.error,
   };
 }
 

@@ -50,14 +50,14 @@ export function Locks() {
           <div class="toolbar"><h2 class="h6 name m-0">${name}</h2>
             <span class="text-body-secondary">${number(count - 1)} waiting</span></div>
           <${Table} stacked head=${["Place", "Key", "Lease", "Value", "Since revision"]}>
-            ${queue.map((one, at) => html`
-            <tr key=${one.path}>
+            ${queue.map((entry, at) => html`
+            <tr key=${entry.path}>
               <td><${Badge} kind=${at ? "secondary" : "success"}>
                 ${at ? `Waiter ${at}` : "Holder"}<//></td>
-              <td><${KeyLink} path=${one.path} /></td>
-              <td data-title="Lease">${one.lease && html`<${LeaseLink} id=${one.lease} />`}</td>
-              <td data-title="Value" class="name">${one.value}</td>
-              <td data-title="Since revision">${one.created}</td>
+              <td><${KeyLink} path=${entry.path} /></td>
+              <td data-title="Lease">${entry.lease && html`<${LeaseLink} id=${entry.lease} />`}</td>
+              <td data-title="Value" class="name">${entry.value}</td>
+              <td data-title="Since revision">${entry.created}</td>
             </tr>`)}<//>
         </section>`)}
       ${!locks.length && html`<${Empty} icon="Lock" title="No lock is held">

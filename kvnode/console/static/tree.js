@@ -89,7 +89,7 @@ function moveFocus(event) {
   const items = [...event.currentTarget.querySelectorAll("[role=treeitem]")];
   const item = event.target;
   const at = items.indexOf(item);
-  const level = (one) => Number(one.getAttribute("aria-level"));
+  const level = (element) => Number(element.getAttribute("aria-level"));
   const expanded = item.getAttribute("aria-expanded");
   const toggle = item.querySelector(".toggle");
   const moves = {
@@ -103,7 +103,7 @@ function moveFocus(event) {
     },
     ArrowLeft() {
       if (expanded === "true") toggle.click();
-      else items.slice(0, at).findLast((one) => level(one) < level(item))?.focus();
+      else items.slice(0, at).findLast((earlier) => level(earlier) < level(item))?.focus();
     },
   };
   if (at < 0 || event.altKey || !moves[event.key]) return;

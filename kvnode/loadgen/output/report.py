@@ -106,9 +106,9 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
     )
     tails = _chart("p99 over time", time_axis, _LATENCY_AXIS)
     length = max(
-        one.operations[ALL].seconds
+        measurement.operations[ALL].seconds
         for measurements in case.measurements.values()
-        for one in measurements
+        for measurement in measurements
     )
     for target, measurements in case.measurements.items():
         legend_has_errors = False

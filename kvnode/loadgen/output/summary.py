@@ -71,7 +71,9 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
     """Yields the case, the name and the label of each operation that gets a row."""
     for case in run.cases:
         first_rounds = [measurements[0] for measurements in case.measurements.values()]
-        names = list(dict.fromkeys(name for one in first_rounds for name in one.operations))
+        names = list(
+            dict.fromkeys(name for measurement in first_rounds for name in measurement.operations)
+        )
         if case.load:
             yield case, ALL, title(case)
             continue
@@ -113,7 +115,7 @@ def tables(run: Run) -> list[TextTable]:
     ratios_title = "Ratios"
     if not all(map(_has_single_round, run.cases)):
         ratios_title += ": the median and the range over the rounds"
-    found = [
+    all_tables = [
         TextTable(
             "Throughput, and latency in ms",
             ["", "target", "per second", "keys/s", *COLUMNS, "errors"],
@@ -124,7 +126,7 @@ def tables(run: Run) -> list[TextTable]:
         TextTable("Errors", ["", "target", "kind", "count"], errors, labels=3),
         _servers_table(run),
     ]
-    return [_without_empty_columns(table) for table in found if table.rows]
+    return [_without_empty_columns(table) for table in all_tables if table.rows]
 
 
 def _servers_table(run: Run) -> TextTable:
@@ -132,8 +134,13 @@ def _servers_table(run: Run) -> TextTable:
     for case in run.cases:
         for target, measurements in case.measurements.items():
             place = [title(case), target if len(run.targets) > 1 else ""]
-            for member in sorted({name for one in measurements for name in one.servers}):
-                rounds = [one.servers[member] for one in measurements if member in one.servers]
+            members = {name for measurement in measurements for name in measurement.servers}
+            for member in sorted(members):
+                rounds = [
+                    measurement.servers[member]
+                    for measurement in measurements
+                    if member in measurement.servers
+                ]
                 rows.append([*place, member, *_server_cells(rounds)])
     head = ["", "target", "member", "sync mean", "sync p99", "CPU", "elections"]
     return TextTable("Servers: syncs of the log in ms, and CPU in cores", head, rows, labels=3)
@@ -141,12 +148,13 @@ def _servers_table(run: Run) -> TextTable:
 
 def _server_cells(rounds: Sequence[ServerFigures]) -> list[str]:
     buckets = Counter[float]()
-    for one in rounds:
-        buckets.update({float(bound): count for bound, count in one.sync_buckets.items()})
-    mean = sum(one.sync_seconds for one in rounds) / (buckets[inf] or nan)
+    for figures in rounds:
+        buckets.update({float(bound): count for bound, count in figures.sync_buckets.items()})
+    mean = sum(figures.sync_seconds for figures in rounds) / (buckets[inf] or nan)
     p99 = percentile(buckets, 0.99) or nan
-    cores = sum(one.cpu_seconds for one in rounds) / sum(one.seconds for one in rounds)
-    elections = sum(one.elections for one in rounds)
+    cpu_seconds = sum(figures.cpu_seconds for figures in rounds)
+    cores = cpu_seconds / sum(figures.seconds for figures in rounds)
+    elections = sum(figures.elections for figures in rounds)
     return [figure(mean * 1000), figure(p99 * 1000), f"{cores:.2f}", str(elections)]
 
 
@@ -162,7 +170,7 @@ def _has_single_round(case: Case) -> bool:
 
 def _measures(measurements: Sequence[Measurement], name: str) -> tuple[list[float], list[float]]:
     rounds = [measurement.operations[name] for measurement in measurements]
-    return [one.rate for one in rounds], [one.latency(99) for one in rounds]
+    return [figures.rate for figures in rounds], [figures.latency(99) for figures in rounds]
 
 
 def _without_empty_columns(table: TextTable) -> TextTable:
@@ -185,26 +193,26 @@ def notes(run: Run) -> list[str]:
                 "Measure with --rounds 3 or more."
             )
             places.setdefault(text, {})[title(case)] = None
-    found = [f"{text} ({'; '.join(where)})" for text, where in places.items()]
+    sentences = [f"{text} ({'; '.join(where)})" for text, where in places.items()]
     if unsent := _many_unsent(run):
-        found += unsent + _all_conclusions(run)
-    return found
+        sentences += unsent + _all_conclusions(run)
+    return sentences
 
 
 def _many_unsent(run: Run) -> list[str]:
     """Names the loads that were not sent as planned. A sweep overloads its target on purpose."""
-    found = []
+    sentences = []
     for case in run.cases:
         for target, measurements in case.measurements.items():
             total = over_rounds(measurements, ALL)
             unsent = sum(n for text, n in total.errors.items() if text.startswith("not sent"))
             planned = total.count + total.failed
             if unsent > UNSENT_PART_MAX * planned and not case.load:
-                found.append(
+                sentences.append(
                     f"{unsent:,} of {planned:,} requests were never sent, so this is not "
                     f"the planned load. ({title(case)} on {target})"
                 )
-    return found
+    return sentences
 
 
 def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
@@ -226,7 +234,7 @@ def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
 def failures(run: Run) -> list[str]:
     """Returns the reasons why the run counts as failed. Errors: ConfigError for bad objectives."""
     objectives = parse_objectives(run.objectives, [case.workload for case in run.cases])
-    found = [
+    sentences = [
         f"{target} met the objectives at no load. {capacity.limit}"
         for target, capacity in run.capacities.items()
         if not capacity.load
@@ -235,34 +243,39 @@ def failures(run: Run) -> list[str]:
         for target, measurements in case.measurements.items():
             place = f"{title(case)} on {target}"
             if any(measurement.is_wrong for measurement in measurements):
-                found.append(f"{place} got wrong responses.")
-            found += [
+                sentences.append(f"{place} got wrong responses.")
+            sentences += [
                 f"{place}, after the load: {text}."
-                for text in dict.fromkeys(text for one in measurements for text in one.findings)
+                for text in dict.fromkeys(
+                    text for measurement in measurements for text in measurement.findings
+                )
             ]
             if case.load:
                 continue
             if not any(measurement.operations[ALL].count for measurement in measurements):
-                found.append(f"{place} had no successful request.")
+                sentences.append(f"{place} had no successful request.")
             elif missed := misses(objectives, measurements):
-                found.append(f"{place} missed {', '.join(missed)}.")
+                sentences.append(f"{place} missed {', '.join(missed)}.")
             elif objectives and any(measurement.reached_quota for measurement in measurements):
-                found.append(
+                sentences.append(
                     f"{place} stopped at the quota, too early to judge the objectives. "
                     "Compact the store, or write less."
                 )
             elif problem := _mostly_failed(measurements, objectives):
-                found.append(f"{place} {problem}.")
-    return found
+                sentences.append(f"{place} {problem}.")
+    return sentences
 
 
 def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Objective]) -> str:
     """Says how a round failed for the most part. An objective for errors replaces this rule."""
-    bounded = {one.operation for one in objectives if one.measure == "errors"}
+    bounded = {objective.operation for objective in objectives if objective.measure == "errors"}
     for measurement in measurements:
-        for name, one in measurement.operations.items():
-            if one.failed > one.count and not bounded & {name, ALL}:
-                return f"had {one.failed:,} errors and only {one.count:,} successes of `{name}`"
+        for name, figures in measurement.operations.items():
+            if figures.failed > figures.count and not bounded & {name, ALL}:
+                return (
+                    f"had {figures.failed:,} errors and only {figures.count:,} "
+                    f"successes of `{name}`"
+                )
         # Without a rate, no requests are sent while the store is away, so few of them fail.
         total = measurement.operations[ALL]
         away = sum(max(min(length, total.seconds - start), 0) for start, length in measurement.gaps)
@@ -277,17 +290,17 @@ def conclusions(run: Run) -> list[str]:
 
 
 def _all_conclusions(run: Run) -> list[str]:
-    found = [
+    sentences = [
         f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
         for target, capacity in run.capacities.items()
         if capacity.load
     ]
     if any(case.measurements for case in run.cases) and not failures(run):
         if run.objectives and not any(case.load for case in run.cases):
-            found.append(f"The objectives were met: {run.objectives}")
+            sentences.append(f"The objectives were met: {run.objectives}")
         if run.verified:
-            found.append(_describe_checks(run))
-    return found
+            sentences.append(_describe_checks(run))
+    return sentences
 
 
 def _describe_checks(run: Run) -> str:

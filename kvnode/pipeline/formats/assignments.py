@@ -102,7 +102,7 @@ def encode_env(
     """Encodes the variables that `kvnode exec` would set. Errors: PipelineError."""
     try:
         variables = as_variables(
-            prefix, ((one.key, one.value) for one in records), allow, keep_names
+            prefix, ((record.key, record.value) for record in records), allow, keep_names
         )
     except CallerError as error:
         raise PipelineError(str(error)) from None

@@ -139,9 +139,9 @@ def _parse_json(text: str, out: Collector) -> Any:
     return build(parsed, line=1)
 
 
-def _blanked(found: re.Match[str]) -> str:
+def _blanked(match: re.Match[str]) -> str:
     """Replaces a comment or a comma by spaces, so that all lines and columns stay."""
-    return re.sub(r"[^\n]", " ", found[0]) if found[1] else found[0]
+    return re.sub(r"[^\n]", " ", match[0]) if match[1] else match[0]
 
 
 def _json_places(text: str) -> Iterator[tuple[int, int]]:
@@ -298,11 +298,11 @@ class _YamlParser:
                 name = name if isinstance(name, str) else name.text
                 own.append(Entry(name, self._out.file, line, event.start_mark.column + 1, tree))
                 continue
-            others = [one.value for one in tree.entries.values()] if type(tree) is List else [tree]
-            for other in others:
-                if type(other) is not Map:
+            bases = [item.value for item in tree.entries.values()] if type(tree) is List else [tree]
+            for base in bases:
+                if type(base) is not Map:
                     raise DocumentError(line, "`<<` needs a map or a list of maps as its value")
-                for entry in other.entries.values():
+                for entry in base.entries.values():
                     merged.setdefault(entry.name, entry)
         return Map(merged | _map(own, self._out).entries)
 
@@ -312,8 +312,9 @@ def _event_reader(data: bytes) -> Callable[[], Any]:
 
     libyaml compares each %TAG with all others, and copies its prefix for each use.
     """
-    found = _TAG_DIRECTIVE.findall(data.replace(b"\0", b""))  # it also reads UTF-16
-    if len(set(found)) > _DIRECTIVES_MAX or any(len(one) > _DIRECTIVE_BYTES_MAX for one in found):
+    directives = _TAG_DIRECTIVE.findall(data.replace(b"\0", b""))  # it also reads UTF-16
+    longest = max(map(len, directives), default=0)
+    if len(set(directives)) > _DIRECTIVES_MAX or longest > _DIRECTIVE_BYTES_MAX:
         raise yaml.MarkedYAMLError(problem="the %TAG directives are too many or too long")
     return yaml.CSafeLoader(data).get_event
 

@@ -64,4 +64,4 @@ def _fits_a_txn(changes: list[Change]) -> bool:
 
 
 def _size(deletions: list[Change]) -> int:
-    return sum(len(one.key) + len(one.previous or b"") for one in deletions)
+    return sum(len(change.key) + len(change.previous or b"") for change in deletions)

@@ -41,7 +41,7 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
     # Without the history, only the keys that nobody has changed since can tell.
     if any(change.mod_revision for change in _untouched(stored, changes)):
         return 0
-    revision = max((one.mod_revision for one in stored.values()), default=0)
+    revision = max((kv.mod_revision for kv in stored.values()), default=0)
     if revision and _has_changes(stored, changes, revision):
         return revision
     raise PipelineError(f"the history after revision {compared_at} has been compacted")
@@ -49,14 +49,14 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
 
 def _has_changes(stored: _StoredKeys, changes: list[Change], revision: int) -> bool:
     """Returns whether `revision` put all the new values, and the keys to delete are gone."""
-    found = {key: (one.value, one.mod_revision) for key, one in stored.items()}
+    actual = {key: (kv.value, kv.mod_revision) for key, kv in stored.items()}
     expected = {
         change.key: (change.value, revision) for change in changes if change.value is not None
     }
-    return found == expected
+    return actual == expected
 
 
 def _untouched(stored: _StoredKeys, changes: list[Change]) -> list[Change]:
     """Returns the changes whose keys are as they were compared."""
-    revisions = {key: one.mod_revision for key, one in stored.items()}
+    revisions = {key: kv.mod_revision for key, kv in stored.items()}
     return [change for change in changes if change.mod_revision == revisions.get(change.key, 0)]

@@ -107,17 +107,20 @@ def plan(
         schema=schema,
     )
     _warn_of_doubled_prefix(contents, prefix)
-    made = Plan(client, contents, target, revision, progress)
+    new_plan = Plan(client, contents, target, revision, progress)
     is_new_prefix = (
-        made.summary.added == made.summary.total > 0 and made.unchanged == made.kept == 0
+        new_plan.summary.added == new_plan.summary.total > 0
+        and new_plan.unchanged == new_plan.kept == 0
     )
     if is_new_prefix and not isinstance(source, Store) and (hint := prefix_hint(client, prefix)):
-        made.warnings.append(f"all keys under {printable(prefix)} are new, but {hint}")
-    if contents.settings_files and made.summary.added and isinstance(client, Client):
-        made.warnings.extend(
-            stored_collision_warnings(contents, prefix, _kept_keys(client, target, made.revision))
+        new_plan.warnings.append(f"all keys under {printable(prefix)} are new, but {hint}")
+    if contents.settings_files and new_plan.summary.added and isinstance(client, Client):
+        new_plan.warnings.extend(
+            stored_collision_warnings(
+                contents, prefix, _kept_keys(client, target, new_plan.revision)
+            )
         )
-    return made
+    return new_plan
 
 
 def _kept_keys(client: Client, target: Target, revision: int) -> Iterator[bytes]:
@@ -175,7 +178,7 @@ def plan_rollback(
             "a rollback needs a --prefix, and a revision or a time for --at; "
             "`kvnode history` lists the revisions"
         )
-    made = plan(
+    rollback = plan(
         client,
         Store(archive or client, revision=to),
         prefix=prefix,
@@ -183,13 +186,13 @@ def plan_rollback(
         exclude=exclude,
         progress=progress,
     )
-    if made.is_empty:  # this replaces the warning about the empty source
-        hint = prefix_hint(client, made.prefix)
-        made.warnings[:] = [
-            f"there is no key under {printable(made.prefix)} to roll back"
+    if rollback.is_empty:  # this replaces the warning about the empty source
+        hint = prefix_hint(client, rollback.prefix)
+        rollback.warnings[:] = [
+            f"there is no key under {printable(rollback.prefix)} to roll back"
             + (f", but {hint}" if hint else "; a rollback works on a folder, and not on one key")
         ]
-    return made
+    return rollback
 
 
 def plan_since(
@@ -236,8 +239,8 @@ def plan_revert(
     """
     prefix = as_folder(prefix)
     target = Target(prefix, Exclusions(prefix, exclude), prune=False, skip_existing=False)
-    steps, found = read_steps(archive or client, revisions, target, progress)
-    if digest is not None and not found.matches(digest, client.store_identity()):
+    steps, actual_digest = read_steps(archive or client, revisions, target, progress)
+    if digest is not None and not actual_digest.matches(digest, client.store_identity()):
         raise PipelineError(
             "the digest differs, so this undo was made for another cluster or another change; "
             "check --endpoints and the context. `kvnode history` shows what happened here"
@@ -362,8 +365,10 @@ class Plan:
         """
         self._contents.check_outside(path, "--rejects")
         with private_file(path) as file:
-            for one in self.skipped:
-                row = {name: getattr(one, name) for name in ("source", "line", "reason", "record")}
+            for problem in self.skipped:
+                row = {
+                    name: getattr(problem, name) for name in ("source", "line", "reason", "record")
+                }
                 file.write(json.dumps(row).encode() + b"\n")
 
     def check(
@@ -484,8 +489,8 @@ class Plan:
             return {}
 
         def read(revision: int = 0) -> dict[int, Stamp | None]:
-            found = StoreReader(client, revision, keys_only=True, stamps=True).find(keys)
-            return {stored.mod_revision: stored.stamp for stored in found.values()}
+            stored_by_key = StoreReader(client, revision, keys_only=True, stamps=True).find(keys)
+            return {stored.mod_revision: stored.stamp for stored in stored_by_key.values()}
 
         with suppress(CompactedReadError):
             return read(self.revision)

@@ -65,7 +65,7 @@ def read_steps(
     The digest includes excluded keys, so that --exclude can be added to a printed undo.
     """
     ranges = _ranges(revisions)
-    ends = [end for one in ranges for end in (one[0], one[-1])]
+    ends = [end for span in ranges for end in (span[0], span[-1])]
     first, last = min(ends), max(ends)
     if first < 1:
         raise OptionError(f"there is no revision {first}: revisions start at 1")
@@ -77,14 +77,14 @@ def read_steps(
         client = past
     _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
-    found = set()
+    with_changes = set()
     digest = ChangeSetDigest()
     collector = _StepCollector(target.prefix, progress)
     collector.begin("<history>")
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
         if revision not in wanted:
             continue
-        found.add(revision)
+        with_changes.add(revision)
         events = {event.kv.key: event for event in group}
         keys = sorted(events)
         before = StoreReader(client, revision - 1).find(keys)
@@ -104,7 +104,7 @@ def read_steps(
             "`kvnode history` lists the revisions"
         )
     warnings = WarningLines()
-    for span in filter(found.isdisjoint, ranges):
+    for span in filter(with_changes.isdisjoint, ranges):
         warnings.add(f"revision {span[0]}", f"it changed no key{where}, so it is not reverted")
     contents.warnings.extend(warnings.lines())
     return contents, digest
@@ -115,12 +115,12 @@ def _ranges(revisions: Revisions) -> list[range]:
     ranges = []
     is_many = isinstance(revisions, Iterable) and not isinstance(revisions, range | str | bytes)
     given: Any = revisions if is_many else [revisions]
-    for one in given:
-        if not isinstance(one, range):
-            check_revision("a revision", one)
-            one = range(one, one + 1)
-        if one:
-            ranges.append(one)
+    for span in given:
+        if not isinstance(span, range):
+            check_revision("a revision", span)
+            span = range(span, span + 1)
+        if span:
+            ranges.append(span)
     if not ranges:
         raise OptionError("a revert needs a revision; `kvnode history` lists them")
     return ranges
@@ -184,12 +184,14 @@ class Reversal(Comparison):
 
     def _compare(self, records: list[Record], pages: Iterator[list[KeyValue]]) -> None:
         keys = {record.key for record in records}
-        found = {stored.key: stored for page in pages for stored in page if stored.key in keys}
+        stored_by_key = {
+            stored.key: stored for page in pages for stored in page if stored.key in keys
+        }
         changes = []
         for record in records:
             key = record.key
             step = _decode_step(record.value)
-            stored = found.get(key)
+            stored = stored_by_key.get(key)
             wanted = step.before
             if wanted is not None:
                 _, old_lease = wanted

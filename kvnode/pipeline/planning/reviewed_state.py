@@ -70,8 +70,8 @@ class ReviewedState:
         self._check_store(current, identity)
         conflicts = Conflicts()
         all_as_planned = True
-        for key, found, stored in _join(self.keys, current.stored_keys()):
-            reviewed = found or ReviewedKey(key)
+        for key, listed, stored in _join(self.keys, current.stored_keys()):
+            reviewed = listed or ReviewedKey(key)
             version = _last_write(stored)
             is_as_planned = version.state == reviewed.planned
             if not is_as_planned:

@@ -59,7 +59,8 @@ def _missed_list(records: Spool[Record], prefix: bytes, lists: str) -> bytes:
         for name in names:
             names_by_folder[folder].add(name.decode())
             folder += b"/" + name
-    for folder, found in names_by_folder.items():
-        if any(is_numbered(found, form) for form in LIST_FORMS) and not is_numbered(found, lists):
+    for folder, entry_names in names_by_folder.items():
+        could_be_list = any(is_numbered(entry_names, form) for form in LIST_FORMS)
+        if could_be_list and not is_numbered(entry_names, lists):
             return folder
     return b""

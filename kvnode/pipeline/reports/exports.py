@@ -117,7 +117,7 @@ def export(
     else:
         with _open_output(output) as file:
             if format == "jsonl":
-                file.writelines(encode_line(prefix, one.key, one.value) for one in records)
+                file.writelines(encode_line(prefix, record.key, record.value) for record in records)
             elif format == "env":
                 file.write(encode_env(records, prefix, allow, keep_names))
             elif format == "properties":
@@ -168,7 +168,7 @@ def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Recor
 
 def _check_tree(records: Iterable[Record], prefix: bytes, fault_of: FaultOf) -> None:
     """Raises PipelineError if a tree of names cannot hold these sorted records."""
-    if faults := tree_faults(((one.key, one.value) for one in records), prefix, fault_of):
+    if faults := tree_faults(((record.key, record.value) for record in records), prefix, fault_of):
         heading = "this format cannot hold these keys; export JSONL, or --exclude them"
         raise PipelineError("\n".join([heading, *map(one_line, faults)]))
 

@@ -77,12 +77,13 @@ class _Selection:
         room = None if self.limit is None else self.limit - len(self.revisions)
         newest: deque[Revision] = deque(maxlen=room)
         unknown = 0
-        for one in _revisions(replay, self.exclusions):
-            shown = author_text(one.stamp)
-            if one.stamp is None and self.needs_time:
+        for revision in _revisions(replay, self.exclusions):
+            stamp = revision.stamp
+            shown = author_text(stamp)
+            if stamp is None and self.needs_time:
                 unknown += 1
-            elif self.author is None or self.author in (shown, one.stamp and one.stamp.author):
-                newest.appendleft(one)
+            elif self.author is None or self.author in (shown, stamp and stamp.author):
+                newest.appendleft(revision)
             elif shown == UNKNOWN:
                 unknown += 1
         self.revisions += newest
@@ -117,19 +118,21 @@ def history(
     """
     span, exclusions = _select(prefix, key, exclude)
     since, until = _check_period(since, until)
-    found = _Selection(exclusions, limit or None, author, needs_time=isinstance(since, datetime))
+    selection = _Selection(
+        exclusions, limit or None, author, needs_time=isinstance(since, datetime)
+    )
     if isinstance(client, RecordedPast):
         for events in client.replay(*span, since, until):
-            found.add_older([events])
-            if found.is_full:
+            selection.add_older([events])
+            if selection.is_full:
                 break
         gaps = client.gaps(since, until)
-        return History(found.revisions, compacted=0, unknown=found.unknown, gaps=gaps)
+        return History(selection.revisions, compacted=0, unknown=selection.unknown, gaps=gaps)
     first, last = _find_period(client, since, until)
-    compacted = _read_backward(client, span, first, last, found, progress)
-    if warn and not found.revisions:
+    compacted = _read_backward(client, span, first, last, selection, progress)
+    if warn and not selection.revisions:
         warn_if_no_keys(client, as_folder(prefix))
-    return History(found.revisions, compacted, found.unknown)
+    return History(selection.revisions, compacted, selection.unknown)
 
 
 def history_values(client: Client | RecordedPast, found: History) -> Iterator[list[Change]]:
@@ -143,25 +146,25 @@ def history_values(client: Client | RecordedPast, found: History) -> Iterator[li
         return
     store: Client | Excerpt
     if isinstance(client, RecordedPast):
-        numbers = [one.revision for one in found.revisions]
+        numbers = [revision.revision for revision in found.revisions]
         if any(gap.is_hole for gap in found.gaps):  # two timelines may share their numbers
             raise PipelineError(
                 "values can't be read across a gap of the archive; choose a period "
                 "with --timeline, --since or --until"
             )
-        keys = [key for one in found.revisions for _, key in one.first_keys]
+        keys = [key for revision in found.revisions for _, key in revision.first_keys]
         first, last = min(keys), max(keys)
         common_prefix = first[: common_length(first, last)]
         store = client.excerpt(common_prefix, min(numbers) - 1, max(numbers))
     else:
         store = client
-    for one in found.revisions:
-        keys = [key for _, key in one.first_keys]
+    for revision in found.revisions:
+        keys = [key for _, key in revision.first_keys]
         try:
-            before = StoreReader(store, one.revision - 1).find(sorted(keys))
+            before = StoreReader(store, revision.revision - 1).find(sorted(keys))
         except CompactedReadError:
             before = {}
-        after = StoreReader(store, one.revision).find(sorted(keys))
+        after = StoreReader(store, revision.revision).find(sorted(keys))
         yield changes_between(keys, before, after)
 
 
@@ -249,9 +252,9 @@ def _find_period(client: Client, since: RevisionOrTime, until: RevisionOrTime) -
 
 
 def _read_backward(
-    client: Client, span: _Span, first: int, last: int, found: _Selection, progress: Progress
+    client: Client, span: _Span, first: int, last: int, selection: _Selection, progress: Progress
 ) -> int:
-    """Fills `found` from a period. Returns the compact revision if it is after `first`, or 0.
+    """Fills `selection` from a period. Returns the compact revision if it is after `first`.
 
     A store replays only forwards. So this replays windows of revisions, each older and larger than
     the one before. Without a limit, there is one window.
@@ -259,14 +262,14 @@ def _read_backward(
     key, _ = span
     end = client.range(key, count_only=True).revision
     end = min(end, last or end)
-    size = found.limit or end
+    size = selection.limit or end
     compacted = 0
-    while first <= end and not found.is_full:
+    while first <= end and not selection.is_full:
         start = max(first, end - size + 1)
         if start > first and _is_compacted(client, key, first):
             start = first  # that replay fails at once, and tells the compact revision
         try:
-            found.add_older(_replay(client, span, start, end, progress))
+            selection.add_older(_replay(client, span, start, end, progress))
         except CompactedError as error:
             first = compacted = error.revision
             if 0 < last < compacted:

@@ -244,7 +244,8 @@ class Collector:
     def reject_duplicate(self, what: str, earlier: Record | Entry, later: Record | Entry) -> None:
         """Reports a key or a name that is given twice."""
         places = (
-            place(self.file_names[one.file], one.line, one.column) for one in (earlier, later)
+            place(self.file_names[origin.file], origin.line, origin.column)
+            for origin in (earlier, later)
         )
         advice = "remove one, or let the later one win with --override"
         if isinstance(earlier.value, List) and isinstance(later.value, List):

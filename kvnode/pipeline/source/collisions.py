@@ -56,9 +56,9 @@ def _collisions(records: _Records, prefix: bytes) -> Iterator[tuple[_Pair, str]]
     """Yields each pair in the order of `records`, and its effect."""
     for pair in _pairs(records, prefix, variable_name):
         yield pair, "`kvnode exec` refuses two keys for one variable"
-    for one, other in _pairs(records, prefix, _spring_name):
-        if variable_name(one.key) != variable_name(other.key):
-            yield (one, other), "a program such as Spring reads only one of them"
+    for first, second in _pairs(records, prefix, _spring_name):
+        if variable_name(first.key) != variable_name(second.key):
+            yield (first, second), "a program such as Spring reads only one of them"
 
 
 def _spring_name(name: bytes) -> bytes:
@@ -83,8 +83,8 @@ def _pairs(records: _Records, prefix: bytes, name_of: Callable[[bytes], bytes]) 
             first[name] = record
 
 
-def _text(other: Record, where: str, effect: str) -> str:
+def _text(record: Record, where: str, effect: str) -> str:
     return (
-        f"collides with {printable(other.key)} {where}: neither overrides "
+        f"collides with {printable(record.key)} {where}: neither overrides "
         f"the other, and {effect}; if they are one setting, write both in the same way"
     )

@@ -191,7 +191,7 @@ class FileFinder:
     def _admit_link(self, roots: set[Path], path: str) -> bool:
         """Returns whether a path stays inside one of `roots`. If not, it reports that."""
         target = Path(os.path.realpath(path))
-        inside = next((one for one in (target, *target.parents) if one in roots), None)
+        inside = next((folder for folder in (target, *target.parents) if folder in roots), None)
         if self._any_links or (inside and ".git" not in target.relative_to(inside).parts):
             return True
         self._out.unreadable(

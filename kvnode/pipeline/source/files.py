@@ -120,8 +120,8 @@ def read_files(files: Files, out: Collector) -> None:
             reader.read(sys.stdin.buffer, "<stdin>", name="")
             continue
         if os.path.isdir(path):
-            for found in finder.files_in(path, matchers[path]):
-                reader.read_file(found, os.path.relpath(found, path).replace(os.sep, "/"))
+            for file_path in finder.files_in(path, matchers[path]):
+                reader.read_file(file_path, os.path.relpath(file_path, path).replace(os.sep, "/"))
         else:
             if not os.path.isfile(path):
                 out.mark_piped()

@@ -144,9 +144,9 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
     prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
     reader = open_reader(store.client, prefix, store.revision)
     out.begin("<store>")
-    found = 0
+    key_count = 0
     for page in reader.pages(*prefix_range(prefix)):
-        found += len(page)
+        key_count += len(page)
         for stored in page:
             # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
             name = stored.key.removeprefix(prefix or out.prefix[-1:])
@@ -158,7 +158,7 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
             else:
                 out.add_key(key, stored.value)
     out.mark_revision(reader.revision)
-    if not found:
+    if not key_count:
         text = no_keys_text(store.client, prefix)
         out.contents.warnings.append(f"at revision {reader.revision}, {text}")
 

@@ -84,7 +84,8 @@ def _unique_items(_validator: Any, wanted: bool, items: Any, _schema: Any) -> It
 def _comparable(value: Any) -> str:
     """Returns the same text for values that are equal in JSON."""
     if isinstance(value, dict):
-        return "{" + ",".join(f"{one!r}:{_comparable(value[one])}" for one in sorted(value)) + "}"
+        fields = (f"{name!r}:{_comparable(value[name])}" for name in sorted(value))
+        return "{" + ",".join(fields) + "}"
     if isinstance(value, list):
         return "[" + ",".join(map(_comparable, value)) + "]"
     return repr(int(value) if isinstance(value, float) and value.is_integer() else value)
@@ -157,7 +158,7 @@ def _problem(error: Any, root: Map, out: Collector) -> Problem:
     for name in names:
         entry = entry.value.entries[name]
     if error.validator == "additionalProperties" and isinstance(entry.value, Map):
-        extras = (one for one in entry.value.entries.values() if _is_unexpected(one.name, error))
+        extras = (item for item in entry.value.entries.values() if _is_unexpected(item.name, error))
         entry = next(extras, entry)
     if error.validator in _ABOUT_NAMES:
         reason = error.message

@@ -58,14 +58,14 @@ def combine(first: Shape, second: Shape) -> Shape:
     """Returns the options of both, except those for files to ignore. Errors: PipelineError."""
     options = {}
     for field in msgspec.structs.fields(Shape):
-        one, other = getattr(first, field.name), getattr(second, field.name)
-        if field.name != "ignore" and other is not None:
-            if one not in (None, other):
+        first_value, second_value = getattr(first, field.name), getattr(second, field.name)
+        if field.name != "ignore" and second_value is not None:
+            if first_value not in (None, second_value):
                 raise PipelineError(
                     f"{field.encode_name} is set differently by a flag or another "
                     f"{OPTIONS_FILE}; remove one"
                 )
-            options[field.name] = other
+            options[field.name] = second_value
     return msgspec.structs.replace(first, **options)
 
 
@@ -78,7 +78,7 @@ def ignore_matcher(patterns: tuple[str, ...]) -> Callable[[str], bool]:
 
     if len(patterns) > _PATTERNS_MAX:
         raise OptionError(f"there may be at most {_PATTERNS_MAX} patterns to ignore")
-    if any(len(re.findall(r"\*\*(?![^/])|\*", one)) > _WILDCARDS_MAX for one in patterns):
+    if any(len(re.findall(r"\*\*(?![^/])|\*", pattern)) > _WILDCARDS_MAX for pattern in patterns):
         raise OptionError(f"a pattern to ignore may have at most {_WILDCARDS_MAX} wildcards")
     try:
         spec = GitIgnoreSpec.from_lines(patterns)

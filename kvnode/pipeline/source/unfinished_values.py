@@ -44,8 +44,8 @@ def unfinished_value_warnings(out: Collector, allow_encrypted: bool) -> list[str
 def template_hint(data: bytes) -> str:
     """Returns advice if a file that is not valid seems to be a template, or ""."""
     data = _COMMENT.sub(b"", data)
-    found = _TEMPLATE.search(data)
-    if not found:
+    action = _TEMPLATE.search(data)
+    if not action:
         return ""
-    line = data.count(b"\n", 0, found.start()) + 1
+    line = data.count(b"\n", 0, action.start()) + 1
     return f"line {line} {_TEMPLATE_TEXT}"
