@@ -1,4 +1,4 @@
-"""The flags of the commands that open an archive. Callers: commands/backup, pipeline/."""
+"""The flags of the commands that open an archive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists all commands, without importing them. Callers: main, help, completion."""
+"""Lists all commands, without importing them."""
 
 from __future__ import annotations
 

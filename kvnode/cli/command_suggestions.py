@@ -1,4 +1,4 @@
-"""Suggests the right command after a user has guessed a wrong one. Caller: main."""
+"""Suggests the right command after a user has guessed a wrong one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Suggests the right flag after a user has guessed a wrong one. Callers: flags, pipeline/undo.
+"""Suggests the right flag after a user has guessed a wrong one.
 
 A guess never works as an alias, because one concept has one name. docs/reference/flags.md lists the
 names.

@@ -1,4 +1,4 @@
-"""The flag -m. Callers: etcdctl/kv, pipeline/."""
+"""The flag -m."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What etcdctl's commands tell a person, but never a script. Callers: etcdctl/kv, etcdctl/watch.
+"""What etcdctl's commands tell a person, but never a script.
 
 Invariants:
   1. Unless a terminal shows the simple format, nothing here prints, or makes a request.

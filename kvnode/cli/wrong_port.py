@@ -1,4 +1,4 @@
-"""Finds out what a port speaks, after a command got no response from it. Caller: fault.
+"""Finds out what a port speaks, after a command got no response from it.
 
 The client sees only a closed connection or silence, which a restarting node also causes. So this
 asks the port in each protocol. It sends no credentials.

@@ -1,4 +1,4 @@
-"""Runs cases one after another, and prints their results. Caller: cli/commands/conformance."""
+"""Runs cases one after another, and prints their results."""
 
 from __future__ import annotations
 

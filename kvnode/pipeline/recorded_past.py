@@ -1,6 +1,6 @@
 """What the pipeline needs from an archive, to read the past there instead of in a cluster.
 
-kvnode/backup/pipeline_source implements it. Callers: store_reader, history, reversal.
+kvnode/backup/pipeline_source implements it.
 """
 
 from __future__ import annotations

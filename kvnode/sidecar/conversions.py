@@ -1,4 +1,4 @@
-"""The filters that convert a value in a template. Callers: template, type_checks.
+"""The filters that convert a value in a template.
 
 Jinja2's own `int` and `float` turn bad input into 0. These raise UnfitValueError, unless the
 template gives a default. No message shows the value, which may be secret.

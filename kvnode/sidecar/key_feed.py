@@ -1,4 +1,4 @@
-"""The mirror of `kvnode render`. Callers: rendered_files, cli/commands/sidecar."""
+"""The mirror of `kvnode render`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the prefixes of `kvnode exec` at one revision. Callers: cli/commands/sidecar, key_feed."""
+"""Reads the prefixes of `kvnode exec` at one revision."""
 
 from __future__ import annotations
 

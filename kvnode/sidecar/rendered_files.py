@@ -1,7 +1,5 @@
 """Keeps files current: renders a revision, checks the results, replaces the files, and reloads.
 
-Caller: cli/commands/sidecar.
-
 Invariants:
   1. No file is replaced until all have rendered from one whole revision, and passed the check.
   2. A reload is due from before a file is replaced until the command succeeds. An empty file

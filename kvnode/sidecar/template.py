@@ -1,4 +1,4 @@
-"""Renders a Jinja2 template with the keys of one revision. Caller: rendered_files.
+"""Renders a Jinja2 template with the keys of one revision.
 
 A template reads keys through functions. With a mapping, Jinja2 would answer a missing key named
 "items" with the method of that name. Bytes that are not UTF-8 reach the output unchanged.

@@ -1,4 +1,4 @@
-"""Holds a template and all that it can include, as they were at one moment. Caller: template.
+"""Holds a template and all that it can include, as they were at one moment.
 
 Rendering reads no file, so a half-edited template can't go live when a key changes. If a template
 computes the name of a file, as in `{% include key("kind") ~ ".j2" %}`, its whole folder is read.

@@ -1,7 +1,5 @@
 """Keeps a template from using text as a boolean, a number or a list.
 
-Callers: template, template_files.
-
 Every value is text. For Jinja2, "false" is true, "4" * 2 is "44", and "[1]" has three items. It has
 no hook for most of that, so `add_checks` puts filters around such expressions. A subclass of str
 would not do, because `lower`, `split` and `fromjson` return plain text.

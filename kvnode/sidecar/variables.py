@@ -1,4 +1,4 @@
-"""Turns keys into environment variables. Callers: cli/commands/sidecar, pipeline/.
+"""Turns keys into environment variables.
 
 Below the prefix /shop/, the key /shop/db/max-size becomes DB_MAX_SIZE. With `keep_names`, only its
 slashes change, and it becomes db_max-size.

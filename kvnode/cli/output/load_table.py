@@ -1,4 +1,4 @@
-"""Formats the load of a cluster for people. Caller: `kvnode top` and `kvnode limit`."""
+"""Formats the load of a cluster for people."""
 
 from __future__ import annotations
 

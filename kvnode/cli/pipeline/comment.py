@@ -1,4 +1,4 @@
-"""Writes a plan in Markdown that fits into the comment of a pull request. Caller: display.
+"""Writes a plan in Markdown that fits into the comment of a pull request.
 
 Invariants:
   1. All text from the source or the store is in one code block, where links, HTML and mentions have

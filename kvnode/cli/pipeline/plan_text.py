@@ -1,4 +1,4 @@
-"""The words for a plan that a terminal and a comment share. Callers: display, comment."""
+"""The words for a plan that a terminal and a comment share."""
 
 from __future__ import annotations
 

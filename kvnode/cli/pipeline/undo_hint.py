@@ -1,7 +1,4 @@
-"""Builds commands that a user can paste into a shell, above all the one that undoes a write.
-
-Callers: apply_plan, ls, terminal_notes.
-"""
+"""Builds commands that a user can paste into a shell, above all the one that undoes a write."""
 
 from __future__ import annotations
 

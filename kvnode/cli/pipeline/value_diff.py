@@ -1,6 +1,6 @@
 """Finds the lines in which two values differ, and the parts of long lines that do.
 
-Callers: display, comment. The work is bounded, because a pull request chooses the values.
+The work is bounded, because a pull request chooses the values.
 """
 
 from __future__ import annotations

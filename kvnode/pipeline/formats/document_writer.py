@@ -1,4 +1,4 @@
-"""Writes records as a YAML or JSON document that reads back the same. Caller: exports."""
+"""Writes records as a YAML or JSON document that reads back the same."""
 
 from __future__ import annotations
 

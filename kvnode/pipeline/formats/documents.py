@@ -1,4 +1,4 @@
-"""Parses YAML, JSON and TOML into trees, each with its format's library. Caller: files.
+"""Parses YAML, JSON and TOML into trees, each with its format's library.
 
 A parser returns an entry without a name for each document that is not empty. It reports a name that
 is given twice to `out`, and raises DocumentError for everything else.

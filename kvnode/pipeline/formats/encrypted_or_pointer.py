@@ -1,4 +1,4 @@
-"""Recognizes encrypted files, and pointers such as those of Git LFS. Caller: files.
+"""Recognizes encrypted files, and pointers such as those of Git LFS.
 
 Many of them are valid in some format. Any text is a valid .properties file, for example.
 """

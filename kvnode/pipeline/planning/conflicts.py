@@ -1,4 +1,4 @@
-"""Names the keys that someone else has changed. Callers: reversal, reviewed_state."""
+"""Names the keys that someone else has changed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the arguments of the revert that undoes a plain delete. Caller: `kvnode del`.
+"""Finds the arguments of the revert that undoes a plain delete.
 
 It reads the old values afterwards, from the history. So the delete is the same request as ever.
 """

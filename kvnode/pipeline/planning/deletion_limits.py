@@ -1,4 +1,4 @@
-"""Decides how many keys a plan may delete. Caller: plans."""
+"""Decides how many keys a plan may delete."""
 
 from __future__ import annotations
 

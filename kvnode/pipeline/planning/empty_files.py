@@ -1,4 +1,4 @@
-"""Finds the values that a plan would lose because a file is empty. Caller: plans.
+"""Finds the values that a plan would lose because a file is empty.
 
 If `sops -d secrets.enc.yml > secrets.yml` fails, it leaves an empty file, which is valid YAML.
 """

@@ -1,4 +1,4 @@
-"""Finds out whether a write was executed, after its response was lost. Caller: writer.
+"""Finds out whether a write was executed, after its response was lost.
 
 The current values can't tell, because someone may have edited the keys since. The history can: the
 write is the revision that took all its keys from their compared state to their new one.

@@ -1,4 +1,4 @@
-"""Finds keys that a plan would add, but that someone has deleted. Caller: reviewed_state.
+"""Finds keys that a plan would add, but that someone has deleted.
 
 Such a key is absent, just as the plan expects. Only the history shows that it has existed since,
 for example because the plan was published and reverted.

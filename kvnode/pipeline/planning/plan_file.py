@@ -1,4 +1,4 @@
-"""Writes and reads the file of a saved plan. Caller: plans.
+"""Writes and reads the file of a saved plan.
 
 It is text inside gzip, whose checksum finds a file that is damaged or cut short:
 

@@ -1,4 +1,4 @@
-"""Finds the changes that undo some revisions, as `git revert` does. Caller: plans.
+"""Finds the changes that undo some revisions, as `git revert` does.
 
 For each key that those revisions changed, the history gives its state before and after them. The
 key is restored only if it still has the second state. As in git, states are compared and not

@@ -1,4 +1,4 @@
-"""Checks that a store is still as a reviewer saw it. Callers: plans, plan_file.
+"""Checks that a store is still as a reviewer saw it.
 
 A review lists every compared key, so a compaction doesn't invalidate it. Only a key that was
 created and deleted again looks unchanged. On kvnode, the remaining history is searched for those.

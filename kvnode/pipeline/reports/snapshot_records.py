@@ -1,4 +1,4 @@
-"""Reads the records of a snapshot file, for `kvnode du --snapshot`. Caller: cli/pipeline/."""
+"""Reads the records of a snapshot file, for `kvnode du --snapshot`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Warns of two keys that a program takes for one setting. Callers: kinds, plans.
+"""Warns of two keys that a program takes for one setting.
 
 `server.port: 1` and `server: {port: 2}` are two keys, so neither overrides the other. Only the
 files of settings are checked. JSONL and dumps hold any data, and in any amount.

@@ -1,4 +1,4 @@
-"""Finds the files of a source. Caller: files.
+"""Finds the files of a source.
 
 A folder is listed in sorted order, its files before its subfolders. Whatever cannot be read is an
 error, because a prune would take its keys for deleted.

@@ -1,4 +1,4 @@
-"""Checks a whole source against a JSON Schema. Caller: kinds.
+"""Checks a whole source against a JSON Schema.
 
 The schema sees one tree. Documents keep their types, and are below their file's name if their keys
 are. Any other record is a string at the path of its key. Messages never show a value.
