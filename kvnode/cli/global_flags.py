@@ -217,6 +217,11 @@ def output(args: Args, unsupported: Collection[str] = ()) -> Output:
     return Output(setting(args, "write_out", "simple"), _is_on(args, "hex"), unsupported)
 
 
+def check_output_format(args: Args) -> None:
+    """Refuses an unknown -w, for a command that prints the same in all formats. Errors: Fault."""
+    output(args)
+
+
 def login(args: Args) -> tuple[str, str]:
     """Returns the user's name and password. Prompts for a missing password, and remembers it."""
     name = setting(args, "user", "")
@@ -230,6 +235,11 @@ def login(args: Args) -> tuple[str, str]:
             password = ask_password("Password: ", hint)
             args.password = password
     return name, password
+
+
+def ask_for_missing_password(args: Args) -> None:
+    """Prompts now, so that the threads that connect later find the password in `args`."""
+    login(args)
 
 
 def acting_user(args: Args) -> str:

@@ -104,10 +104,10 @@ class PrefixSandbox:
                 self._quota = stack.enter_context(closing(QuotaShare(self.target, self._client)))
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
                     raise CallerError(f"{self.prefix} is in use, so run the command again")
-                self._client.delete(self.prefix, prefix=True)  # needs permission to write
+                self._require_write_permission()
                 if self._compact:
                     needed = "compact: leave out --compact, or log in as root"
-                    _retry_request(partial(self._client.compact, 1))  # this discards nothing
+                    self._require_compact_permission()
                 self._size_before = self._quota.fullest()
                 if self._keep:
                     owner = stack.enter_context(self._client.lease(OWNER_SECONDS))
@@ -122,6 +122,14 @@ class PrefixSandbox:
             self._servers = ServerMetrics(self.target, members) if self._wants_metrics else None
             self._cleanup = stack.pop_all()
         return self
+
+    def _require_write_permission(self) -> None:
+        """The prefix is still empty, so this delete changes nothing. But it can be refused."""
+        self._client.delete(self.prefix, prefix=True)
+
+    def _require_compact_permission(self) -> None:
+        """No revision is older than 1, so this discards nothing. But it can be refused."""
+        _retry_request(partial(self._client.compact, 1))
 
     def _own_kept_prefix(self, lease: int) -> None:
         """Takes the first of the prefixes for kept keys that no other run is using."""

@@ -17,7 +17,12 @@ from kvnode.cli.pipeline.undo_hint import command_line
 from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
 from kvnode.client.reads.folders import FolderEntry, folder_entries
-from kvnode.client.reads.readable_keys import KeySpan, granted_spans, within
+from kvnode.client.reads.readable_keys import (
+    KeySpan,
+    granted_spans,
+    require_read_permission,
+    within,
+)
 
 _PAGE_KEYS = 2000
 
@@ -76,7 +81,7 @@ def _readable_parts(args: Args, client: Client, wanted: list[KeySpan]) -> list[K
     parts = []
     for span in wanted:
         try:
-            client.range(*span, count_only=True)
+            require_read_permission(client, *span)
             parts.append(span)
         except RequestError as error:
             if error.code != Code.PERMISSION_DENIED:

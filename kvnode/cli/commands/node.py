@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode import __version__
 from kvnode.base.errors import ConfigError
@@ -107,8 +107,14 @@ serve_command = ServeCommand(serve)
 config = {"show": NodeCommand(show, "[--origin]")}
 
 
-def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
-    """Returns whether --origin and -w json are set, and the remaining arguments."""
+class _ShowArguments(NamedTuple):
+    origin: bool
+    as_json: bool
+    serve_flags: list[str]
+
+
+def _split(arguments: list[str]) -> _ShowArguments:
+    """Separates --origin and -w from the flags of `serve`, whose loader does not know them."""
     origin = as_json = False
     rest: list[str] = []
     words = iter(arguments)
@@ -123,7 +129,7 @@ def _split(arguments: list[str]) -> tuple[bool, bool, list[str]]:
             as_json = value == "json"
         else:
             rest.append(word)
-    return origin, as_json, rest
+    return _ShowArguments(origin, as_json, rest)
 
 
 def _load(arguments: list[str]) -> LoadedConfig:

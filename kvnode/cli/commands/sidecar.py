@@ -19,11 +19,11 @@ from kvnode.base.errors import CallerError, UnavailableError
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
 from kvnode.cli.global_flags import (
+    ask_for_missing_password,
     client_command,
     command_timeout,
     connect,
     connect_with,
-    login,
     setting,
     urls,
     warn_if_unavailable,
@@ -185,7 +185,7 @@ def _check_placeholders(args: Args, file_count: int) -> None:
 
 def _client_factory(args: Args) -> Callable[[], Awaitable[AsyncClient]]:
     """Asks for a missing password now. With --discovery-srv, the rest can meet an outage of DNS."""
-    login(args)
+    ask_for_missing_password(args)
     return lambda: in_thread(lambda: connect_with(AsyncClient, args))
 
 

@@ -12,7 +12,7 @@ from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, Flag, positional, switch
-from kvnode.cli.global_flags import client_command, connect, output, request
+from kvnode.cli.global_flags import check_output_format, client_command, connect, output, request
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.passwords import ask_password
 from kvnode.client.client import Client
@@ -355,7 +355,7 @@ def enable(args: Args) -> None:
     The user root must exist. It gets the role root, which may do everything.
     """
     positional(args, 0, "auth enable command does not accept any arguments")
-    output(args)
+    check_output_format(args)
     with connect(args) as client:
         try:
             client.auth_enable()
@@ -378,7 +378,7 @@ def disable(args: Args) -> None:
     kvnode auth disable --user root
     """
     positional(args, 0, "auth disable command does not accept any arguments")
-    output(args)
+    check_output_format(args)
     with connect(args) as client:
         client.auth_disable()
     write_line("Authentication Disabled")

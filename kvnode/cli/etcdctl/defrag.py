@@ -9,7 +9,7 @@ from kvnode.base.text.sizes import format_size
 from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ERROR, hint_for
 from kvnode.cli.flags import Args, Flag
-from kvnode.cli.global_flags import client_command, command_timeout, connect, output
+from kvnode.cli.global_flags import check_output_format, client_command, command_timeout, connect
 from kvnode.cli.output.stdio import report, write_line
 from kvnode.cli.output.units import duration
 
@@ -31,7 +31,7 @@ def defrag(args: Args) -> int:
     """
     if args.data_dir:
         return _defrag_stopped(args.data_dir)
-    output(args)
+    check_output_format(args)
     failed = False
     for endpoint in all_endpoints(args):
         started = time.monotonic()

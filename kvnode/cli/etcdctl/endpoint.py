@@ -14,11 +14,11 @@ from kvnode.base.text.times import format_time, from_ms
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
 from kvnode.cli.flags import Args, number, switch
 from kvnode.cli.global_flags import (
+    ask_for_missing_password,
     client_command,
     command_timeout,
     connect,
     endpoints,
-    login,
     output,
 )
 from kvnode.cli.output import formats
@@ -158,7 +158,7 @@ def health(args: Args) -> None:
     kvnode endpoint health --cluster
     """
     out = output(args, unsupported=["protobuf"])
-    login(args)  # Prompt for the password once, before the threads start.
+    ask_for_missing_password(args)
     urls = all_endpoints(args)
     with ThreadPoolExecutor(len(urls)) as pool:
         rows, hints = zip(*pool.map(lambda url: _check_health(args, url), urls), strict=True)

@@ -15,6 +15,7 @@ from kvnode.cli import message_flag
 from kvnode.cli.fault import EXIT_ARGS, EXIT_FEATURE, Fault, UsageFault
 from kvnode.cli.flags import Args, Flag, number, parse_int64, positional, refuse_both, switch, when
 from kvnode.cli.global_flags import (
+    check_output_format,
     client_command,
     command_timeout,
     connect,
@@ -334,7 +335,7 @@ def compaction(args: Args) -> None:
     """
     (text,) = positional(args, 1, "compaction command needs 1 argument", "kvnode compaction REV")
     revision = parse_int64(text, Fault(f'revision "{text}" is not a number'))
-    output(args)
+    check_output_format(args)
     with connect(args) as client:
         client.compact(revision, physical=args.physical, timeout=command_timeout(args, None))
     write_line(f"compacted revision {revision}")

@@ -57,6 +57,11 @@ def within(spans: list[KeySpan], outer: KeySpan) -> list[KeySpan]:
     return [part for part in parts if part.ends_after(part.start)]
 
 
+def require_read_permission(client: Client, key: bytes, range_end: bytes) -> None:
+    """Tries to count a range. Errors: RequestError if the user may not read all of it."""
+    client.range(key, range_end, count_only=True)
+
+
 def granted_spans(client: Client, user: str) -> list[KeySpan]:
     """Returns what the roles of a user allow to read, in order. Errors: the client's."""
     return merge(

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from kvnode.base import limits
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end, prefix_range
+from kvnode.client.reads.readable_keys import require_read_permission
 from kvnode.client.results import DeleteResult
 from kvnode.pipeline.changes import Change, ChangeSetDigest
 from kvnode.pipeline.keys import common_folder
@@ -36,12 +37,11 @@ def undo_of_delete(client: Client, key: bytes, range_end: bytes, done: DeleteRes
         return DeleteUndo(common_folder(key, last), digest="", atomic=False)
 
     folder = common_folder(changes[0].key, changes[-1].key)
-    client.range(*prefix_range(folder), count_only=True)  # a revert needs to read all of it
+    require_read_permission(client, *prefix_range(folder))  # the revert will read the whole folder
     store = client.store_identity()
     digest = ChangeSetDigest()
     digest.add(done.revision, changes)
-    is_kvnode = bool(store.now_ms)
-    return DeleteUndo(folder, digest.text(store), atomic=is_kvnode or _fits_a_txn(changes))
+    return DeleteUndo(folder, digest.text(store), atomic=not store.is_etcd or _fits_a_txn(changes))
 
 
 def _maybe_read_back(reader: StoreReader[Client], key: bytes, end: bytes) -> list[Change] | None:
