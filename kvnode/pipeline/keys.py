@@ -94,7 +94,10 @@ class KeyPatterns:
 
 
 class Exclusions(KeyPatterns):
-    """The keys of --exclude. Here it is safer to match more, so a name also stands for a folder."""
+    """The keys of --exclude. A name also stands for a folder: team matches team/a too.
+
+    Matching more is the safer mistake here, because a prune deletes the keys that are not matched.
+    """
 
     _NAME_ENDINGS = (b"", b"/*")
 

@@ -1,4 +1,9 @@
-"""Counts the keys of a prefix for a remark. A missing permission for that stops no command."""
+"""Counts the keys of a prefix, for remarks such as "there are no keys under shop/".
+
+A mistyped prefix causes no error, only an empty result. So this also looks for what may have been
+meant, such as /shop/. The user may lack the permission to count there. The remark is then left out,
+because it is no reason to fail a command.
+"""
 
 from __future__ import annotations
 

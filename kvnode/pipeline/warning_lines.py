@@ -1,4 +1,8 @@
-"""Condenses warnings to one line for each kind, because a real tree repeats one by the hundred."""
+"""Condenses warnings to one line for each kind.
+
+A real folder of configuration can cause the same warning hundreds of times. Printed one by one,
+they would hide the others.
+"""
 
 from __future__ import annotations
 

@@ -115,7 +115,12 @@ def encode_env(
 
 
 def _quote(name: bytes, value: bytes) -> bytes:
-    """Quotes a value so that a shell and the parser of .env both read it back."""
+    """Quotes a value so that a shell and the parser of .env both read it back.
+
+    Single quotes are best, because a shell expands nothing in them. But they can't hold a single
+    quote, and the parser treats a doubled or final backslash as an escape. Double quotes can hold
+    those, but there a shell expands $ and `. A value with both kinds is refused.
+    """
     if re.fullmatch(rb"[\w@%+=:,./-]*", value):
         return value
     if not re.search(rb"'|\\\\|\\\Z", value):

@@ -1,4 +1,9 @@
-"""Writes records as a YAML or JSON document that reads back the same."""
+"""Writes records as a YAML or JSON document that reads back the same.
+
+Quotes are the hard part, because YAML parsers disagree on values without them. For PyYAML, n is a
+string, and for Go's parser it can be false. So a text gets quotes if one of them would give it a
+type.
+"""
 
 from __future__ import annotations
 

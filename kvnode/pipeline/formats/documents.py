@@ -2,6 +2,9 @@
 
 A parser returns an entry without a name for each document that is not empty. It reports a name that
 is given twice to `out`, and raises DocumentError for everything else.
+
+A file may come from a stranger's pull request. Each library has inputs that take it far more time
+or memory than their size suggests, so those are refused first.
 """
 
 from __future__ import annotations
@@ -111,6 +114,7 @@ def _list(items: Iterable[tuple[int, Any]], out: Collector) -> List:
 
 def _parse_json(text: str, out: Collector) -> Any:
     def build(value: Any, line: int) -> Any:
+        # An object arrives as a tuple of pairs, because a dict would hide a repeated name.
         if type(value) is tuple:
             return _map([entry(name, *next(places), item) for name, item in value], out)
         if isinstance(value, list):
@@ -310,7 +314,8 @@ class _YamlParser:
 def _event_reader(data: bytes) -> Callable[[], Any]:
     """Returns a function that returns the next event, and None after the last. Errors: YAMLError.
 
-    libyaml compares each %TAG with all others, and copies its prefix for each use.
+    It limits the %TAG directives. libyaml compares each with all others, and copies its prefix for
+    each use. So many or long ones would take quadratic time.
     """
     directives = _TAG_DIRECTIVE.findall(data.replace(b"\0", b""))  # it also reads UTF-16
     longest = max(map(len, directives), default=0)

@@ -6,6 +6,9 @@
     bytes            YAML's !!binary
 
 Aliases share subtrees, so only `Layers` changes a tree, and only its own copy.
+
+Plain dicts and numbers would not do. A message must name the file and the line of an entry, and the
+version 1.10 must be stored as it was written, and not as 1.1.
 """
 
 from __future__ import annotations
@@ -79,7 +82,11 @@ def unquoted(text: str) -> UnquotedValue | str:
 
 
 def disputed(text: str) -> UnquotedValue:
-    """Returns a value that is text for us, and has a type for others, such as off, 0644 or .inf."""
+    """Returns a value on whose type parsers disagree, such as off, 0644 or .inf.
+
+    YAML 1.1 reads off as false and 0644 as 420. YAML 1.2 reads them as a string and as 644. So the
+    value stays text, in a form that `loses_type` can find for a warning.
+    """
     return UnquotedValue(text, json.dumps(text))
 
 
@@ -145,6 +152,8 @@ class Layers:
                     old = into.entries[name] = entry._replace(value=Map())
                 self._merge(old.value, entry.value, (*path, name))
             elif is_null(entry.value) and (old or (*path, name) in self._removed):
+                # A null with nothing to remove is an ordinary value. `_removed` keeps a second null
+                # from bringing back, as such a value, what the first one has removed.
                 into.entries.pop(name, None)
                 self._removed.add((*path, name))
             else:

@@ -51,7 +51,13 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
 
 
 def _is_meant_as_path(entry: Entry, folder: bytes, depth: int | None, shape: Shape) -> bool:
-    """That holds for a whole key, and for a JSON record, which has no other way into a folder."""
+    """Returns whether a slash in this name is surely meant to make a folder.
+
+    In a label such as app.kubernetes.io/name it is not, and the user gets a warning. It is in a
+    top-level name such as /shop/port, which is a whole key. It also is in the name of a map that
+    --json-depth stores as one value: further nesting would become a part of that value, so only a
+    slash can put it into a folder.
+    """
     is_whole_key = not folder and entry.name.startswith("/")
     return is_whole_key or (depth == shape.json_depth and isinstance(entry.value, Map))
 
@@ -91,10 +97,13 @@ def _is_folder(tree: Map, depth: int | None, shape: Shape) -> bool:
     """Returns whether each entry of a map or a list gets its own keys."""
     if _is_json(tree, depth, shape):
         return False
-    if not tree.entries:  # as a folder, it leaves no trace
+    # A folder exists only through its keys, so an empty one vanishes. That suits an empty document
+    # or numbered list. But an exact import must get them back, so it stores {} or [].
+    if not tree.entries:
         return not shape.exact and (tree.is_document or isinstance(tree, List))
     if shape.exact and depth is not None and not isinstance(tree, List):
-        return not is_numbered(tree.entries, shape.lists)  # it would come back as a list
+        # An export would take the keys of {"0": a, "1": b} for a list. So that map stays one value.
+        return not is_numbered(tree.entries, shape.lists)
     return True
 
 

@@ -3,6 +3,12 @@
 The *compared keys* are the keys of the source and, with prune, the keys that prune would delete.
 Besides the changes, a comparison produces guards: they let the store check that no compared key
 has changed, without a list of all of them. docs/reference/protocol.md defines guards.
+
+For example, a comparison at revision 40 finds 500 keys in a range. Its guard says: this range has
+500 keys, and none was put after revision 40. A later put fails the second test, and a later delete
+fails the first.
+
+Both sides are sorted by key, so they are compared page by page, and neither must fit into memory.
 """
 
 from __future__ import annotations
@@ -44,7 +50,11 @@ class Target:
 
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:
-    """Without a guard, a Publish would put a key that someone has deleted meanwhile."""
+    """Returns a guard for each key whose value changes, which says that the key still exists.
+
+    A Publish notices someone else's put by the key's revision. But a deleted key looks like one
+    that never existed, so without a guard the Publish would bring it back.
+    """
     return [
         RangeGuard(change.key, b"", key_count=1) for change in changes if change.action == "changed"
     ]
@@ -156,6 +166,7 @@ class Comparison:
                     if differs and not target.skip_existing:
                         changes.append(Change(key, record.value, stored.value, stored.mod_revision))
                     if protected:
+                        # The guard of a range skips leased and excluded keys.
                         self.guards.append(RangeGuard(key, b"", key_count=1))
                     if stored.lease:
                         self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
@@ -183,6 +194,9 @@ class Comparison:
 
     def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:
         """Guards each run of neighbouring keys that are in the source.
+
+        Without prune, the store's other keys are *foreign*, and may change freely. If it has a, b,
+        c and d, and c is foreign, the runs are a to b, and d.
 
         When the request has no room for more, a guard includes the foreign keys between them. That
         can cause a needless conflict, but never hides one.

@@ -1,6 +1,11 @@
-"""Finds the arguments of the revert that undoes a plain delete.
+"""Finds the arguments of the `kvnode revert` that undoes a plain delete.
 
-It reads the old values afterwards, from the history. So the delete is the same request as ever.
+That command has a *digest*: a hash of the store's ID, the deleted keys and their values. If it is
+pasted into a shell for another cluster, the digest differs, and nothing is reverted there.
+
+The delete could return the old values itself, with `prev_kv`. But that needs read permission and a
+larger response, so a hint could make the delete fail. Instead they are read afterwards, at the
+revision before the delete.
 """
 
 from __future__ import annotations

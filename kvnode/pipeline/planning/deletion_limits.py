@@ -1,4 +1,8 @@
-"""Decides how many keys a plan may delete."""
+"""Decides how many keys a plan may delete.
+
+A prune deletes the keys that its source lacks. With a wrong folder or a pipe that broke, that can
+be nearly all of them. So a large prune is refused until the user allows it with --max-deletes.
+"""
 
 from __future__ import annotations
 

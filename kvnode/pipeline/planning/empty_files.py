@@ -1,6 +1,10 @@
 """Finds the values that a plan would lose because a file is empty.
 
 If `sops -d secrets.enc.yml > secrets.yml` fails, it leaves an empty file, which is valid YAML.
+
+A prune would then delete all keys below secrets/. They may be too few to reach the limit on
+deletions, so this case is refused by itself. If the file's name is no part of its keys, nothing
+tells which keys it had, and there is only a warning.
 """
 
 from __future__ import annotations

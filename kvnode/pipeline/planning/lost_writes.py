@@ -2,6 +2,10 @@
 
 The current values can't tell, because someone may have edited the keys since. The history can: the
 write is the revision that took all its keys from their compared state to their new one.
+
+For example, a write of a=2 is executed at revision 11, and someone puts a=3 at 12. The current
+value suggests that the write has failed, but revision 11 shows it. A write is atomic, so only the
+revisions that changed its first key need a look.
 """
 
 from __future__ import annotations
@@ -38,7 +42,9 @@ def find_write(client: Client, changes: list[Change], compared_at: int) -> int:
         return 0
     except (CompactedError, PipelineError):
         stored = read(revision=0)  # the current state
-    # Without the history, only the keys that nobody has changed since can tell.
+    # Without the history, only the keys that nobody has changed since can tell. A key that still
+    # has its compared revision proves that the write was not executed. A key that is still absent
+    # proves nothing, because it may have been created and deleted.
     if any(change.mod_revision for change in _untouched(stored, changes)):
         return 0
     revision = max((kv.mod_revision for kv in stored.values()), default=0)

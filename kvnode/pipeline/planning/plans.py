@@ -1,4 +1,16 @@
-"""Plans an import, a rollback or a revert, checks its safeguards, and applies it."""
+"""Plans an import, a rollback or a revert, checks its safeguards, and applies it.
+
+A *plan* is the difference between a *source*, which is the wanted keys and values, and a *target*,
+which is a prefix of the store. To *prune* is to delete the target's keys that the source lacks.
+
+    an import     the source is files, another store, or a program's data
+    a rollback    the source is the same prefix at an earlier revision, with prune
+    a revert      the source is the old values of only those keys that some revisions changed
+
+Nothing is locked between planning and applying. Instead, the store refuses the write if a compared
+key has changed. The plan then compares again, and checks its safeguards again, because the new
+difference may delete more keys than the first.
+"""
 
 from __future__ import annotations
 
@@ -124,7 +136,10 @@ def plan(
 
 
 def _kept_keys(client: Client, target: Target, revision: int) -> Iterator[bytes]:
-    """Yields those of the prefix's first keys that stay, even if the source lacks them."""
+    """Yields the stored keys that an import keeps even if its source lacks them.
+
+    They are needed only for a warning, so this reads just the prefix's first page.
+    """
     with suppress(RequestError):  # an import needs no permission for the whole prefix
         for stored in client.range(
             *prefix_range(target.prefix), limit=PAGE_KEYS_MAX, revision=revision, keys_only=True
@@ -449,6 +464,8 @@ class Plan:
                     elif comparison.summary.total:
                         writer.write_atomically(comparison)
                     return finish()
+                # A batch has met a conflict. If the outcome of another one is unknown, the caller
+                # must learn that, and a successful retry would hide it.
                 if writer.uncertain_error:
                     raise writer.uncertain_error
             raise ConflictError(
@@ -530,6 +547,11 @@ class Plan:
     def _check_deletions(
         self, comparison: Comparison, safeguards: _Safeguards, deleted_before: int
     ) -> None:
+        """Raises PipelineError if too many keys would be deleted.
+
+        `deleted_before` counts what earlier attempts of this `apply` have deleted. Without it, each
+        retry after a conflict could use up the whole limit again.
+        """
         limit = safeguards.max_deletes
         deleted = deleted_before + comparison.summary.deleted
         existing = self._contents.records.item_count
@@ -542,6 +564,7 @@ class Plan:
             check_limit(deleted, existing, limit)
 
     def _check_since(self, comparison: Comparison, atomic: bool, revision: int) -> None:
+        """Raises ConflictError if a compared key has changed since `revision`."""
         check_revision("if_revision", revision)
         if revision < 1:
             raise OptionError("if_revision must be a revision, such as `Plan.revision`")

@@ -3,6 +3,10 @@
 For each key that those revisions changed, the history gives its state before and after them. The
 key is restored only if it still has the second state. As in git, states are compared and not
 revisions. So reverts can be stacked, and a repeated revert does nothing.
+
+For example, revision 5 changes a key from A to B, and revision 6 from B to C. Reverting only 5 is a
+conflict, because it would discard C. Reverting 6 writes B at revision 7. Now 5 can be reverted too,
+because the key is B again.
 """
 
 from __future__ import annotations
@@ -50,6 +54,8 @@ _decode_step = msgspec.msgpack.Decoder(_Step).decode
 
 
 class _StepCollector(Collector):
+    """Sorts steps by key, and joins those of one key: A to B and B to C become A to C."""
+
     def _on_duplicate(self, earlier: Record, later: Record) -> Record:
         first, last = _decode_step(earlier.value), _decode_step(later.value)
         disturbed = first.disturbed or last.disturbed or first.after != last.before

@@ -1,5 +1,10 @@
 """Checks that a store is still as a reviewer saw it.
 
+A plan may be saved on Monday, reviewed, and published on Wednesday. If someone has changed one of
+its keys in between, publishing would overwrite a value that the reviewer never saw. So the plan
+holds a *review*: the last write of each key that was compared, and the state that is planned for
+it.
+
 A review lists every compared key, so a compaction doesn't invalidate it. Only a key that was
 created and deleted again looks unchanged. On kvnode, the remaining history is searched for those.
 
@@ -78,14 +83,17 @@ class ReviewedState:
                 all_as_planned = False
             if version == reviewed.seen:
                 continue
+            # Suppose that the review was at revision 50, and this key was last written at 40. On
+            # the same cluster, the review would have seen exactly that write.
             if stored and stored.mod_revision <= self.revision:
                 raise _other_cluster(f"the key {printable(key)} has another history here")
             is_planned_change = is_as_planned and reviewed.planned != reviewed.seen.state
             if atomic or not is_planned_change:
                 conflicts.add(key, stored)
-        if all_as_planned:
+        if all_as_planned:  # the plan is already published, and repeating it is no conflict
             return
-        # etcd before 3.5.13 can't say where its history ends.
+        # The search for deletions must know when its replay has reached the present. etcd before
+        # 3.5.13 can't say that. So the search is left out on every etcd.
         if not conflicts.count and identity is not None and not identity.is_etcd:
             assert isinstance(current.store, Client)  # an archive has no identity
             for deletion in deletions_after(current.store, self.revision, current.changes):

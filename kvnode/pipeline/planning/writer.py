@@ -3,6 +3,10 @@
 A request is a Publish on kvnode, and a Txn on etcd. Either one is refused if a key that it changes
 has been put or deleted since the comparison.
 
+A response can be lost, for example when a member dies. Simply sending the request again would not
+tell what happened: if the first copy was executed, the second conflicts with it, just as with
+someone else's write. So the writer first looks for its own write in the store's history.
+
 Invariants:
   1. A change counts as unknown from before it is sent until its outcome is certain. So no error or
      interrupt, on any thread, can hide it.
@@ -192,7 +196,9 @@ class ChangeWriter:
                     revision = self._send(changes, compared_at, guards)
                     # The cause of a conflict may be an earlier copy that has just arrived.
                     return revision or find_write(self._client, changes, compared_at)
-        except KvnodeError as error:  # it says nothing about the earlier copies
+        except KvnodeError as error:
+            # Even a clear refusal concerns only the last request. An earlier copy of the write may
+            # have been executed, so the outcome stays unknown.
             lost = UncertainError(f"{lost}. Finding out failed: {reason_of(error)}")
         self.uncertain_error = lost
         raise lost
@@ -211,7 +217,7 @@ class ChangeWriter:
         """Sends one request. Returns the new revision, or _NOT_WRITTEN for a conflict."""
         try:
             return self._request(changes, compared_at, guards)
-        except AppliedError as error:
+        except AppliedError as error:  # the request was executed, and only its response is gone
             return _NOT_WRITTEN if error.succeeded is False else error.revision
 
     def _request(

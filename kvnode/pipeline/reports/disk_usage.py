@@ -108,6 +108,8 @@ def usage(
             progress=progress,
         )
 
+    # The compact revision is not known yet. A replay from the start either works, or fails and
+    # names it. The second call starts there, and fails only if another compaction overtakes it.
     compacted = 0
     for _ in range(_ATTEMPTS):
         try:
@@ -270,7 +272,11 @@ class _KeySizes:
 
 
 class _FolderSizes:
-    """Adds up sorted keys by folder, and keeps the largest folders."""
+    """Adds up sorted keys by folder, and keeps the largest folders.
+
+    In sorted order, the keys of a folder are adjacent. When /a/c/1 follows /a/b/9, the folder /a/b/
+    is complete. It is then *closed*: its sums are added to /a/, which is still open.
+    """
 
     def __init__(self, prefix: bytes, depth: int, limit: int | None) -> None:
         self.largest: list[Size] = []

@@ -1,4 +1,9 @@
-"""Warns of an export that is correct, but probably not the one that was meant."""
+"""Warns of an export that is correct, but probably not the one that was meant.
+
+For example, `kvnode export > shop.yaml` writes JSONL, the default for standard output. And the
+store does not remember an import's options: without the same --lists, hosts/0 and hosts/1 come back
+as a map instead of a list.
+"""
 
 from __future__ import annotations
 

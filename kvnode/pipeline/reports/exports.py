@@ -185,7 +185,11 @@ def _file_fault(name: bytes, value: bytes) -> str:
 
 
 def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) -> None:
-    """Builds the folder under a name that imports skip, and then moves it into place."""
+    """Builds the folder under a name that imports skip, and then moves it into place.
+
+    A killed export then leaves no half-written tree that a later import would take for the whole.
+    Imports skip the names that start with two dots.
+    """
     with locate(folder) as target, ExitStack() as stack:
         if target.status():  # it must stay: it may be a mount point or the current folder
             parent = stack.enter_context(closing_fd(target.open(os.O_DIRECTORY)))

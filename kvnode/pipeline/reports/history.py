@@ -1,4 +1,9 @@
-"""Reads a store's history: who changed a prefix and when, and how two revisions differ."""
+"""Reads a store's history: who changed a prefix and when, and how two revisions differ.
+
+The history comes from a replay of past events, from a cluster or from an archive (`RecordedPast`).
+A cluster has it only back to its last compaction. A *stamp* is a revision's time, author and
+message.
+"""
 
 from __future__ import annotations
 
@@ -254,10 +259,14 @@ def _find_period(client: Client, since: RevisionOrTime, until: RevisionOrTime) -
 def _read_backward(
     client: Client, span: _Span, first: int, last: int, selection: _Selection, progress: Progress
 ) -> int:
-    """Fills `selection` from a period. Returns the compact revision if it is after `first`.
+    """Fills `selection` with the newest revisions from `first` to `last`.
 
-    A store replays only forwards. So this replays windows of revisions, each older and larger than
-    the one before. Without a limit, there is one window.
+    A store replays only forwards, and a replay of everything would be wasted on the last ten
+    changes. So this replays windows of revisions, each older and larger than the one before. With a
+    limit of 10 at revision 1000, they are 991 to 1000, 911 to 990, 271 to 910, and so on, until the
+    selection is full. Without a limit, there is one window.
+
+    Returns the compact revision if it is after `first`, or 0.
     """
     key, _ = span
     end = client.range(key, count_only=True).revision

@@ -1,7 +1,12 @@
-"""Collects the records that the readers find, checks them, and sorts them by key.
+"""Collects the records that the readers of files find, checks them, and sorts them by key.
 
-Memory is bounded by an external merge sort: records are sorted in runs, which wait in a spool.
-Records with the same key keep the order in which they were read.
+A *record* is a key with its value and its place in the source. A *problem* is an invalid record or
+an unreadable file. Problems are raised together at the end, so that a user can repair all at once.
+
+A source may be larger than the memory, so this is an external merge sort. Records are sorted in
+*runs* of bounded size, which wait in a *spool*, a temporary file, until `finish` merges them.
+Records with the same key keep the order in which they were read, so --override can choose the
+later.
 """
 
 from __future__ import annotations
@@ -150,7 +155,11 @@ class Collector:
             self.reject(1, "the document is nested too deeply")
 
     def charge(self, size: int, line: int) -> None:
-        """Counts bytes that a file has only once, but its records repeat. Errors: DocumentError."""
+        """Counts bytes that a file has only once, but its records repeat. Errors: DocumentError.
+
+        A small file can expand without bound. A YAML alias repeats a whole subtree, and a map's
+        name is repeated in each key below it: a name of 100 kB over 10,000 entries makes 1 GB.
+        """
         self._allowance_bytes -= size
         if self._allowance_bytes < 0:
             self._allowance_bytes = 0
@@ -163,7 +172,10 @@ class Collector:
             self.layers.add(layer)
 
     def claim_list(self, name: bytes, entry: Entry) -> bool:
-        """Reports a second list of this name, and returns False for it. Their items would mix."""
+        """Records a list's name. If an earlier list has it, reports that and returns False.
+
+        Otherwise the items of both lists could end up in one folder of numbered keys.
+        """
         earlier = self._lists.get(name)
         if earlier and not self.override:
             key = key_below(self.prefix, name)
@@ -304,7 +316,9 @@ class Collector:
 
     def _on_duplicate(self, earlier: Record, later: Record) -> Record:
         """Returns the record to keep for a key that is given twice."""
-        if self.override:  # the records of merged documents are added after all others
+        if self.override:
+            # Documents are merged first, and get their records after all other files. So the
+            # numbers of the files tell which value is later, and the order of arrival does not.
             files = earlier.file, later.file
             self._overridden_files.add((min(files), max(files)))
             return later if later.file >= earlier.file else earlier

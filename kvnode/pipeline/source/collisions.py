@@ -1,7 +1,11 @@
 """Warns of two keys that a program takes for one setting.
 
-`server.port: 1` and `server: {port: 2}` are two keys, so neither overrides the other. Only the
-files of settings are checked. JSONL and dumps hold any data, and in any amount.
+`db.port: 1` becomes the key db.port, and `db: {port: 2}` becomes db/port. They are two keys, so
+neither overrides the other. But both are the variable DB_PORT, and both are the same property for
+Spring.
+
+Only the files of settings, such as YAML, are checked. JSONL and dumps may hold millions of keys
+that are no settings at all.
 """
 
 from __future__ import annotations
@@ -67,7 +71,11 @@ def _spring_name(name: bytes) -> bytes:
 
 
 def _pairs(records: _Records, prefix: bytes, name_of: Callable[[bytes], bytes]) -> Iterator[_Pair]:
-    """Yields the records that get the same name. Of all others, only a hash is kept in memory."""
+    """Yields the pairs of records that get the same name.
+
+    To save memory, it reads the records twice. The first pass counts the hashes of the names. The
+    second keeps only the records whose hash is repeated, and compares their real names.
+    """
 
     def named() -> Iterator[tuple[bytes, Record]]:
         return ((name_of(record.key.removeprefix(prefix)), record) for record in records())

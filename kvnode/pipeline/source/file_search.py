@@ -30,7 +30,11 @@ _VISITS_MAX = 20  # links to links could otherwise multiply a few files without 
 
 
 def is_bookkeeping(name: str) -> bool:
-    """Returns whether a name in a folder belongs to git, the file system, Kubernetes or us."""
+    """Returns whether a name in a folder belongs to git, the file system, Kubernetes or us.
+
+    Kubernetes keeps the real files of a mounted ConfigMap in folders such as ..data, and links to
+    them. Reading those folders would give each file again.
+    """
     return name in (".git", LOST_AND_FOUND, OPTIONS_FILE) or name.startswith("..")
 
 
@@ -67,7 +71,8 @@ class FileFinder:
     def admit_named_path(self, path: str) -> bool:
         """Returns whether a path that the user has named may be read. If not, it reports why.
 
-        A shell's * may have chosen the path. So a link must stay in its own folder, and a path
+        A named path is not trusted either: in `kvnode import config/*`, the shell also names a
+        link that a pull request has added. So a link must stay in its own folder, and a path
         below the current folder must not lead out of that folder.
         """
         written = Path(os.path.abspath(path))

@@ -1,4 +1,9 @@
-"""Reads the files of a source: each one with the reader of its format."""
+"""Reads the files of a source: each one with the reader of its format.
+
+In a folder, a file's name becomes a part of its keys: `port: 5432` in db.yml gives db/port below
+the prefix. A file that is named by itself gives only port. Records, faults and warnings all go to a
+`Collector`, called `out`, so that one run can report the faults of all files.
+"""
 
 from __future__ import annotations
 

@@ -90,7 +90,11 @@ def schema_file_warnings(schema: str | os.PathLike[str], out: Collector) -> list
 
 
 def order_warnings(out: Collector) -> list[str]:
-    """Finds a base that overrides its profile. By name, app-prod.yml comes before app.yml."""
+    """Warns if general settings override those of a profile, instead of the other way round.
+
+    With --override, the later file wins. Sorted by name, app-prod.yml comes before app.yml. So the
+    defaults in app.yml would replace the values for production.
+    """
     for earlier, later in sorted(out.overridden_files()):
         profile, base = Path(out.file_names[earlier]), Path(out.file_names[later])
         if re.match(re.escape(base.stem) + "[-._]", profile.stem):
@@ -100,7 +104,11 @@ def order_warnings(out: Collector) -> list[str]:
 
 
 def round_trip_warnings(out: Collector) -> list[str]:
-    """Finds a key of an exact import that no tree can hold, as from `{}` in a.yml beside a/."""
+    """Warns if an exact import creates keys that an exact export will refuse.
+
+    If a.yml holds only `{}`, it becomes the key a. A folder a/ beside it gives keys below a/. But
+    in the exported document, a name can't be both a value and a map.
+    """
     if not (out.exact and out.contents.settings_files):
         return []
     pairs = ((record.key, record.value) for record in out.contents.records)

@@ -2,6 +2,9 @@
 
 The schema sees one tree. Documents keep their types, and are below their file's name if their keys
 are. Any other record is a string at the path of its key. Messages never show a value.
+
+For example, in a folder whose db.yml has `port: 5432`, it sees {"db": {"port": 5432}}. For a line
+of JSONL with the key db/port, it sees {"db": {"port": "5432"}}.
 """
 
 from __future__ import annotations
@@ -58,7 +61,12 @@ def load_schema(schema: Schema, coverage: SchemaCoverage) -> Any:
 
 
 def _without_dialect(rules: Any, dialect: str, coverage: SchemaCoverage) -> Any:
-    """A part with $schema would switch back to the library's own functions for its keywords."""
+    """Returns the rules without each `$schema` that only repeats the schema's own dialect.
+
+    At a `$schema`, the library switches to its standard validator for that dialect. That part would
+    then run without our `uniqueItems`, and unseen by `coverage`. A part in another dialect needs
+    the switch, so it stays. `const` and `enum` stay too, because they hold data.
+    """
     if isinstance(rules, list):
         return [_without_dialect(rule, dialect, coverage) for rule in rules]
     if not isinstance(rules, Mapping):
@@ -125,7 +133,11 @@ def check_schema(validator: Any, out: Collector) -> None:
 
 
 def _whole_tree(out: Collector) -> Map:
-    """Errors: SourceError if the tree would lack a key of the source."""
+    """Adds the records that come from no document to the tree of the documents, and returns it.
+
+    Errors: SourceError if the tree would lack a key of the source. A store can hold both db and
+    db/port, but in a tree one replaces the other. That key would be published unchecked.
+    """
     if out.override:  # what a later layer has replaced has no keys
         out.layers.replaced.clear()
     for record in out.contents.records:

@@ -1,6 +1,11 @@
-"""Finds out what a schema has really checked.
+"""Warns if a source has passed a JSON Schema only because the schema did not apply to it.
 
-A JSON Schema accepts whatever it does not describe. So the schema of one file accepts any folder.
+A schema accepts whatever it does not describe. Suppose that it was written for db.yml, and says
+that "port" is a number. Someone then validates the whole folder. Its top level has the name "db"
+and no "port", so any port passes.
+
+The library reports only failures. So this module wraps the function of each of the schema's
+keywords, such as "type", and records whether any of them has *matched*: has really tested the data.
 """
 
 from __future__ import annotations
@@ -75,7 +80,12 @@ class SchemaCoverage:
 
 
 def _is_match(keyword: str, argument: Any, value: Any) -> bool:
-    """Returns whether a keyword has reached a value, or would refuse the wrong map."""
+    """Returns whether this use of a keyword shows that the schema applies to the source.
+
+    `type: object` and `properties` run on the top level of any source, so they show nothing. It
+    counts if a keyword reaches something other than a map, or finds a required name. So does a rule
+    that would refuse an unrelated map, such as `additionalProperties: false`.
+    """
     if not isinstance(value, dict):
         return True
     if keyword == "required":  # below `if` or `not`, a missing name is no error

@@ -1,7 +1,9 @@
-"""The options that shape the keys of a source: from flags, and from a file in its folder.
+"""The options that decide which keys a source's files become, such as how a list is stored.
 
-That file comes with a pull request. So it can hold only these options, and none of them can reach
-outside the source or the prefix.
+They come from flags, and from the file .kvnode.yml in the source's folder. Whoever opens a pull
+request can change that file, and CI then reads it. So it can hold only these options, and none of
+them can reach outside the source or the prefix. The time that its patterns may take is limited for
+the same reason.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Warns of settings that another tool was meant to finish: templates and encrypted values.
 
+kvnode stores a value as it is written. If Helm was meant to fill in `host: "{{ .Values.db }}"`, the
+program would get the braces instead of a host. This is only a warning, because some programs do
+expect a template, or decrypt their own values.
+
 It looks at the records, so comments, unchosen documents and overridden values don't count.
 """
 
