@@ -1,4 +1,4 @@
-"""The mirror of `kvnode render`."""
+"""Feeds `kvnode render` from a mirror: a local copy of a prefix that a watch keeps current."""
 
 from __future__ import annotations
 

@@ -57,7 +57,11 @@ def _env(name: str, default: object = REQUIRED) -> object:
 
 
 class _ShortText(str):
-    """Python shares one object among all texts such as "0", whose id then can't tell the key."""
+    """A text of at most one character, in an object of its own.
+
+    The key of a value is looked up by the value's `id`. But Python shares one object among all
+    texts such as "0". If two keys had that value, an error could name the wrong key.
+    """
 
 
 class _MissingError(Exception):
@@ -65,7 +69,11 @@ class _MissingError(Exception):
 
 
 class _TrackingEnvironment(SandboxedEnvironment):
-    """Follows values through filters and lookups, so that an error can name their key."""
+    """Follows values through filters and lookups, so that an error can name their key.
+
+    In `key("port") | trim | int`, the filter `int` sees only a text. So this remembers the key of
+    each value by the value's `id`, and a filter's result inherits the key of its input.
+    """
 
     intercepted_binops = frozenset("+")
 
@@ -115,7 +123,9 @@ class _KeyFunctions:
         self._jinja = jinja
         self._prefix = prefix
         self._values = {kv.key: kv.value for kv in kvs}
-        self.whole_keys: set[bytes] = set()  # named with the prefix, so a default was used
+        # The keys that the template has named with their prefix, as in key("/web/port", 80) below
+        # /web/. That means /web/web/port, so the template silently got its default.
+        self.whole_keys: set[bytes] = set()
         self.empty_folders: set[bytes] = set()
 
     def key(self, name: str, default: object = REQUIRED) -> object:
@@ -204,7 +214,8 @@ class Template:
             for key in sorted(keys.whole_keys)
             if self._files.mentions(_text(key))
         ]
-        # A computed name is no typing error, and may hold a secret.
+        # Both warnings are only for names that stand in a template. A name that was computed from
+        # values is no typing error, and printing it could reveal a secret.
         warnings += [
             f"there are no keys under {_text(folder)!r}"
             for folder in sorted(keys.empty_folders - {prefix})

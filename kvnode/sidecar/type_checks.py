@@ -3,6 +3,9 @@
 Every value is text. For Jinja2, "false" is true, "4" * 2 is "44", and "[1]" has three items. It has
 no hook for most of that, so `add_checks` puts filters around such expressions. A subclass of str
 would not do, because `lower`, `split` and `fromjson` return plain text.
+
+For example, `{% if key("debug") %}` gets a filter around `key("debug")`. The filter passes "true"
+on. For "false" it raises an error that advises `| bool`, instead of turning debugging on.
 """
 
 from __future__ import annotations
@@ -58,6 +61,7 @@ def _check_tested(value: object) -> object:
 
 
 def _check_equated(value: object, other: object) -> object:
+    """Refuses a test such as `"80" == 80`, which is false only because one side is text."""
     match value, other:
         case str(text), bool() if maybe_bool(text) is not None:
             raise UnfitValueError(
@@ -75,7 +79,7 @@ def _check_equated(value: object, other: object) -> object:
 
 
 def _check_ordered(value: Any, other: Any) -> object:
-    """As text, "9" is greater than "10"."""
+    """Refuses two numbers whose order as text is wrong: "9" is greater than "10"."""
     are_numbers = _spells_number(value) and _spells_number(other)
     if are_numbers and (value < other) != (Decimal(value) < Decimal(other)):
         _check_computed(value)
@@ -180,6 +184,7 @@ def guard_builtins(jinja: SandboxedEnvironment) -> None:
 
     def is_in(value: object, seq: Any) -> bool:
         items = filters[_INDEXED](seq) if isinstance(seq, Collection) else list(seq)
+        # As in `"80" in [80, 443]`: the types alone rule out a match.
         if all(isinstance(item, str) != isinstance(value, str) for item in items):
             for item in items:
                 equated(value, item)
@@ -205,7 +210,11 @@ def guard_builtins(jinja: SandboxedEnvironment) -> None:
 
 
 def _with_default_test(select: Callable[..., object], count: int) -> Callable[..., object]:
-    """Without the name of a test after `count` arguments, `select` would test for truth itself."""
+    """Makes a filter such as `select` use our test for truth, if the template names no test.
+
+    Jinja2's own default would let `values | select` keep the text "false". `count` is the number of
+    arguments before the test's name.
+    """
 
     @wraps(select)
     def apply(context: object, items: object, *args: object, **more: object) -> object:

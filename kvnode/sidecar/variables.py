@@ -50,7 +50,11 @@ def variable_name(name: bytes, keep_names: bool = False) -> bytes:
 
 
 def name_change_warnings(prefixes: Collection[bytes], keys: Iterable[bytes]) -> list[str]:
-    """Finds a key such as TF_VAR_region. It is written as a variable, so its case is intended."""
+    """Warns of the first key whose lower-case letters seem to matter.
+
+    The key TF_VAR_region would become TF_VAR_REGION, which is another variable. Its capitals and
+    underscores show that its author has already spelled it as a variable.
+    """
     for key in keys:
         for name in (key.removeprefix(prefix) for prefix in prefixes if key.startswith(prefix)):
             if _MIXED_CASE.match(name):
@@ -111,6 +115,9 @@ def layered_variables(
 
     A setting is a variable or a whole numbered list. Otherwise a shorter list would keep the last
     items of the one that it replaces.
+
+    For example, /shared/ has hosts/0 and hosts/1, and the later /shop/ has only hosts/0. The result
+    has the HOSTS_0 of /shop/, and no HOSTS_1.
     """
     variables: dict[bytes, bytes] = {}
     setting_of: dict[bytes, bytes] = {}
@@ -135,6 +142,8 @@ def _lists_by_variable(names: Iterable[bytes], keep_names: bool) -> dict[bytes, 
             folder = variable_name(name[: item.start()], keep_names)
             folders[variable_name(name, keep_names)] = folder
             numbers[folder].add(int(item[1] or item[2]))
+    # n different indexes end at n - 1 only if they start at 0 and have no gap. So ports/80 and
+    # ports/443 are no list.
     lists = {folder for folder, indexes in numbers.items() if max(indexes) == len(indexes) - 1}
     return {name: folder for name, folder in folders.items() if folder in lists}
 
