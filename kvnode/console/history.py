@@ -22,7 +22,8 @@ from kvnode.console.keys import describe_stamp
 from kvnode.pipeline.reports.disk_usage import Size
 
 _ANY_DELETIONS: Json = {"max_deletes": "100%", "allow_empty_source": True}
-"""The user confirms a preview of exactly the changes that are written."""
+"""Turns off the limits on deletions. They guard against an unnoticed mistake, but here the user
+confirms a preview of exactly the changes that are written."""
 
 
 class HistoryRoutes:

@@ -1,5 +1,9 @@
 """The part of a store that belongs to a run: a prefix of its own, and the leases of its keys.
 
+A load test may run against a store that has real data. So it works below a random prefix such as
+/kvnode-bench/1f2e3d4c/, stays within the store's quota, and cleans up. A compaction needs consent,
+because it discards the history of everyone's keys.
+
 Invariants:
   1. Nothing outside the prefix is written or deleted.
   2. The store is compacted only if `compact` is set, whatever a workload says.
@@ -227,9 +231,10 @@ class PrefixSandbox:
     def _load_keys(self, workload: Workload, name: str, needed_bytes: int) -> Measurement:
         """Writes each key of a set. Returns the last measurement, which says why it ended.
 
-        A run that can't see the others must not take all the room at once, so it takes many
-        measurements. A measurement is repeated if only some writes fail, as they do when a member
-        dies.
+        Runs share the quota by announcing what they will write (loadgen/quota). A user who may not
+        read those claims must not take all the room at once. Its run loads the keys in many small
+        measurements, each going on where the last one stopped. A measurement is repeated if only
+        some writes fail, as they do when a member dies.
         """
         preload = _preload(workload, name)
         shape = workload.keys[name]
@@ -282,6 +287,7 @@ class PrefixSandbox:
 
     def _check_store(self, load: LoadDriver) -> Iterator[str | None]:
         """Finds acknowledged writes and renewals that were not executed, and incomplete events."""
+        # Only a compaction excuses these two. If the revision before can be read, there was none.
         if load.lacks_previous and self._refusal_at(load.lacks_previous - 1) != Code.COMPACTED:
             yield "an event lacks its previous value"
         if load.compacted and self._refusal_at(load.compacted - 1) != Code.COMPACTED:
@@ -357,7 +363,11 @@ class PrefixSandbox:
 
 
 def _retry_request(request: Callable[[], object]) -> None:
-    """Repeats a request through a change of leader. It also succeeds if its work is done."""
+    """Repeats a request through a change of leader.
+
+    An attempt without a response may have been executed. So "lease not found" after a revoke, and
+    "compacted" after a compaction, count as success.
+    """
     for attempts_left in reversed(range(ATTEMPTS)):
         try:
             request()
