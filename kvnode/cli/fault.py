@@ -66,7 +66,11 @@ class UsageFault(Fault):
 
 @contextmanager
 def partly_done(what: str) -> Iterator[None]:
-    """Wraps a series of writes, so that a timeout says `what` instead of "nothing was changed"."""
+    """Wraps a series of writes, so that a timeout says `what` instead of "nothing was changed".
+
+    The client's message is true for its last request. But the command's earlier requests have
+    changed something.
+    """
     try:
         yield
     except UnavailableError as error:

@@ -263,6 +263,9 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
 
     Variables and contexts may hold settings for both TLS and CURVE. If one of them encrypts the
     connection, their settings for the other are left out.
+
+    For example, ETCDCTL_CACERT is ignored for a tcp:// endpoint with a CURVE key. For http:// it is
+    an error, because the user would believe that the connection is encrypted.
     """
     from kvnode.client.credentials import CURVE_FIELDS, TLS_FIELDS
 
@@ -337,7 +340,7 @@ def warn_if_unavailable(args: Args) -> None:
     """Gives advice before a command that would retry for ever. Errors: Fault, CallerError."""
     with connect(args) as client, suppress(RequestError):
         try:
-            client.member_list()
+            client.member_list()  # any response, even a refusal, shows that the cluster is up
         except UnavailableError as error:
             report(f"Warning: {error}", hint_for(error))
 

@@ -32,7 +32,11 @@ def wait_for_key(key: bytes, seconds: float) -> bool:
 
 
 def _has_keyboard() -> bool:
-    """A job in the background, as under `timeout`, would be stopped for using the terminal."""
+    """Returns whether standard input is a terminal that this process may use.
+
+    Only the foreground job may. The kernel stops a job in the background, as under `timeout`, when
+    it reads its terminal or changes the settings.
+    """
     try:
         return os.tcgetpgrp(_STDIN) == os.getpgrp()
     except OSError:  # it is not the controlling terminal

@@ -82,7 +82,7 @@ def run(arguments: Sequence[str], program: str = "kvnode") -> int:
                 EXIT_ARGS,
             )
         elif name == "diff":
-            sys.excepthook(*sys.exc_info())  # Python would exit with 1
+            sys.excepthook(*sys.exc_info())  # Python would exit with 1, which means "different"
             return EXIT_DIFF_FAILED
         else:
             raise

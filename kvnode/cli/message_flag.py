@@ -1,4 +1,4 @@
-"""The flag -m."""
+"""The flag -m, which stores the reason for a change with its revision."""
 
 from __future__ import annotations
 

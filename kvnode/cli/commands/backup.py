@@ -1,5 +1,10 @@
 """The `backup` commands, which keep backups of a cluster in a directory or an object store.
 
+That place is the *archive*. A *plain backup* is one snapshot. With --follow, the *archiver* also
+stores every change, in a *timeline*. A *lineage* is the life of one cluster's data, with all its
+backups and timelines. A restored cluster begins a new one. Revisions of two lineages can't be
+compared, so a restore asks which one is meant, until the operator has *retired* all but one.
+
 Exit status: 0 done and verified; 1 failed, or a backup is damaged; 128 wrong flags.
 """
 
@@ -154,6 +159,7 @@ def _follow(args: Args, archive: Archive) -> None:
     urls = endpoints(args)
 
     def connect_at(make: Callable[..., Any], timeout: float, attempt: int) -> Any:
+        # Each attempt starts at the next endpoint, so that one bad member can't fail them all.
         first = attempt % len(urls)
         return connect_with(make, args, ",".join(urls[first:] + urls[:first]), timeout)
 
@@ -211,10 +217,11 @@ def _take(args: Args, archive: Archive) -> None:
         )
         lineages = Lineages(archive)
         _warn_of_doubt(args, lineages)
+        # A job from cron has no metrics of its own, so the cluster shows its last backup's age. If
+        # a restore would have to ask, the backup is not reported. The age then grows, and its alert
+        # brings an operator.
         unreported = "Warning: the cluster's metrics will not show this backup"
-        if (
-            len(lineages.unretired) > 1
-        ):  # A job has no metrics of its own, so this raises the alert.
+        if len(lineages.unretired) > 1:
             report(f"{unreported}, because a restore would ask")
         else:
             try:
@@ -491,7 +498,9 @@ def restore(args: Args) -> None:
     else:
         point = choose(archive, name, args.at or 0, lineages=lineages)
     if args.bump_revision is None:
-        # Clients may have seen any revision of any timeline.
+        # Clients may have seen any revision of any timeline. If revision 500 is restored and a
+        # watcher has seen 900, the new cluster must start above 900. Otherwise that watcher would
+        # wait for 901, and silently miss the changes until then.
         highest = max(lineage.last for lineage in lineages.stored)
         args.bump_revision = max(highest - point.revision, 0) + REVISION_BUMP
     _restore_point(args, lineages, point)

@@ -1,4 +1,8 @@
-"""`kvnode top` and `kvnode limit`. docs/reference/top.md has their rules."""
+"""`kvnode top` and `kvnode limit`. docs/reference/top.md has their rules.
+
+`top` shows which clients and keys cause a cluster's load, and `limit` slows such a client down. The
+member that gets the request asks the others. One that does not answer causes only a warning.
+"""
 
 from __future__ import annotations
 

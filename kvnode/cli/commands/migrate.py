@@ -1,4 +1,13 @@
-"""The `migrate` command: moves from a stopped etcd, or from a running one (live_move)."""
+"""The `migrate` command: moves from a stopped etcd, or from a running one (live_move).
+
+A stopped etcd is converted in one step. For a running one, a *migrator* (--follow) on each machine
+reads etcd's log, and keeps a kvnode data directory current. --finish then runs a two-phase commit.
+It sets the *fence*, an alarm under which etcd refuses writes. If all migrators vote that they have
+the same data, it writes the decision *Go* into etcd's log, and they stop etcd.
+
+After Go, kvnode may have taken writes. So a failure from then on exits with 7 (unknown), and not
+with 1, which tells a script that etcd still serves.
+"""
 
 from __future__ import annotations
 

@@ -184,7 +184,11 @@ def _check_placeholders(args: Args, file_count: int) -> None:
 
 
 def _client_factory(args: Args) -> Callable[[], Awaitable[AsyncClient]]:
-    """Asks for a missing password now. With --discovery-srv, the rest can meet an outage of DNS."""
+    """Returns a function that creates the client, and can be tried again.
+
+    With --discovery-srv, creating it asks DNS, which may be slow or down. So it runs on a thread,
+    and the event loop still handles signals.
+    """
     ask_for_missing_password(args)
     return lambda: in_thread(lambda: connect_with(AsyncClient, args))
 
@@ -265,7 +269,8 @@ def exec_command(args: Args) -> None:
 def _discovered_urls(args: Args) -> str:
     """Returns what --discovery-srv finds, or "" without that flag. Errors: UnavailableError.
 
-    The default timeout does not apply, or a slow name server would make every start a stale one.
+    Only an explicit --command-timeout limits the lookup. With the default, a name server that needs
+    6 s would count as an outage, and each start would use the old keys of --cache.
     """
     if not setting(args, "discovery_srv"):
         return ""
@@ -309,7 +314,11 @@ def _environment(args: Args, prefixes: list[bytes], contents: Contents) -> dict[
 
 
 def _inherited_variables() -> dict[bytes, bytes]:
-    """In the C locale, Python sets LC_CTYPE as it starts. Linux still has the original."""
+    """Returns the environment that this process was started with.
+
+    In the C locale, Python sets LC_CTYPE as it starts, and the program must not inherit that. Linux
+    keeps the original environment in /proc.
+    """
     variables = dict(os.environb)
     with suppress(OSError):
         original = Path("/proc/self/environ").read_bytes().split(b"\0")
@@ -364,7 +373,8 @@ def register(args: Args) -> None:
     new_client = _client_factory(args)
 
     async def run() -> None:
-        _on_hangup()  # with SIG_IGN, the checks would ignore it too
+        # This handler does nothing. SIG_IGN would be inherited by the commands of --check.
+        _on_hangup()
         async with await _outlast_outage(new_client) as client:
             try:
                 entry = client.register(

@@ -1,5 +1,5 @@
 """The commands that etcdctl or etcdutl has too, with their flags and their output.
 
-Three of kvnode's own commands stand beside their close relatives: `status` in endpoint.py,
-`kvnode migrate` in snapshot.py, and `kvnode session` in auth.py.
+Two of kvnode's own commands stand beside their close relatives: `status` in endpoint.py,
+and `kvnode session` in auth.py.
 """

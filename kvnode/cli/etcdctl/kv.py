@@ -106,6 +106,7 @@ def get_body(args: Args) -> bytes:
 
 def _stream(client: Client, options: dict[str, Any]) -> RangeResult:
     """Reads a range in chunks, and merges them into one response."""
+    # These three values are the defaults. A False equals 0.
     changed = {name: value for name, value in options.items() if value not in (0, "NONE", "KEY")}
     if changed.keys() - _STREAMED:
         raise Fault("--stream does not support sorting, filters or --count-only", EXIT_ARGS)

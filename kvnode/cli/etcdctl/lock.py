@@ -91,7 +91,9 @@ def _on_termination(handler: Any) -> None:
 def _execute(command: list[str], lost: threading.Event, **variables: str) -> None:
     """Runs a command until it exits. Ctrl-C is left to the command, so the lock stays held."""
     signal.signal(signal.SIGINT, lambda *_: None)
-    # After a signal the command may still be running, so the lock must last for its TTL.
+    # SIGTERM ends this process, but the command may go on. Deleting the key would let the next
+    # holder start beside it at once. So this process dies without a cleanup, and the lock lasts
+    # until its TTL ends.
     _on_termination(signal.SIG_DFL)
     sys.stdout.flush()
 

@@ -94,7 +94,12 @@ def _destination_args(args: Args, destination: str) -> Args:
 
 
 def _is_one_cluster(source: Client, target: Client) -> bool:
-    """Two clusters with the same flags have the same ID. Only a lease can tell those apart."""
+    """Returns whether both clients reach the same cluster.
+
+    Equal IDs don't prove that, because two clusters that were founded with the same flags have the
+    same ID. So this grants a random lease in one, and looks for it in the other. Unlike a key, a
+    lease makes no revision, and expires if this process is killed.
+    """
     if source.member_list().header.cluster_id != target.member_list().header.cluster_id:
         return False
     lease = target.grant(_PROBE_LEASE_SECONDS, secrets.randbits(62) + 1)
@@ -174,6 +179,6 @@ class _KeyCopier:
     def _write(self, operations: list[Operation]) -> None:
         for at in range(0, len(operations), self._operations_max):
             part = operations[at : at + self._operations_max]
-            with suppress(AppliedError):
+            with suppress(AppliedError):  # it was executed, and the lost response is not needed
                 self._target.txn(then=part)
             self.count += len(part)

@@ -46,8 +46,8 @@ _NUMBERS: dict[str, tuple[str, Callable[[float], str]]] = {
 def client_lines(clients: Sequence[ClientLoad], texts: Sequence[str], width: int) -> list[str]:
     """Returns a table that starts with these of "user", "address" and "name".
 
-    Names are cut to fit `width`. A limit needs the user and the address in full, so if that is not
-    enough, each client's numbers get a line of their own.
+    Names are cut to fit `width`. Users and addresses never are, because the operator copies them
+    into `kvnode limit`. If the table is still too wide, each client's numbers get their own line.
     """
     numbers = [_number_column(clients, name) for name in _NUMBERS]
     legend = "READ, WRITE, ERR, BYTES and WORK are per second."

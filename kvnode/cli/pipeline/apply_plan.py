@@ -52,6 +52,7 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
     except PartialWriteError as error:
         raise Fault(str(error), EXIT_PARTIAL, again) from None
     except KeyboardInterrupt as error:
+        # `Plan.apply` adds a note to the interrupt if it has written anything, or may have.
         (outcome,) = getattr(error, "__notes__", ["nothing was written"])
         raise Fault(f"interrupted; {outcome}", EXIT_INTERRUPTED, again) from None
     finally:

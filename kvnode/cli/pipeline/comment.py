@@ -1,5 +1,9 @@
 """Writes a plan in Markdown that fits into the comment of a pull request.
 
+A reviewer approves what the comment shows, but the pull request's author chooses the keys and
+values. A comment has a limited size. So long or numerous values must not push a harmful change out
+of sight unnoticed.
+
 Invariants:
   1. All text from the source or the store is in one code block, where links, HTML and mentions have
      no effect. It can't end that block, because it never starts a line.

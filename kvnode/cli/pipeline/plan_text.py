@@ -16,7 +16,9 @@ def last_change_text(stamp: Stamp | None) -> str:
 def other_keys_text(deleted: str, kept: int | None) -> str:
     """Returns the count of the keys that the source lacks, after a comma, or "" if it is unknown.
 
-    A text `deleted` such as "0 to delete" would hide that a removed setting stays.
+    deleted: the text for the deletions, such as "3 to delete".
+    kept: how many such keys stay, because --prune is not given. If any do, they are named instead.
+        "0 to delete" would not tell the user that a setting removed from a file is still stored.
     """
     if kept is None:
         return ""

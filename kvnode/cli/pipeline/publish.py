@@ -286,7 +286,11 @@ def _source_faults(args: Args) -> Iterator[None]:
 
 
 def _has_piped_input() -> bool:
-    """In CI, `kvnode import $UNSET` has empty input. That must not count as an empty source."""
+    """Returns whether standard input has at least one byte.
+
+    In CI, `kvnode import $UNSET` has no argument, and an empty input that is no terminal. It must
+    fail because no source is given, instead of importing an empty source.
+    """
     if sys.stdin.isatty():
         return False
     return cast(BufferedReader, sys.stdin.buffer).peek(1) != b""
