@@ -81,7 +81,7 @@ sources_sum() {
 }
 # Both take the name of a stamp and a checksum.
 is_done() { grep -qsx "$level $2" ".venv/$1-stamp"; }
-set_done() { for one in $includes; do echo "$one $2"; done > ".venv/$1-stamp"; }
+set_done() { for included in $includes; do echo "$included $2"; done > ".venv/$1-stamp"; }
 
 case "$(uname -s)" in
   Linux) ;;

@@ -86,12 +86,12 @@ def main() -> int:
     options = parser.parse_args()
     print(f"running slow tests for {options.minutes:g} minutes, seed {options.seed}", flush=True)
     deadline = time.monotonic() + options.minutes * 60
-    one = Slice(options.seed, deadline, options.shard, options.shards)
+    plugin = Slice(options.seed, deadline, options.shard, options.shards)
     status = pytest.main(
         ["-vv", "-m", "(slow or clients) and not deploy", "-k", options.k, "-rs", "--durations=10"],
-        plugins=[one, again],
+        plugins=[plugin, again],
     )
-    return int(status) or int(options.shards > 1 and one.left_out > 0)
+    return int(status) or int(options.shards > 1 and plugin.left_out > 0)
 
 
 if __name__ == "__main__":

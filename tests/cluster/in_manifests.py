@@ -108,7 +108,9 @@ class Site:
         """
         ends = time.monotonic() + SECONDS_MAX
         endpoints = ",".join(
-            f"https://{one.address}:2379" for one in self.machines if one.name in self.running
+            f"https://{machine.address}:2379"
+            for machine in self.machines
+            if machine.name in self.running
         )
         argv = [
             *(self.on(machine) if machine else ()),

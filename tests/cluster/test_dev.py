@@ -36,7 +36,7 @@ class Dev(Server):
     @property
     def endpoints(self) -> str:
         """The printed value of KVNODE_ENDPOINTS."""
-        (line,) = [one for one in self.tail if "KVNODE_ENDPOINTS=" in one]
+        (line,) = [line for line in self.tail if "KVNODE_ENDPOINTS=" in line]
         return line.partition("=")[2]
 
 
@@ -71,7 +71,7 @@ def test_a_cluster_in_one_terminal(tmp_path: Path) -> None:
             client.put("a", "2")
             # The printed command restarts the member.
             made.wait_line("serve --name=n2")
-            (line,) = [one for one in made.tail if "serve --name=n2" in one]
+            (line,) = [line for line in made.tail if "serve --name=n2" in line]
             command = shlex.split(line.partition("| ")[2])
             back = Node(tmp_path / "unused")
             back.argv = [*CLI, *command[command.index("serve") :], "--log-format=console"]

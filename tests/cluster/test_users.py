@@ -72,14 +72,14 @@ def put(server: Server, key: bytes, user: str) -> object:
 @pytest.mark.slow(seconds=20)
 def test_acknowledged_auth_changes_are_visible_on_all_members(made: Setup) -> None:
     for turn in range(6):
-        one, other, third = [made.servers[(turn + n) % 3] for n in range(3)]
+        first, other, third = [made.servers[(turn + n) % 3] for n in range(3)]
         name, key = f"turn{turn}", b"turn%d" % turn
-        one.log_in("root")
-        one.make_user(name, both(key))
+        first.log_in("root")
+        first.make_user(name, both(key))
         assert isinstance(other.log_in(name), Message)
         third.done("Auth/UserGet", pb.AuthUserGetRequest(name=name), name)
         assert isinstance(put(third, key, name), int)
-        assert put(one, b"x", name) == DENIED
+        assert put(first, b"x", name) == DENIED
         read = pb.RangeRequest(key=key)
         assert isinstance(other.call("KV/Range", read, name), Message)
         other.done(
@@ -121,23 +121,25 @@ def revoked_under_load(made: Setup, user: str, fault: threading.Timer | None = N
     made.servers[0].log_in(user)
     until, seen = threading.Event(), [list[object]() for _ in made.servers]
     writers = [
-        threading.Thread(target=writes_of, args=(server, user, until, one))
-        for server, one in zip(made.servers, seen, strict=True)
+        threading.Thread(target=writes_of, args=(server, user, until, outcomes))
+        for server, outcomes in zip(made.servers, seen, strict=True)
     ]
     for thread in filter(None, [*writers, fault]):
         thread.start()
-    wait_until(lambda: all(len(one) > 20 for one in seen))
+    wait_until(lambda: all(len(outcomes) > 20 for outcomes in seen))
     revoke = pb.AuthUserRevokeRoleRequest(name=user, role=user)
     retry_as_root(made, "Auth/UserRevokeRole", revoke, Code.ROLE_NOT_GRANTED)
-    count = [len(one) for one in seen]
-    while not all(len(one) > before + 20 for one, before in zip(seen, count, strict=True)):
+    count = [len(outcomes) for outcomes in seen]
+    while not all(
+        len(outcomes) > before + 20 for outcomes, before in zip(seen, count, strict=True)
+    ):
         time.sleep(0.01)
     until.set()
     for writer in writers:
         writer.join()
-    for one, before in zip(seen, count, strict=True):
+    for outcomes, before in zip(seen, count, strict=True):
         # Skip one write, which may have been in flight.
-        late = one[before + 1 :]
+        late = outcomes[before + 1 :]
         assert DENIED in late and not [answer for answer in late if isinstance(answer, int)]
 
 
@@ -190,11 +192,11 @@ def test_no_password_and_no_token_leaves_the_gateway(made: Setup) -> None:
     server.done("KV/Put", pb.PutRequest(key=b"found", value=b"marker"), "root")
     made.cluster.settle()
     data = b"".join(made.recorder.messages)
-    for one in made.cluster.nodes:
-        for path in Path(one.data_dir).rglob("*"):
+    for member in made.cluster.nodes:
+        for path in Path(member.data_dir).rglob("*"):
             if path.is_file():
                 data += path.read_bytes()
-        data += "\n".join(one.tail).encode()
+        data += "\n".join(member.tail).encode()
     assert b"marker" in data and b"secret" in data
     for word in (PASSWORD, PASSWORD[::-1], native, *made.servers[0].tokens.values()):
         assert not word or word.encode() not in data, word

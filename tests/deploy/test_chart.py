@@ -228,7 +228,11 @@ def test_a_client_certificate_does_not_make_a_member() -> None:
 
 def test_selectors_match_only_members() -> None:
     objects = render(VALUES["maintenance"])
-    selectors = [one["spec"]["selector"] for one in objects if "selector" in one.get("spec", ())]
+    selectors = [
+        manifest["spec"]["selector"]
+        for manifest in objects
+        if "selector" in manifest.get("spec", ())
+    ]
     labels = [pod["metadata"]["labels"].items() for pod in pods_of(objects)]
     assert len(selectors) == 4
     for selector in selectors:

@@ -111,7 +111,7 @@ def test_scheduling_evictions_and_updates(namespace: Namespace) -> None:
 
     def deleted() -> list[str]:
         metadata = [pod["metadata"] for pod in pods(namespace)]
-        return [one["name"] for one in metadata if "deletionTimestamp" in one]
+        return [pod["name"] for pod in metadata if "deletionTimestamp" in pod]
 
     for name in "abc":
         add_volume(namespace, name)

@@ -163,7 +163,10 @@ def test_the_image_runs_in_kubeadms_static_pod(host: Host, tmp_path: Path) -> No
         *NO_PRIVILEGES,
         "--cap-add=DAC_OVERRIDE",
         f"--user={security['runAsUser']}:{security['runAsGroup']}",
-        *(f"--volume={paths[one['name']]}:{one['mountPath']}" for one in etcd["volumeMounts"]),
+        *(
+            f"--volume={paths[mount['name']]}:{mount['mountPath']}"
+            for mount in etcd["volumeMounts"]
+        ),
         etcd["image"],
         *etcd["command"],
     )

@@ -302,7 +302,9 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
     wait_until(lambda: prometheus.alerts("KvnodeNoSpaceAlarm"), seconds=WAIT_SECONDS_MAX, pause=0.5)
     wait_until(lambda: prometheus.alerts("KvnodeCorruptAlarm"), seconds=WAIT_SECONDS_MAX, pause=0.5)
 
-    (variable,) = [one for one in DASHBOARD["templating"]["list"] if one["name"] == "job"]
+    (variable,) = [
+        variable for variable in DASHBOARD["templating"]["list"] if variable["name"] == "job"
+    ]
     metric, label = re.findall(r"label_values\((\w+), (\w+)\)", variable["query"])[0]
     assert prometheus.get(f"label/{label}/values", **{"match[]": metric}) == [JOB]
 

@@ -26,6 +26,6 @@ def blank(message: Any) -> Any:
             # Go's text format uses one or two spaces, depending on the build.
             message.errors[:] = [" ".join(text.split()) for text in value]
         elif field.type == field.TYPE_MESSAGE and not field.message_type.GetOptions().map_entry:
-            for one in value if field.is_repeated else [value]:
-                blank(one)
+            for item in value if field.is_repeated else [value]:
+                blank(item)
     return message

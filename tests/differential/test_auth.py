@@ -74,11 +74,11 @@ def set_up(pair: tuple[Server, Server]) -> None:
         alike(pair, "Auth/UserAdd", pb.AuthUserAddRequest(name=user, password="pw"))
     for role, rights in ROLES.items():
         alike(pair, "Auth/RoleAdd", pb.AuthRoleAddRequest(name=role))
-        for one in rights:
+        for granted in rights:
             alike(
                 pair,
                 "Auth/RoleGrantPermission",
-                pb.AuthRoleGrantPermissionRequest(name=role, perm=right(*one)),
+                pb.AuthRoleGrantPermissionRequest(name=role, perm=right(*granted)),
             )
         alike(pair, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=role, role=role))
     alike(pair, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
@@ -113,15 +113,15 @@ def key_requests(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
         pb.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev) for prev in (False, True)
     ]
     operations = [pb.RequestOp(request_range=range_)]
-    operations += [pb.RequestOp(request_delete_range=one) for one in deletes]
+    operations += [pb.RequestOp(request_delete_range=request) for request in deletes]
     yield "KV/Range", range_
     yield "KV/RangeStream", range_
     yield (
         "Watch/Watch",
         pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key, range_end=end)),
     )
-    for one in deletes:
-        yield "KV/DeleteRange", one
+    for request in deletes:
+        yield "KV/DeleteRange", request
     if not end:
         puts = [
             pb.PutRequest(key=key, value=b"w"),
@@ -130,7 +130,7 @@ def key_requests(key: bytes, end: bytes) -> Iterator[tuple[str, Message]]:
             pb.PutRequest(key=key, value=b"w", lease=LEASE),
             pb.PutRequest(key=key, value=b"w", lease=OTHER_LEASE),
         ]
-        operations += [pb.RequestOp(request_put=one) for one in puts]
+        operations += [pb.RequestOp(request_put=request) for request in puts]
         for put in puts:
             yield "KV/Put", put
     compare = pb.Compare(key=key, range_end=end, target=pb.Compare.VERSION, version=0)

@@ -83,7 +83,7 @@ def operation(rng: random.Random) -> pb.RequestOp:
 
 def step(both: Both, rng: random.Random) -> None:
     kind = rng.random()
-    one = operation(rng)
+    request = operation(rng)
     if kind < 0.25:
         # Distinct keys: etcd refuses a transaction that writes one twice.
         puts = [pb.PutRequest(key=key, value=b"t") for key in rng.sample(KEYS, 3)]
@@ -92,11 +92,11 @@ def step(both: Both, rng: random.Random) -> None:
     elif kind < 0.3:
         everything = pb.DeleteRangeRequest(key=b"\0", range_end=b"\0")
         both.write(Kind.DELETE_RANGE, "DeleteRange", everything, pb.DeleteRangeResponse)
-    elif one.HasField("request_put"):
-        both.write(Kind.PUT, "Put", one.request_put, pb.PutResponse)
+    elif request.HasField("request_put"):
+        both.write(Kind.PUT, "Put", request.request_put, pb.PutResponse)
     else:
         both.write(
-            Kind.DELETE_RANGE, "DeleteRange", one.request_delete_range, pb.DeleteRangeResponse
+            Kind.DELETE_RANGE, "DeleteRange", request.request_delete_range, pb.DeleteRangeResponse
         )
 
 

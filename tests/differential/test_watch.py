@@ -197,8 +197,8 @@ class Site:
             self.compacted = rng.randint(low, self.history.revision)
             self.kv.compact(self.compacted)
             self.history.compacted = self.compacted
-        for one, answers in zip(self.streams, self.expected, strict=True):
-            one.expect(answers)
+        for watch_stream, answers in zip(self.streams, self.expected, strict=True):
+            watch_stream.expect(answers)
 
     def close(self) -> None:
         for stream in self.streams:

@@ -93,7 +93,7 @@ def rpcs() -> list[str]:
     return table(
         "| service | RPCs |",
         (
-            [f"`{service}`", ", ".join(one.name for one in rpcs)]
+            [f"`{service}`", ", ".join(rpc.name for rpc in rpcs)]
             for service, rpcs in SERVICES.items()
         ),
     )[:-1]

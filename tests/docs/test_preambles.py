@@ -49,7 +49,10 @@ def modules() -> dict[Path, str]:
 def places() -> set[str]:
     """Returns each way to name a file or folder: any end of its path, with or without a suffix."""
     others = ("kvnode/proto/*.p*", "tools/*.py", "tests/ext/*.pyx", "tests/**/*.py")
-    paths = {*modules(), *(path.relative_to(ROOT) for one in others for path in ROOT.glob(one))}
+    paths = {
+        *modules(),
+        *(path.relative_to(ROOT) for pattern in others for path in ROOT.glob(pattern)),
+    }
     paths |= {other for path in paths for other in (*path.parents, path.with_suffix(""))}
     return {"/".join(path.parts[at:]) for path in paths for at in range(len(path.parts))}
 

@@ -56,7 +56,7 @@ def serve(name: str, folder: Path, *flags: str, scheme: str = "http") -> Iterato
         cluster.start()
         if scheme == "http":
             leader = cluster.leader()
-            yield Target(name, sorted(cluster.nodes, key=lambda one: one is leader), scheme)
+            yield Target(name, sorted(cluster.nodes, key=lambda node: node is leader), scheme)
         else:
             yield Target(f"{name} with TLS", list(cluster.nodes), scheme)
         if kind == "kvnode":

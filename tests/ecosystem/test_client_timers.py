@@ -113,8 +113,8 @@ def test_a_frozen_member_is_left(
 ) -> None:
     with serving(Cluster(tmp_path)) as cluster, ExitStack() as stack:
         frozen = cluster.leader() if role == "leader" else cluster.followers()[0]
-        others = [one for one in cluster.nodes if one is not frozen]
-        urls = [url_of(one, language) for one in (frozen, *others)]
+        others = [node for node in cluster.nodes if node is not frozen]
+        urls = [url_of(node, language) for node in (frozen, *others)]
         watcher, caller, newcomer = (stack.enter_context(running(adapter, urls)) for _ in range(3))
         watcher.ask("watch", prefix=b"k", start_revision=0)
         caller.put(b"before")
@@ -150,7 +150,7 @@ def test_each_address_of_a_name_is_tried(
         )
         program.put(b"k")
         for _ in range(2):
-            link = next(one for one in links if one.connections)
+            link = next(link for link in links if link.connections)
             link.freeze()
             links.remove(link)
             assert program.ask("get", key=b"k")["value"]

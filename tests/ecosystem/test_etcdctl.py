@@ -276,7 +276,7 @@ def maintenance(c: Ctl) -> None:
     members = c.json("member", "list")["members"]
     assert len(members) == len(c.target.members)
     status = c.json("endpoint", "status")[0]["Status"]
-    assert status["leader"] in [one["ID"] for one in members] and status["dbSize"] > 0
+    assert status["leader"] in [member["ID"] for member in members] and status["dbSize"] > 0
     assert "is healthy" in c("endpoint", "health") or c.version == "3.4"
     assert c.json("endpoint", "hashkv")[0]["HashKV"]["hash"] > 0
     assert c("alarm", "list") == ""

@@ -148,7 +148,7 @@ def scenario(c: Ctl) -> list[object]:
     record("endpoint", "health", "--cluster")
     health = c.json("endpoint", "health", "--cluster")
     assert isinstance(health, list)
-    results.append([one.pop("took") and one for one in health])
+    results.append([row.pop("took") and row for row in health])
     rows = [line.split(", ") for line in c("endpoint", "status", "--cluster").out]
     results.append([(row[0], row[1], len(row), row[9], row[13:]) for row in rows])
     assert [row[8] for row in rows].count("true") == 1

@@ -129,7 +129,9 @@ class Patroni(Server):
         with urllib.request.urlopen(f"http://127.0.0.1:{self.rest}/cluster", timeout=5) as answer:
             members = json.load(answer)["members"]
         return {
-            one["name"]: one["role"] for one in members if one["state"] in ("running", "streaming")
+            member["name"]: member["role"]
+            for member in members
+            if member["state"] in ("running", "streaming")
         }
 
 

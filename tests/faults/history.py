@@ -130,10 +130,10 @@ class Writer(threading.Thread):
         if rng.random() < 0.5:
             group = len(self.batches)
             pairs = [(b"b/%d/%d/%d" % (self.number, group, i), b"v") for i in range(BATCH)]
-            one = group % 2 == 0
-            kind = Kind.PUBLISH if one else Kind.PUT_BATCH
+            is_atomic = group % 2 == 0
+            kind = Kind.PUBLISH if is_atomic else Kind.PUT_BATCH
             sent.append(start(client, kind, put_batch(pairs)))
-            self.batches.append((group, one, sent[-1]))
+            self.batches.append((group, is_atomic, sent[-1]))
         wait_all(sent)
         self.answered += sum(outcome_of(p) in DEFINITE for p in sent)
         self.look(client, increments)
@@ -275,7 +275,7 @@ class Writers:
     def _check_batches(self, client: Client, verdict: Verdict) -> None:
         found = {kv.key: kv for kv in client.range(b"b/", prefix=True).kvs}
         for writer in self.threads:
-            for group, one, pending in writer.batches:
+            for group, is_atomic, pending in writer.batches:
                 names = [b"b/%d/%d/%d" % (writer.number, group, i) for i in range(BATCH)]
                 kvs = [found[name] for name in names if name in found]
                 where = f"batch {writer.number}/{group}"
@@ -290,7 +290,7 @@ class Writers:
                     verdict.note("doubled", f"{where}: versions {[kv.version for kv in kvs]}")
                     continue
                 revisions = [kv.mod_revision for kv in kvs]
-                wanted = [revisions[0] + (0 if one else i) for i in range(BATCH)]
+                wanted = [revisions[0] + (0 if is_atomic else i) for i in range(BATCH)]
                 if revisions != wanted:
                     verdict.note("half", f"{where}: revisions {revisions}")
                 elif outcome_of(pending) in DEFINITE:

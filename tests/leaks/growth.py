@@ -126,5 +126,5 @@ def repeat(site: Installation, event: str, times: int, seconds: float) -> Growth
             cause()
         rounds.append(_measure(site))
     survivors = [process for process in rounds[0] if process in rounds[-1]]
-    usages = {name: [one[name, pid] for one in rounds] for name, pid in survivors}
+    usages = {name: [measured[name, pid] for measured in rounds] for name, pid in survivors}
     return Growth(event, times_per_round, usages)

@@ -49,7 +49,7 @@ def own_usage() -> Usage:
         "garbage KiB": max(0, with_garbage - heap),
         "objects": sys.getallocatedblocks(),
     }
-    return Usage(levels, Counter(type(one).__name__ for one in gc.get_objects()))
+    return Usage(levels, Counter(type(instance).__name__ for instance in gc.get_objects()))
 
 
 def _address(pid: int) -> str:

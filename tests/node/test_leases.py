@@ -46,7 +46,7 @@ def node(
 
 
 @pytest.fixture
-def one(tmp_path: Path) -> Iterator[Node]:
+def single_node(tmp_path: Path) -> Iterator[Node]:
     """A node that checkpoints the remaining TTL of long leases every second."""
     made = Node(tmp_path / "data", env={"KVNODE_TEST_LEASE_CHECKPOINT_SECONDS": "1"})
     made.start()
@@ -89,11 +89,11 @@ def test_expiry_deletes_all_keys_in_one_revision(node: Node) -> None:
         assert refused.value.code == Code.LEASE_NOT_FOUND
 
 
-def test_a_lease_that_expires_under_a_corrupt_alarm_ends_afterwards(one: Node) -> None:
-    with Client(one.endpoint, timeout=60) as client:
+def test_a_lease_that_expires_under_a_corrupt_alarm_ends_afterwards(single_node: Node) -> None:
+    with Client(single_node.endpoint, timeout=60) as client:
         lease = client.grant(2)
         client.alarms("ACTIVATE", "CORRUPT", lease.header.member_id)
-        wait_until(lambda: metric(one, "etcd_debugging_server_lease_expired_total") > 0)
+        wait_until(lambda: metric(single_node, "etcd_debugging_server_lease_expired_total") > 0)
         client.alarms("DEACTIVATE", "CORRUPT", lease.header.member_id)
         wait_until(lambda: client.time_to_live(lease.id).ttl == -1)
 
@@ -103,7 +103,7 @@ def test_basic_lease_operations(node: Node) -> None:
     with Client(node.endpoint) as client:
         for number, ttl in ((7, 500), (8, 100), (-9, 300)):
             assert number == client.grant(ttl, number).id
-        assert [one.id for one in client.leases().leases] == [8, -9, 7]
+        assert [lease.id for lease in client.leases().leases] == [8, -9, 7]
         with pytest.raises(RequestError) as refused:
             client.grant(100, 7)
         assert refused.value.code == Code.LEASE_EXIST
@@ -126,8 +126,8 @@ def test_basic_lease_operations(node: Node) -> None:
 
 
 @pytest.mark.slow(seconds=20)
-def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
-    with Client(one.endpoint) as client:
+def test_clean_restart_preserves_remaining_ttls(single_node: Node) -> None:
+    with Client(single_node.endpoint) as client:
         client.grant(30, 7)
         client.grant(30, 8)
         client.put(b"k", b"v", lease=7)
@@ -135,35 +135,35 @@ def test_clean_restart_preserves_remaining_ttls(one: Node) -> None:
         client.keep_alive(8)
         began = time.monotonic()
         left = [client.time_to_live(lease).ttl for lease in (7, 8)]
-    one.stop()
-    one.start()
-    with Client(one.endpoint) as client:
+    single_node.stop()
+    single_node.start()
+    with Client(single_node.endpoint) as client:
         again = [client.time_to_live(lease).ttl for lease in (7, 8)]
         for now, then in zip(again, left, strict=True):
             assert then - 1 - (time.monotonic() - began) <= now <= then + 1
         renewed = time.monotonic()
         assert client.keep_alive(7).ttl == 30
         assert client.time_to_live(7, keys=True).ttl >= 29 - (time.monotonic() - renewed)
-    one.kill()
-    one.start()
-    with Client(one.endpoint) as client:
+    single_node.kill()
+    single_node.start()
+    with Client(single_node.endpoint) as client:
         ttl = client.time_to_live(7).ttl
         assert ttl >= 29 - (time.monotonic() - renewed), "the crash lost a keep-alive"
 
 
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize("victim", ["node", "consensus", "applier"])
-def test_crash_preserves_checkpointed_ttls(one: Node, victim: str) -> None:
-    with Client(one.endpoint) as client:
+def test_crash_preserves_checkpointed_ttls(single_node: Node, victim: str) -> None:
+    with Client(single_node.endpoint) as client:
         granted = time.monotonic()
         client.grant(60, 7)
         client.put(b"k", b"v", lease=7)
         wait_until(lambda: client.time_to_live(7).ttl <= 55)
         if victim == "node":
-            one.kill()
-            one.start()
+            single_node.kill()
+            single_node.start()
         else:
-            one.kill_process(victim)
+            single_node.kill_process(victim)
         ttl = client.time_to_live(7, keys=True, timeout=20).ttl
         assert 59 - (time.monotonic() - granted) <= ttl <= 57
         assert list(client.time_to_live(7, keys=True).keys) == [b"k"]

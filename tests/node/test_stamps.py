@@ -83,7 +83,7 @@ def take_stamps(kvs: Iterable[KeyValue]) -> dict[int, str]:
 def publish_in_turns(server: Server, puts: list[pb.PutRequest], count: int) -> dict[int, str]:
     """Gives neighbouring keys different revisions. Returns the messages by revision."""
     requests = [PublishRequest(puts=puts[n::count], message=f"Größe {n}") for n in range(count)]
-    return {server.done(PUBLISH, one).header.revision: one.message for one in requests}
+    return {server.done(PUBLISH, request).header.revision: request.message for request in requests}
 
 
 def as_json(**fields: Any) -> bytes:
@@ -203,7 +203,7 @@ def test_every_kind_of_read_adds_each_stamp_once(
 def test_each_message_of_a_watch_carries_its_stamps_once(server: Server, binding: Binding) -> None:
     puts = [pb.PutRequest(key=b"w/%d" % n, value=bytes(60_000)) for n in range(40)]
     messages = publish_in_turns(server, puts, 3)
-    change = PublishRequest(puts=puts[:1], deletes=[one.key for one in puts[1:]], message="gone")
+    change = PublishRequest(puts=puts[:1], deletes=[put.key for put in puts[1:]], message="gone")
     revision = server.done(PUBLISH, change).header.revision
     messages[revision] = "gone"
     for number, (options, message_count, event_count) in enumerate(
@@ -222,12 +222,12 @@ def test_each_message_of_a_watch_carries_its_stamps_once(server: Server, binding
         _, *bodies = (binding.message(number).body for _ in range(1 + message_count))
         for body in bodies:
             sent = pb.WatchResponse.FromString(body).events
-            assert take_stamps(kv for one in sent for kv in (one.kv, one.prev_kv)) == messages
+            assert take_stamps(kv for event in sent for kv in (event.kv, event.prev_kv)) == messages
         decoded = [
             kv
             for body in bodies
-            for one in WatchResult.decode(body).events
-            for kv in (one.kv, one.prev_kv)
+            for event in WatchResult.decode(body).events
+            for kv in (event.kv, event.prev_kv)
         ]
         assert len(decoded) == 2 * event_count
         assert all(kv.stamp.message == messages[kv.mod_revision] for kv in decoded)
@@ -238,7 +238,8 @@ def test_the_client_shares_a_stamp_only_within_its_range() -> None:
     ranges = [stamped, {"mod_revision": 3}, bare], [bare]
     response = pb.TxnResponse(responses=[{"response_range": {"kvs": kvs}} for kvs in ranges])
     found = TxnResult.decode(response.SerializeToString()).responses
-    assert [kv.stamp and kv.stamp.time_ms for one in found for kv in one.kvs] == [5, None, 5, None]
+    times = [kv.stamp and kv.stamp.time_ms for response in found for kv in response.kvs]
+    assert times == [5, None, 5, None]
 
 
 def test_only_the_watchers_that_ask_get_stamps(server: Server, binding: Binding) -> None:

@@ -106,7 +106,9 @@ def put_cost(req: Put, old: KeyValue | None) -> tuple[int, int]:
 
 
 def compare_costs(compare: Compare, visits: list[Visit]) -> dict[bytes, int]:
-    return {one.key: step_cost(one) + (compare.target == 3) * record_cost(one) for one in visits}
+    return {
+        visit.key: step_cost(visit) + (compare.target == 3) * record_cost(visit) for visit in visits
+    }
 
 
 def delete_costs(req: Delete, visits: list[Visit]) -> dict[bytes, int]:
@@ -124,7 +126,9 @@ def range_costs(req: Range, visits: list[Visit]) -> dict[bytes, int]:
         read = []
     elif in_key_order and req.limit > 0:
         read = read[: req.limit]
-    costs = {one.key: step_cost(one) + 1024 * (0 < req.revision < one.changed) for one in visits}
+    costs = {
+        visit.key: step_cost(visit) + 1024 * (0 < req.revision < visit.changed) for visit in visits
+    }
     for visit in read:
         costs[visit.key] += (32 if req.target == 4 else 1) * record_cost(visit) + 64 * req.stamps
     return costs

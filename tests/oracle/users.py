@@ -158,9 +158,9 @@ def covered(rights: list[Right], request: Request) -> bool:
     if isinstance(request, Range | Delete):
         return permits(rights, request.key, request.end, isinstance(request, Delete))
     if isinstance(request, Txn):
-        return all(permits(rights, one.key, one.end, False) for one in request.compare) and all(
-            covered(rights, one) for one in request.success + request.failure
-        )
+        return all(
+            permits(rights, compare.key, compare.end, False) for compare in request.compare
+        ) and all(covered(rights, operation) for operation in request.success + request.failure)
     return False  # only root may make other requests
 
 

@@ -79,7 +79,7 @@ def message_of(kind: Kind, side: str) -> Any:
 def step(what: str, frame: bytes, *replies: Step) -> Step:
     return {
         "what": what[:100],
-        "send": [one.hex() for one in native.split(frame)],
+        "send": [piece.hex() for piece in native.split(frame)],
         "replies": list(replies),
     }
 
@@ -98,7 +98,7 @@ def ask(kind: Kind, once: tuple[int, int] = (0, 0), /, **fields: Any) -> Step:
 
 def any_body(asked: Step) -> Step:
     """Returns the step without the check of its response's body, which is not repeatable."""
-    return asked | {"replies": [one | {"type": None} for one in asked["replies"]]}
+    return asked | {"replies": [reply | {"type": None} for reply in asked["replies"]]}
 
 
 def stream(kind: Kind, id: int, replies: int, **fields: Any) -> Step:
@@ -444,7 +444,7 @@ def record(scratch: Path, folder: Path) -> None:
             ("version", [hello("", version_min=250, version_max=250)]),
         ):
             expected[name] = list(play(node, steps, lines))
-    sent = {one["what"].split()[0] for steps in expected.values() for one in steps}
+    sent = {step["what"].split()[0] for steps in expected.values() for step in steps}
     missing = {kind.name for kind in Kind if kind.request.rpc} - sent
     assert not missing, f"add these kinds to `protocol`: {missing}"
     written = samples(scratch / "written", files / "saved.plan")

@@ -103,7 +103,11 @@ def checksum_of(folder: Path) -> str:
 
 def peer_payloads() -> list[type[Payload]]:
     """Returns the payloads that travel between members."""
-    own = [one for one in Payload.__subclasses__() if one.__module__ == peer_frames.__name__]
+    own = [
+        payload
+        for payload in Payload.__subclasses__()
+        if payload.__module__ == peer_frames.__name__
+    ]
     forwarded = frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer
     return [*own, *forwarded, frames.Survey, frames.SurveyAnswer]
 
@@ -119,10 +123,14 @@ def numbers() -> Iterator[str]:
         MemberOp,
         ChangeType,
     ):
-        yield from (f"{enum.__name__}.{name} = {one:d}" for name, one in enum.__members__.items())
+        yield from (
+            f"{enum.__name__}.{name} = {constant:d}" for name, constant in enum.__members__.items()
+        )
     yield from (f"Code.{code.name} = {code:d}, gRPC status {code.status[0]:d}" for code in Code)
     for pair in ANSWER_FRAMES.items():  # followers forward these to the leader
-        yield ", ".join(f"Frame.{one.name} = {one:d}" for one in map(frames.Frame, pair))
+        yield ", ".join(
+            f"Frame.{constant.name} = {constant:d}" for constant in map(frames.Frame, pair)
+        )
     yield from (
         f"raft.{name} = {value}"
         for name, value in vars(raft).items()
@@ -212,7 +220,7 @@ def play(node: Node, steps: Iterable[Step], lines: Collection[str]) -> Iterator[
         for step in steps:
             for frame in step["send"]:
                 binding.socket.send(bytes.fromhex(frame))
-            yield step | {"replies": [_receive(binding, one, known) for one in step["replies"]]}
+            yield step | {"replies": [_receive(binding, reply, known) for reply in step["replies"]]}
 
 
 def _receive(binding: Binding, wanted: Step, known: set[str]) -> Step:

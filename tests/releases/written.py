@@ -90,7 +90,9 @@ def samples(scratch: Path, plan: Path) -> dict[str, dict[str, Any]]:
         *_archive(scratch / "archive"),
         _plan(plan, scratch / "plan"),
     ]
-    return {one.name: {"format": one.format, "bytes": _readable(one.data)} for one in found}
+    return {
+        sample.name: {"format": sample.format, "bytes": _readable(sample.data)} for sample in found
+    }
 
 
 def _readable(data: bytes) -> str:
@@ -144,7 +146,7 @@ def _member_changes() -> Iterator[Sample]:
         return ConfigurationChange((Change(kind, member),), encode_members(rows, **more))
 
     table = MemberTable()
-    for name, one in {
+    for name, member_change in {
         "found": change(ChangeType.ADD_VOTER, 1, Member(1, "a", ("http://a:1",)), format=2),
         "add": change(ChangeType.ADD_LEARNER, 2, MEMBER, author=b"\1root"),
         "promote": change(ChangeType.PROMOTE, 2),
@@ -153,8 +155,8 @@ def _member_changes() -> Iterator[Sample]:
         "remove": change(ChangeType.REMOVE, 1),
         "recover": change(ChangeType.ADD_VOTER, 3)._replace(replace=True),
     }.items():
-        table = table.apply(one)
-        yield Sample(f"change: {name}", encode_change(one))
+        table = table.apply(member_change)
+        yield Sample(f"change: {name}", encode_change(member_change))
         yield Sample(f"member table after: {name}", table.encode())
     with_id = table._replace(store_id=StoreID(9, from_upgrade=True))
     yield Sample("member table with a store ID", with_id.encode(), format=3)

@@ -307,16 +307,16 @@ class Checks:
     def log_matching(self) -> None:
         """Checks that two logs with the same term at an index also agree at all earlier indexes."""
         members = [m for m in self.sim.members.values() if m.up]
-        for at, one in enumerate(members):
+        for at, member in enumerate(members):
             for other in members[at + 1 :]:
-                first = max(one.wal.first_index, other.wal.first_index)
-                last = min(one.wal.last_index, other.wal.last_index)
+                first = max(member.wal.first_index, other.wal.first_index)
+                last = min(member.wal.last_index, other.wal.last_index)
                 agree = False
                 for index in range(last, first - 1, -1):
-                    same = one.wal.term(index) == other.wal.term(index)
+                    same = member.wal.term(index) == other.wal.term(index)
                     if agree and not same:
                         self.fail(
-                            f"logs of {one.id} and {other.id} differ at {index} but agree "
+                            f"logs of {member.id} and {other.id} differ at {index} but agree "
                             "at a later index"
                         )
                     agree = agree or same

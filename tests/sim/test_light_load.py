@@ -135,10 +135,12 @@ def test_every_member_applies_a_put_at_once() -> None:
         members = list(sim.members.values())
         for writer in 4 * members:
             count(sim, writer, PUT)
-            while any(one.consensus.entries.in_flight for one in members):
+            while any(member.consensus.entries.in_flight for member in members):
                 sim.wait(0.0001)
             sim.wait(0.002)
-            assert {one.machine.applied_index for one in members} == {writer.machine.applied_index}
+            assert {member.machine.applied_index for member in members} == {
+                writer.machine.applied_index
+            }
 
 
 def test_a_read_waits_for_no_tick_if_the_asked_follower_freezes() -> None:

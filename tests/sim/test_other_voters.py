@@ -29,14 +29,16 @@ def ask(sim: Calm, member: Member) -> VoteResult:
 
 
 FAULTS: dict[str, Callable[[Member, Member], object]] = {
-    "none": lambda one, _: None,
-    "killed": lambda one, _: one.crash(power=False),
-    "frozen": lambda one, _: setattr(one, "frozen", True),
-    "frozen applier": lambda one, _: setattr(one.applier, "frozen", True),
-    "crashes too": lambda one, _: end_applier(one),
-    "lacks entries": lambda one, _: setattr(one.consensus.integrity, "applied_for", lambda _: 1),
-    "cut off from the third": lambda one, third: one.sim.network.isolate(
-        one.id, [third.id], inward=True, outward=True
+    "none": lambda member, _: None,
+    "killed": lambda member, _: member.crash(power=False),
+    "frozen": lambda member, _: setattr(member, "frozen", True),
+    "frozen applier": lambda member, _: setattr(member.applier, "frozen", True),
+    "crashes too": lambda member, _: end_applier(member),
+    "lacks entries": lambda member, _: setattr(
+        member.consensus.integrity, "applied_for", lambda _: 1
+    ),
+    "cut off from the third": lambda member, third: member.sim.network.isolate(
+        member.id, [third.id], inward=True, outward=True
     ),
 }
 

@@ -166,7 +166,9 @@ class Checks:
 
     def pipeline(self) -> Iterator[str]:
         """Each import is one whole revision. The rendered file follows them, up to the last."""
-        revisions = sorted({one["revision"] for one in self.journal if one["key"].startswith(APP)})
+        revisions = sorted(
+            {entry["revision"] for entry in self.journal if entry["key"].startswith(APP)}
+        )
         texts = []
         for revision, keys in zip(revisions, self.under(APP, revisions), strict=True):
             values = {name: event["value"] for name, event in keys.items()}
@@ -204,8 +206,8 @@ class Checks:
         for kind, count in sorted(Counter(fault["kind"] for fault in faults).items()):
             own = [fault for fault in faults if fault["kind"] == kind]
             yield (
-                f"{kind}: {count} times, {sum(one['leader'] for one in own)} with the leader; "
-                f"all had recovered after at most {max(one['seconds'] for one in own):.0f} s"
+                f"{kind}: {count} times, {sum(fault['leader'] for fault in own)} with the leader; "
+                f"all had recovered after at most {max(fault['seconds'] for fault in own):.0f} s"
             )
         done, unknown = (
             Counter(write["user"] for write in self.history.writes(result)) for result in (OK, OPEN)

@@ -227,7 +227,12 @@ class Soak:
             }
         )
         self.wait_journal()
-        wait_all({one.name: lambda one=one: has_seen_all(one) for one in self.informers})
+        wait_all(
+            {
+                informer.name: lambda informer=informer: has_seen_all(informer)
+                for informer in self.informers
+            }
+        )
         self.revive()
         self.api.kill()
         revision = self.wait_journal()

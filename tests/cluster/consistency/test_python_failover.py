@@ -30,15 +30,15 @@ def members(
         pytest.skip(why_missing())
     founders = etcd_cluster(folder, 3)
     start(founders)
-    yield {f"http://127.0.0.1:{one.port}": one for one in founders}
-    for one in founders:
-        one.stop()
+    yield {f"http://127.0.0.1:{founder.port}": founder for founder in founders}
+    for founder in founders:
+        founder.stop()
 
 
 def start(servers: Iterable[Server]) -> None:
     """Starts the servers in parallel, because an etcd member is not ready without a quorum."""
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda one: one.start(), servers))
+        list(pool.map(lambda server: server.start(), servers))
 
 
 def signal_member(server: Server, number: signal.Signals) -> None:
@@ -80,8 +80,8 @@ def test_all_members_restart(members: dict[str, Server], style: str) -> None:
 
     async def case(client: Any) -> None:
         await client.put("k", "1")
-        for one in members.values():
-            one.stop()
+        for member in members.values():
+            member.stop()
         with pytest.raises(UnavailableError) as caught:
             await client.put("k", "2", timeout=1)
         assert not isinstance(caught.value, UncertainError)

@@ -42,7 +42,7 @@ def verdicts(cluster: MovingCluster) -> set[str]:
 def recover(cluster: MovingCluster) -> None:
     """Completes a decided move without starting any etcd. Otherwise aborts, and tries again."""
     if "kvnode" not in verdicts(cluster):
-        assert not any((one.data_dir / "member").exists() for one in cluster.machines)
+        assert not any((machine.data_dir / "member").exists() for machine in cluster.machines)
         cluster.start_etcd()
         wait_until(
             lambda: "kvnode" in verdicts(cluster) or not cluster.machines[0].run("--abort")[0]
@@ -118,8 +118,8 @@ def test_etcd_stays_if_it_changed_after_the_go(tmp_path: Path, harm: str) -> Non
             cluster.wait_for_writes()
         else:
             cluster.etcd.user_add("late", "secret")
-        cluster.tend_until(lambda: not any(one.migrator.running() for one in others))
-        assert all("kvnode does not serve" in one.migrator.outcome()[1] for one in others)
+        cluster.tend_until(lambda: not any(machine.migrator.running() for machine in others))
+        assert all("kvnode does not serve" in machine.migrator.outcome()[1] for machine in others)
         assert not first.node.ready_seconds
         cluster.share_evidence()
         assert verdicts(cluster) == {"etcd"}

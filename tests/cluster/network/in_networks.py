@@ -212,14 +212,14 @@ def test_leader_without_a_quorum_returns_errors(net: Net, tmp_path: Path) -> Non
                 ask(local_read, timeout=2)
         # One client connected before the partition, and the other connects now.
         with client, Client(leader.endpoint, timeout=4) as late:
-            for one in (client, late):
-                one.get(b"r/0", serializable=True)
+            for reader in (client, late):
+                reader.get(b"r/0", serializable=True)
                 with pytest.raises(KvnodeError):
-                    one.get(b"r/0")
-                one.get(b"r/0", serializable=True)
+                    reader.get(b"r/0")
+                reader.get(b"r/0", serializable=True)
                 # This write fails even if it is applied, so it cannot affect the history.
                 with pytest.raises(KvnodeError):
-                    one.put(b"r/0", b"v", lease=1 << 40)
+                    reader.put(b"r/0", b"v", lease=1 << 40)
         net.restore()
         made.wait_ops()
 
@@ -247,8 +247,8 @@ def test_a_long_nemesis(net: Net, tmp_path: Path) -> None:
 
 @contextlib.contextmanager
 def cut(made: Trial, net: Net, rng: random.Random) -> Iterator[None]:
-    one, other = rng.sample(range(5), 2)
-    net.cut(one, other)
+    first, other = rng.sample(range(5), 2)
+    net.cut(first, other)
     yield
     net.restore()
 

@@ -64,7 +64,7 @@ def sent_once(net: Net, cluster: Cluster, size: int, entrance: Node) -> Iterator
     ]
     print(
         f"\n{size / MB:g} MB took {seconds:.1f} s, and arrived "
-        f"{', '.join(f'{one:.2f}' for one in times)} times"
+        f"{', '.join(f'{seconds:.2f}' for seconds in times)} times"
     )
     assert max(times) < ONCE + seconds * HEARTBEATS / size
     assert cluster.status(leader).raftTerm == term

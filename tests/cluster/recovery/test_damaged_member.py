@@ -107,7 +107,7 @@ class Search:
         else:
             if path.name == "data.mdb":
                 region, places = self.rng.choice(
-                    [one for one in regions(path.parents[1]).items() if one[1]]
+                    [region for region in regions(path.parents[1]).items() if region[1]]
                 )
                 offset = self.rng.choice(self.rng.choice(places))
             flip(path, offset, self.rng.randrange(8))
@@ -129,7 +129,7 @@ class Search:
         if not (paths := sorted(victim.data_dir.glob(pattern))):
             victim.start()
             return "no such file"
-        path = self.rng.choice([one for one in paths if one.parent == before.parent] or paths)
+        path = self.rng.choice([file for file in paths if file.parent == before.parent] or paths)
         print(self.damage(path, way))
         is_found = not verifies(victim)
         self.write(others[0])
@@ -266,7 +266,9 @@ def test_wrong_starts_ban_nobody_and_recover_lifts_a_wrong_ban(tmp_path: Path) -
         cluster.stop()
 
         # Bad memory could write wrong numbers with a good checksum.
-        write_checked(known, "\n".join(f"{one} {99 << 32}" for one in read_numbers(known)[::2]))
+        write_checked(
+            known, "\n".join(f"{member_id} {99 << 32}" for member_id in read_numbers(known)[::2])
+        )
         a.begin()
         for node in b, c:
             with pytest.raises(RuntimeError, match="is an older copy"):

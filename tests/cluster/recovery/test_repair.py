@@ -74,19 +74,19 @@ def test_flipped_bytes_in_a_follower_and_in_the_leader(cluster: Cluster) -> None
         victim = cluster.leader() if who == "leader" else cluster.followers()[0]
         ident, before = member_id(cluster, victim), database_file(victim)
         others = healthy(cluster, victim)
-        with Probe(others[0]) as one, Probe(others[1]) as other, Pages(others[1]) as pages:
+        with Probe(others[0]) as first, Probe(others[1]) as other, Pages(others[1]) as pages:
             with held(victim):
                 flip(victim, 9)
                 wait_quarantined(cluster, victim)
             course = follow(cluster, victim, ident, time.monotonic())
         assert database_file(victim) != before, "the database was not replaced"
-        assert one.served and other.served
+        assert first.served and other.served
         # There is briefly no leader while a corrupt leader transfers leadership.
         assert not [text for text in pages.seen if "CORRUPT" in text], pages.seen
-        assert not one.refused and not other.refused, (one.refused, other.refused)
-        silent = max(one.longest, other.longest)
+        assert not first.refused and not other.refused, (first.refused, other.refused)
+        silent = max(first.longest, other.longest)
         print(
-            f"\n{who}, scrub period 2 s: {course}; others served {one.served + other.served} "
+            f"\n{who}, scrub period 2 s: {course}; others served {first.served + other.served} "
             f"rounds, longest outage {silent:.2f} s"
         )
 
@@ -101,7 +101,7 @@ def test_diverged_member_is_repaired(cluster: Cluster) -> None:
     load(cluster.leader())
     cluster.settle()
     others = healthy(cluster, victim)
-    with Probe(others[0]) as one, Probe(others[1]) as other, Reader(victim, b"k") as look:
+    with Probe(others[0]) as first, Probe(others[1]) as other, Reader(victim, b"k") as look:
         with held(victim):
             with Client(others[0].endpoint, timeout=60) as client:
                 client.put(b"k", b"seeded-bug-value")
@@ -111,12 +111,12 @@ def test_diverged_member_is_repaired(cluster: Cluster) -> None:
         wait_until(lambda: look.seen[-1] == b"seeded-bug-value")
     later = look.seen[look.seen.index(REFUSAL) :]
     assert b"seeded-bug-valuf" not in later, later
-    assert not [r for r in one.refused + other.refused if "corrupt" in r]
+    assert not [r for r in first.refused + other.refused if "corrupt" in r]
     logs = "\n".join("\n".join(node.tail) for node in cluster.nodes)
     assert "a majority has" in logs
     print(
-        f"\napply bug: {course}; others served {one.served + other.served} rounds, longest "
-        f"outage {max(one.longest, other.longest):.2f} s"
+        f"\napply bug: {course}; others served {first.served + other.served} rounds, longest "
+        f"outage {max(first.longest, other.longest):.2f} s"
     )
     assert not any(alarmed(cluster.status(node)) for node in cluster.nodes)
 

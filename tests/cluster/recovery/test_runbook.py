@@ -333,18 +333,18 @@ def test_the_addresses_have_changed(operator: Operator) -> None:
         own = {HEALTHY_ID: operator.ids[node], "https://10.0.1.1:2380": node.peer_url}
         operator.run(update, own)
 
-    one = operator.nodes[1]
-    move(operator, one)
-    store_url(one)
-    one.stop()
-    one.start()
+    moved = operator.nodes[1]
+    move(operator, moved)
+    store_url(moved)
+    moved.stop()
+    moved.start()
     operator.check_over()
 
     operator.cluster.kill()
     move(operator, *operator.nodes)
-    one.begin()
-    logged("the other members connect to", one)
-    one.kill()
+    moved.begin()
+    logged("the other members connect to", moved)
+    moved.kill()
     own = {f"n{n}.kvnode": node.data_dir for n, node in enumerate(operator.nodes, 1)}
     assert "addresses have changed" in operator.run(rebuild.replace("--force", ""), own, False)
     printed = operator.run(rebuild, own)

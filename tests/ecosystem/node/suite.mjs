@@ -226,18 +226,18 @@ add('lock', async () => {
 
 add('election', async () => {
   const first = client.election('n-election', 5);
-  const one = first.campaign('one');
-  await received(one, 'elected', 1);
+  const leading = first.campaign('one');
+  await received(leading, 'elected', 1);
   assert.equal(await first.leader(), 'one');
   const observer = await client.election('n-election', 5).observe();
-  const two = client.election('n-election', 5).campaign('two');
-  const won = received(two, 'elected', 1);
-  await one.proclaim('still one');
+  const waiting = client.election('n-election', 5).campaign('two');
+  const won = received(waiting, 'elected', 1);
+  await leading.proclaim('still one');
   await until('seen', () => observer.leader() === 'still one');
-  await one.resign();
+  await leading.resign();
   await won;
   await until('seen', () => observer.leader() === 'two');
-  await two.resign();
+  await waiting.resign();
   await observer.cancel();
 });
 
@@ -255,7 +255,7 @@ add('maintenance', async () => {
   assert.ok(Number(status.dbSize) > 0 && Number(status.raftIndex) > 0);
   const members = await client.cluster.memberList({});
   assert.equal(members.members.length, options.hosts.length);
-  assert.ok(members.members.some(one => one.ID === status.leader));
+  assert.ok(members.members.some(member => member.ID === status.leader));
   assert.deepEqual((await client.maintenance.alarm({ action: 'Get', memberID: 0, alarm: 'None' })).alarms, []);
   await client.maintenance.hash();
   await client.maintenance.defragment();
@@ -299,7 +299,7 @@ add('users', async c => {
     assert.equal(await own.get('a'), '1');
     await assert.rejects(async () => await al.get('/other'), /permission denied/);
     await assert.rejects(async () => await stranger.get('a'), /invalid user ID or password/);
-    assert.deepEqual((await root.user('al').roles()).map(one => one.name), ['node']);
+    assert.deepEqual((await root.user('al').roles()).map(role => role.name), ['node']);
     assert.equal((await root.role('node').permissions())[0].permission, 'Readwrite');
     await watcher.cancel(); // on kvnode, a new password ends it: see docs/reference/etcd.md
     await root.user('al').setPassword('new');
@@ -311,7 +311,7 @@ add('users', async c => {
     lease.release();
   } finally {
     await root.auth.authDisable();
-    for (const one of [root, al, stranger]) one.close();
+    for (const opened of [root, al, stranger]) opened.close();
     for (const name of ['root', 'al']) await client.user(name).delete();
     await role.delete();
   }

@@ -19,18 +19,22 @@ def count(client):
         client.put("green", str(int(client.get("green").value) + 1))
 
 
-with kvnode.connect(url, 60) as one, kvnode.connect(url, 60, token=lambda: "") as other:
-    watch = one.watch("green")
+with kvnode.connect(url, 60) as first, kvnode.connect(url, 60, token=lambda: "") as other:
+    watch = first.watch("green")
     with gevent.Timeout(0.05, False):
         next(watch)
         sys.exit("the timeout did not interrupt the watch")
     gevent.spawn(other.put, "green", "0")  # runs only if the next line lets it
     assert next(watch).kv.value == b"0"
-    gevent.joinall([gevent.spawn(count, client) for client in [one, other] * 15], raise_error=True)
-    assert one.get("green").value == b"30"
+    gevent.joinall(
+        [gevent.spawn(count, client) for client in [first, other] * 15], raise_error=True
+    )
+    assert first.get("green").value == b"30"
 
     lost = gevent.event.AsyncResult()
-    one.revoke(one.lease(2, on_lost=lambda _: lost.set((gevent.get_hub(), one.get("nothing")))))
+    first.revoke(
+        first.lease(2, on_lost=lambda _: lost.set((gevent.get_hub(), first.get("nothing"))))
+    )
     assert lost.get(timeout=60) == (gevent.get_hub(), None)
 
     descriptors = len(os.listdir("/dev/fd"))

@@ -97,7 +97,9 @@ def peer_url(name: str) -> str:
 
 
 def learners(store: Client, name: str) -> list[int]:
-    return [one.id for one in store.member_list().members if one.peer_urls == [peer_url(name)]]
+    return [
+        member.id for member in store.member_list().members if member.peer_urls == [peer_url(name)]
+    ]
 
 
 def no_learners(store: Client, name: str) -> None:
@@ -128,7 +130,7 @@ WRITES = {
         lambda store, key: None if writes_of(store, key) == 1 else 2,
         Client.put,
     ),
-    "transaction": Write(lambda c, key: c.transaction(lambda one: one.put(key, "")), writes_of),
+    "transaction": Write(lambda c, key: c.transaction(lambda txn: txn.put(key, "")), writes_of),
     "publish": Write(lambda c, key: c.publish({key: ""}), writes_of),
     "put_batch": Write(lambda c, key: c.put_batch([(key, "")]), writes_of),
     "txn_batch": Write(
@@ -278,7 +280,7 @@ def test_the_member_is_lost(tmp_path: Path, protocol: str) -> None:
     with serving(Cluster(tmp_path)) as cluster, Client(cluster.endpoints, WAIT_SECONDS) as store:
         for number, kind in enumerate(kind for kind in kinds(protocol) if "member" not in kind):
             victim = cluster.followers()[0] if number % 2 else cluster.leader()
-            others = [port_of(one, protocol) for one in cluster.nodes if one is not victim]
+            others = [port_of(node, protocol) for node in cluster.nodes if node is not victim]
             with (
                 LosingProxy(port_of(victim, protocol)) as proxy,
                 connect(protocol, proxy.address, *others) as client,

@@ -214,10 +214,14 @@ class Writer:
             self.compact()
 
     def send(
-        self, kind: Kind, body: bytes, effects: list[tuple[bytes, bytes | None]], one: bool = True
+        self,
+        kind: Kind,
+        body: bytes,
+        effects: list[tuple[bytes, bytes | None]],
+        is_atomic: bool = True,
     ) -> None:
         assert self.client is not None
-        self.open.append(Write(start(self.client, kind, body), effects, one, kind))
+        self.open.append(Write(start(self.client, kind, body), effects, is_atomic, kind))
 
     def make(self, chance: float) -> tuple[Kind, bytes, list[tuple[bytes, bytes | None]], bool]:
         """Returns (kind, body, effects, whether it uses one revision) for a random request."""
@@ -237,9 +241,9 @@ class Writer:
         if chance < 0.35:
             numbers = rng.sample(self.span, BATCH)
             pairs = [(b"s/%07d" % n, self.value(64)) for n in numbers]
-            one = rng.random() < 0.5
-            kind = Kind.PUBLISH if one else Kind.PUT_BATCH
-            return kind, put_batch(pairs), list(pairs), one
+            is_atomic = rng.random() < 0.5
+            kind = Kind.PUBLISH if is_atomic else Kind.PUT_BATCH
+            return kind, put_batch(pairs), list(pairs), is_atomic
         if chance < 0.45:
             first = rng.randrange(self.span.start, self.span.stop - SPAN)
             keys = [b"s/%07d" % n for n in range(first, first + SPAN)]

@@ -142,7 +142,7 @@ class LoggedNode(Node):
 
     def records(self, **wanted: object) -> list[dict[str, Any]]:
         *lines, _incomplete = self.log.read_text().split("\n")
-        return [one for one in map(json.loads, lines) if wanted.items() <= one.items()]
+        return [record for record in map(json.loads, lines) if wanted.items() <= record.items()]
 
     def wait_record(self, **wanted: object) -> dict[str, Any]:
         wait_until(lambda: self.records(**wanted), f"the log has {wanted}")
@@ -216,7 +216,9 @@ def test_a_stalled_process_is_asked_once_and_keeps_running(tmp_path: Path) -> No
         assert "in _run_child" in node.wait_record(msg=STACKS, thread=pid)["stacktrace"]
         node.wait_record(msg="a process makes progress again", process="consensus")
         assert node.process_ids()["consensus"] == pid
-    stalls = [one for one in node.records(process="consensus") if "no progress" in one["msg"]]
+    stalls = [
+        record for record in node.records(process="consensus") if "no progress" in record["msg"]
+    ]
     assert len(node.records(msg=STACKS, thread=pid)) <= len(stalls)
 
 

@@ -108,8 +108,8 @@ def test_a_restore_has_the_keys_and_leases_of_its_time(
     with Following(archive, url) as following:
         period = following.wait(client)
     assert len(list_periods(archive)) == len(period.snapshots) == 1
-    for one in range(period.first, period.last + 1):
-        assert restored(archive, revision=one) == live(client, one)
+    for archived_revision in range(period.first, period.last + 1):
+        assert restored(archive, revision=archived_revision) == live(client, archived_revision)
     assert kvnode(archive, "restore", "--at", time_text(at_ms), "--data-dir", tmp_path / "r") == 0
     with Node(tmp_path / "r") as node, Client(f"http://{node.address}", 60) as second:
         assert live(second) == expected
@@ -157,17 +157,17 @@ def test_a_lease_ends_although_its_lookup_has_failed(
             following.wait(client)
         client.put("other", "2")
         following.wait(client)
-    assert [one.leases for one in choose(archive).changes()] == [{lease: 0}, {lease: 700}]
+    assert [batch.leases for batch in choose(archive).changes()] == [{lease: 0}, {lease: 700}]
 
 
 def test_two_archivers_write_one_timeline(url: str, client: Client, archive: Archive) -> None:
-    with Following(archive, url) as one, Following(archive, url) as other:
-        first = one.wait(client).last
-        wait_until(lambda: one.log and other.log, "both follow")
+    with Following(archive, url) as following, Following(archive, url) as other:
+        first = following.wait(client).last
+        wait_until(lambda: following.log and other.log, "both follow")
         for number in range(60):
             client.put(f"key{number % 7}", str(number))
             time.sleep(0.004)
-        one.wait(client)
+        following.wait(client)
     (period,) = list_periods(archive)
     revisions = [
         event.kv.mod_revision
@@ -318,7 +318,7 @@ def test_ended_watches_leave_no_clients_in_memory(
         with Following(archive, url) as following:
             following.wait(client)
             # The archiver still held the last broken one when it freed the others.
-            assert [one() for one in clients[: breaks - 1]] == [None] * (breaks - 1)
+            assert [reference() for reference in clients[: breaks - 1]] == [None] * (breaks - 1)
     finally:
         gc.enable()
 
@@ -343,7 +343,7 @@ def test_a_revision_above_the_clients_memory_limit(
             last = client.put("last", "1").revision
             following.wait(client)
         assert not [line for line in following.log if "has ended" in line]
-    assert [(one.first, one.last) for one in list_periods(archive)] == [(1, last)]
+    assert [(period.first, period.last) for period in list_periods(archive)] == [(1, last)]
 
 
 def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
@@ -450,13 +450,16 @@ def test_a_copied_machine_gets_a_lineage_of_its_own(archive: Archive, tmp_path: 
         client.publish({"site": "production", "other": "key"})
         copy.put("site", "copy")
         following.wait(client)
-        for one in client, copy, client, copy:
-            snapshot_backup.take(one, archive)
+        for source in client, copy, client, copy:
+            snapshot_backup.take(source, archive)
         with Following(archive, copied.endpoint) as other:
             other.wait(copy)
         left = Lineages(archive).unretired
-        assert [len(one.plain_backups) for one in left] == [2, 2]
-        assert [restored(archive, name=one.name) for one in left] == [live(client), live(copy)]
+        assert [len(lineage.plain_backups) for lineage in left] == [2, 2]
+        assert [restored(archive, name=lineage.name) for lineage in left] == [
+            live(client),
+            live(copy),
+        ]
 
 
 def test_the_archivers_clock_dates_and_expires_nothing(
@@ -554,7 +557,9 @@ def test_another_etcd_ends_with_the_same_change(archive: Archive, tmp_path: Path
                 following.wait(client)
             states.append(live(client))
         shutil.rmtree(tmp_path / "etcd")
-    assert [restored(archive, name=one.name) for one in Lineages(archive).unretired] == states
+    assert [
+        restored(archive, name=lineage.name) for lineage in Lineages(archive).unretired
+    ] == states
 
 
 @pytest.mark.slow(seconds=5)

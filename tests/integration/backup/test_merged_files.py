@@ -51,9 +51,9 @@ def spans(archive: Archive, kind: str) -> list[tuple[int, int]]:
 
 def check_reading(archive: Archive) -> None:
     wanted = list(range(2, LAST + 1))
-    assert [one.last for one in choose(archive).changes()] == wanted
+    assert [batch.last for batch in choose(archive).changes()] == wanted
     found = pipeline.history(ArchiveSource(archive), key="k").revisions
-    assert [one.revision for one in reversed(found)] == wanted
+    assert [entry.revision for entry in reversed(found)] == wanted
     assert list_periods(archive)[0].reader.verify(2, LAST)
 
 

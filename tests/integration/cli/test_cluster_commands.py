@@ -86,19 +86,19 @@ class Recorded:
 @pytest.fixture
 def nodes(node: Node) -> Iterator[list[Recorded]]:
     """Two endpoints with the same member table. Both use the first one's ID in headers."""
-    with proxied(node, 2) as [one, two]:
+    with proxied(node, 2) as [first, second]:
         members = [
             kvnodepb_pb2.Member(
                 ID=OTHER, name="b", peerURLs=["http://127.0.0.1:23802"],
-                clientURLs=["http://127.0.0.1:23792"], zmqURLs=[two.endpoint],
+                clientURLs=["http://127.0.0.1:23792"], zmqURLs=[second.endpoint],
             ),
             kvnodepb_pb2.Member(ID=7, peerURLs=["http://h:1", "http://h:2"], isLearner=True),
             kvnodepb_pb2.Member(
                 ID=MEMBER, name="a", peerURLs=["http://127.0.0.1:23801"],
-                clientURLs=["http://127.0.0.1:23791"], zmqURLs=[one.endpoint],
+                clientURLs=["http://127.0.0.1:23791"], zmqURLs=[first.endpoint],
             ),
         ]  # fmt: skip
-        yield [Recorded(one, members), Recorded(two, members)]
+        yield [Recorded(first, members), Recorded(second, members)]
 
 
 @pytest.fixture
@@ -132,7 +132,9 @@ def test_member_list(ctl: Run, nodes: list[Recorded]) -> None:
     ]
     output = ok(ctl("member", "list", "--consistency=s", "-w", "json")).decode()
     lists = nodes[0].port.requests(Kind.MEMBER_LIST)
-    assert [rpc_pb2.MemberListRequest.FromString(one.body).linearizable for one in lists] == [
+    assert [
+        rpc_pb2.MemberListRequest.FromString(request.body).linearizable for request in lists
+    ] == [
         True,
         True,
         False,
@@ -244,49 +246,49 @@ def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[Recorded])
 
 
 def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:
-    one, two = nodes
+    first, second = nodes
     output = out(ctl("endpoint", "health", "--cluster")).decode()
     line = f" is healthy: successfully committed proposal: took = {TOOK}\n"
-    assert re.fullmatch(f"{two.endpoint}{line}{one.endpoint}{line}", output)
+    assert re.fullmatch(f"{second.endpoint}{line}{first.endpoint}{line}", output)
     output = ok(ctl("endpoint", "health", "-w", "json")).decode()
     assert re.fullmatch(
-        rf'\[{{"endpoint":"{one.endpoint}","health":true,"took":"{TOOK}"}}\]\n', output
+        rf'\[{{"endpoint":"{first.endpoint}","health":true,"took":"{TOOK}"}}\]\n', output
     )
-    two.alarms = [rpc_pb2.AlarmMember(memberID=OTHER, alarm=1)]
+    second.alarms = [rpc_pb2.AlarmMember(memberID=OTHER, alarm=1)]
     done = ctl("endpoint", "health", "--cluster")
     assert (done.status, done.out.count(b"is healthy")) == (1, 1)
     assert done.err == UNSTARTED + (
-        f"{two.endpoint} is unhealthy: failed to commit proposal: Active Alarm(s): NOSPACE \n"
+        f"{second.endpoint} is unhealthy: failed to commit proposal: Active Alarm(s): NOSPACE \n"
         "Error: unhealthy cluster\n"
     )
-    done = ctl("endpoint", "health", "--endpoints", f"{one.endpoint},tcp://127.0.0.1:1",
+    done = ctl("endpoint", "health", "--endpoints", f"{first.endpoint},tcp://127.0.0.1:1",
                "--command-timeout", "300ms", "-w", "json")  # fmt: skip
     assert (done.status, done.err) == (
         1,
         "Error: unhealthy cluster\nHint: is the node up? "
         "`kvnode serve` starts one; --endpoints selects another\n",
     )
-    assert [one["health"] for one in json.loads(done.out)] == [True, False]
+    assert [row["health"] for row in json.loads(done.out)] == [True, False]
     assert "no response from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
-    one.port.refusals = [Code.PERMISSION_DENIED]
-    assert ok(ctl("endpoint", "health")).startswith(one.endpoint.encode())
+    first.port.refusals = [Code.PERMISSION_DENIED]
+    assert ok(ctl("endpoint", "health")).startswith(first.endpoint.encode())
 
 
 def test_endpoint_hashkv(ctl: Run, node: Node, nodes: list[Recorded]) -> None:
-    one = nodes[0]
+    first = nodes[0]
     ctl("put", "a", "1")  # the only write to this node
     with Client(node.endpoint) as client:
         old, new = client.hash_kv(1).hash, client.hash_kv().hash
-    assert ok(ctl("endpoint", "hashkv")).decode() == f"{one.endpoint}, {new}, 2\n"
-    assert ok(ctl("endpoint", "hashkv", "--rev=1")).decode() == f"{one.endpoint}, {old}, 1\n"
+    assert ok(ctl("endpoint", "hashkv")).decode() == f"{first.endpoint}, {new}, 2\n"
+    assert ok(ctl("endpoint", "hashkv", "--rev=1")).decode() == f"{first.endpoint}, {old}, 1\n"
     assert ok(ctl("endpoint", "hashkv", "-w", "json")).decode() == (
-        f'[{{"Endpoint":"{one.endpoint}","HashKV":{{{header(2)},"hash":{new},'
+        f'[{{"Endpoint":"{first.endpoint}","HashKV":{{{header(2)},"hash":{new},'
         f'"compact_revision":-1,"hash_revision":2}}}}]\n'
     )
     done = ctl("endpoint", "hashkv", "--rev", "9")
     text = "etcdserver: mvcc: required revision is a future revision"
     assert (done.status, done.out) == (1, b"")
-    assert done.err.startswith(f"Failed to get the hash of endpoint {one.endpoint} ({text})\n")
+    assert done.err.startswith(f"Failed to get the hash of endpoint {first.endpoint} ({text})\n")
     assert done.err.endswith(f"Error: {text}\n")
 
 

@@ -78,12 +78,12 @@ def test_advice(bare: Run, typed: str, advice: str) -> None:
 
 def test_files_that_are_missing_or_swapped(bare: Run, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    one, other = authority.issue("one"), authority.issue("other")
+    first, other = authority.issue("one"), authority.issue("other")
     for flags, advice in (
-        (f"--cacert {one.key}", f"CA certificates from {one.key}: that is not there in PEM"),
-        (f"--cert {one.key} --key {one.cert}", "swapped"),
-        (f"--cert {one.cert} --key {other.key}", "don't belong together"),
-        (f"--key {one.key}", "needs its certificate"),
+        (f"--cacert {first.key}", f"CA certificates from {first.key}: that is not there in PEM"),
+        (f"--cert {first.key} --key {first.cert}", "swapped"),
+        (f"--cert {first.cert} --key {other.key}", "don't belong together"),
+        (f"--key {first.key}", "needs its certificate"),
         (f"--cacert {tmp_path}", f"{tmp_path}: Is a directory"),
     ):
         for name in "get a", f"backup --archive {tmp_path} --follow":

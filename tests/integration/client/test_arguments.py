@@ -42,7 +42,11 @@ def public_functions() -> Iterator[Any]:
 
 
 def parameters(function: Any) -> list[inspect.Parameter]:
-    return [one for one in inspect.signature(function).parameters.values() if one.name != "self"]
+    return [
+        parameter
+        for parameter in inspect.signature(function).parameters.values()
+        if parameter.name != "self"
+    ]
 
 
 def test_help_explains_every_parameter_and_the_errors() -> None:
@@ -64,12 +68,14 @@ def test_every_argument_is_checked() -> None:
             if function is kvnode.Mirror.get:  # see MISTAKES
                 continue
             owner = [client] if "self" in inspect.signature(function).parameters else []
-            for one in parameters(function):
-                with pytest.raises(TypeError, match=f"argument '{one.name}' must be .*not object"):
-                    if one.kind is one.VAR_POSITIONAL:
+            for parameter in parameters(function):
+                with pytest.raises(
+                    TypeError, match=f"argument '{parameter.name}' must be .*not object"
+                ):
+                    if parameter.kind is parameter.VAR_POSITIONAL:
                         await function(*owner, object())
                     else:
-                        await function(*owner, **{one.name: object()})
+                        await function(*owner, **{parameter.name: object()})
 
     with Client("http://127.0.0.1:1") as client:
         asyncio.run(check_all())
@@ -108,7 +114,7 @@ MISTAKES: dict[type[Exception], list[Callable[[Any], object]]] = {
         lambda client: client.lock("a").acquire(5),
         lambda client: client.mirror().get(0),
         lambda client: client.transaction(coroutine_function),
-        lambda client: client.transaction(lambda one: one.put("a", 1)),
+        lambda client: client.transaction(lambda txn: txn.put("a", 1)),
         lambda client: value("a") == 1,
         lambda client: version("a") == "1",
         lambda client: Client("https://a:1", credentials=kvnode.Credentials(insecure="no")),

@@ -53,8 +53,8 @@ def test_txn(client: Client) -> None:
 
 @pytest.mark.parametrize("url", ["tcp"], indirect=True)
 def test_batches(client: Client) -> None:
-    one = client.put_batch([("x", "1"), ("y", "2")], one_revision=True)
-    assert (one.applied, one.first_revision) == (2, one.last_revision)
+    atomic = client.put_batch([("x", "1"), ("y", "2")], one_revision=True)
+    assert (atomic.applied, atomic.first_revision) == (2, atomic.last_revision)
     refused = client.put_batch([("x", "1"), ("", "2"), ("z", "3")])
     assert [(r.index, r.code) for r in refused.refused] == [(1, Code.EMPTY_KEY)]
     txn = messages.txn_request(success=[messages.op_put(messages.put_request(b"t"))])
@@ -134,7 +134,7 @@ def test_bad_endpoints(text: str) -> None:
 def test_addresses_as_on_the_command_line(monkeypatch: pytest.MonkeyPatch) -> None:
     def urls(*args: str, **options: Credentials) -> list[str]:
         with Client(*args, **options) as client:
-            return [one.url for one in client.endpoints]
+            return [endpoint.url for endpoint in client.endpoints]
 
     with pytest.raises(CallerError, match="set KVNODE_ENDPOINTS"):
         urls()
@@ -154,7 +154,7 @@ def test_the_native_port_without_its_scheme_gets_advice() -> None:
 
 def test_endpoints() -> None:
     assert parse_endpoints(["a:1,b:1", "c:1"]) == parse_endpoints("a:1,b:1,c:1")
-    assert [one.url for one in parse_endpoints("tcp://a:1, tcp://[::1]:2,")] == [
+    assert [endpoint.url for endpoint in parse_endpoints("tcp://a:1, tcp://[::1]:2,")] == [
         "tcp://a:1",
         "tcp://[::1]:2",
     ]

@@ -49,7 +49,7 @@ def test_reading_continues_after_a_timeout(url: str, style: str) -> None:
                 with pytest.raises(TimeoutError, match="no event arrived"):
                     await read
             written = await client.put("t", "1")
-            assert [one.kv.mod_revision for one in await watch.take(60)] == [written.revision]
+            assert [event.kv.mod_revision for event in await watch.take(60)] == [written.revision]
 
     run(case, style, url, timeout=60)
 
@@ -72,11 +72,11 @@ def test_a_mirror_keeps_its_client_open(url: str, client: Client) -> None:
 
 def test_threads_share_one_background_thread(url: str) -> None:
     def started() -> list[threading.Thread]:
-        return [one for one in set(threading.enumerate()) - before if "kvnode" in one.name]
+        return [thread for thread in set(threading.enumerate()) - before if "kvnode" in thread.name]
 
     before = set(threading.enumerate())
     with Client(url, timeout=60) as client, ThreadPoolExecutor(8) as pool:
-        assert len({one.revision for one in pool.map(client.put, "abcdefgh")}) == 8
+        assert len({result.revision for result in pool.map(client.put, "abcdefgh")}) == 8
         assert len(started()) == 1
     assert not started()
 

@@ -113,15 +113,15 @@ def test_responses_may_arrive_in_any_order(member: Member, client: Client, store
     member.held_kinds = {Kind.PUT}
     pending = start_all(client, puts(10))
     wait_until(lambda: len(member.held) >= 10, "the responses")
-    assert not any(one.done() for one in pending)
+    assert not any(future.done() for future in pending)
     member.release()
-    revisions = [PutResult.decode(one.result()).revision for one in pending]
+    revisions = [PutResult.decode(future.result()).revision for future in pending]
     assert revisions == [kv.mod_revision for kv in store.range("k", prefix=True).kvs]
 
 
 def test_reads_use_no_sequence_number(member: Member, client: Client) -> None:
     call_all(client, [(Kind.RANGE, range_request("k")), *puts(1)])
-    sent = {(one.kind, one.sequence) for one in member.requests(Kind.RANGE, Kind.PUT)}
+    sent = {(request.kind, request.sequence) for request in member.requests(Kind.RANGE, Kind.PUT)}
     assert sent == {(Kind.RANGE, 0), (Kind.PUT, 1)}
 
 

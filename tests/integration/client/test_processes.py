@@ -145,9 +145,9 @@ def test_every_result_survives_pickling(client: Client) -> None:
 
 def test_pickling_a_client_says_what_to_do(client: Client) -> None:
     with client.mirror("none") as mirror:
-        for one in (client, mirror, kvnode.AsyncClient("tcp://a:1")):
+        for instance in (client, mirror, kvnode.AsyncClient("tcp://a:1")):
             with pytest.raises(TypeError, match="connect in the other process"):
-                pickle.dumps(one)
+                pickle.dumps(instance)
 
 
 def test_an_exception_from_a_signal_handler_reaches_the_caller(url: str) -> None:
@@ -240,7 +240,7 @@ def test_forgotten_clients_warn_and_leak_nothing(url: str) -> None:
                     client.get("a")
             assert used() == before
             gc.collect()
-        assert [one.category for one in caught] == [ResourceWarning] * 15, set(map(str, caught))
+        assert [entry.category for entry in caught] == [ResourceWarning] * 15, set(map(str, caught))
     """,
     )
 
@@ -278,9 +278,9 @@ def test_cleanup_after_the_threads_have_ended_does_not_hang(url: str) -> None:
                 try:
                     yield
                 finally:
-                    for one in (client, unused):
+                    for caller in (client, unused):
                         try:
-                            one.get("a")
+                            caller.get("a")
                         except refusal as error:
                             write(1, b"%d" % ("atexit" in str(error)))
 

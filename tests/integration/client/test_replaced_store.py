@@ -42,7 +42,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Node]]
 def test_a_watch_fails_and_a_mirror_reloads(
     nodes: dict[str, Node], scheme: str, second: str
 ) -> None:
-    ports = {name: one.port if scheme == "http" else one.zmq_port for name, one in nodes.items()}
+    ports = {name: node.port if scheme == "http" else node.zmq_port for name, node in nodes.items()}
     with (
         TcpProxy(ports["first"]) as proxy,
         Client(f"{scheme}://{proxy.address}", WAIT_SECONDS) as client,

@@ -58,11 +58,11 @@ def test_all_options_together(client: Client) -> None:
 
 
 def test_a_refused_put_leaves_no_lease(client: Client) -> None:
-    before = {one.id for one in client.leases().leases}
+    before = {lease.id for lease in client.leases().leases}
     for options in ({"message": "x" * (MESSAGE_BYTES_MAX + 1)}, {"ignore_value": True}):
         with pytest.raises(RequestError):
             client.put("a", ttl=600, **options)
-    assert {one.id for one in client.leases().leases} == before
+    assert {lease.id for lease in client.leases().leases} == before
 
 
 def test_lost_responses(client: Client, interfere: Interfere) -> None:

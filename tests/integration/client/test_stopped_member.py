@@ -27,8 +27,8 @@ def test_no_lock_is_lost(role: str, tmp_path: Path) -> None:
         held = []
         for order in permutations(cluster.nodes):
             for urls in (
-                [f"http://{one.address}" for one in order],
-                [one.endpoint for one in order],
+                [f"http://{member.address}" for member in order],
+                [member.endpoint for member in order],
             ):
                 client = stack.enter_context(Client(urls, timeout=60))
                 lock = client.lock(str(urls), ttl=TTL, on_lost=lambda lock: lost.append(lock.name))

@@ -163,10 +163,13 @@ def test_history_diff_rollback_and_export(console: Console, store: Client) -> No
     store.put("h/ab", "1")
     last = store.delete("h/b").revision
     of_key = console.get("revisions", path="h/a", folder=False)["revisions"]
-    assert [(one["revision"], one["changed"]) for one in of_key] == [(first + 1, 1), (first, 0)]
+    assert [(entry["revision"], entry["changed"]) for entry in of_key] == [
+        (first + 1, 1),
+        (first, 0),
+    ]
     of_folder = console.get("revisions", path="h/", folder=True, limit=3)
     assert of_folder["more"]
-    assert [one["revision"] for one in of_folder["revisions"]] == [last, last - 1, last - 2]
+    assert [entry["revision"] for entry in of_folder["revisions"]] == [last, last - 1, last - 2]
     for path in ("h/", ""):
         assert console.get("diff", path=path, old=first, new=last)["keys"] == [
             {"action": "changed", "path": "h/a"},
@@ -231,7 +234,7 @@ def test_every_write_carries_its_message(
         result = console.post(name, **fields, message=f"Grund {number}")
         assert result["done"] and result.get("message_lost", False) == on_etcd
     revisions = console.get("revisions", path="m/", folder=True, limit=5)["revisions"]
-    stamps = [one["stamp"] for one in revisions]
+    stamps = [entry["stamp"] for entry in revisions]
     for entry in (
         console.get("key", path="m/k")["key"],
         console.get("folder", path="m/")["entries"][0],
@@ -241,7 +244,7 @@ def test_every_write_carries_its_message(
     if on_etcd:
         assert stamps == [None] * 5
     else:
-        assert [one["message"] for one in stamps] == [f"Grund {n}" for n in (4, 3, 2, 1, 0)]
+        assert [stamp["message"] for stamp in stamps] == [f"Grund {n}" for n in (4, 3, 2, 1, 0)]
         assert stamps[0]["author"] == "127.0.0.1 (unverified)" and "UTC" in stamps[0]["time"]
         refused = console.try_post("save", path="m/x", value="", seen=0, message="x" * 2000)
         assert refused.status == 400 and b"message" in refused.body
@@ -264,7 +267,7 @@ def test_history_looks_back_past_the_writes_of_others(console: Console, store: C
     store.put_batch([("busy", "x")] * 3000)
     last = store.put("old", "2").revision
     found = console.get("revisions", path="old", folder=False)["revisions"]
-    assert [one["revision"] for one in found] == [last, first]
+    assert [entry["revision"] for entry in found] == [last, first]
 
 
 def test_leases_and_locks(console: Console, store: Client) -> None:
@@ -274,14 +277,16 @@ def test_leases_and_locks(console: Console, store: Client) -> None:
     for number in range(7):
         store.put(f"services/web-{number}", lease=other)
     leases = console.get("leases")["leases"]
-    assert [(one["id"], one["count"], len(one["keys"]), one["granted"]) for one in leases] == [
+    assert [
+        (lease["id"], lease["count"], len(lease["keys"]), lease["granted"]) for lease in leases
+    ] == [
         ("2", 1, 1, 600),
         ("3", 7, 5, 600),
         ("7ffffffffffffff1", 1, 1, 600),
     ]
     assert len(console.get("leases", id="3")["leases"][0]["keys"]) == 7
     (lock,) = console.get("locks")["locks"]
-    assert (lock["name"], [one["value"] for one in lock["queue"]]) == (
+    assert (lock["name"], [entry["value"] for entry in lock["queue"]]) == (
         "jobs/nightly",
         ["host-1", "host-2"],
     )

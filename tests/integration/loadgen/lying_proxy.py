@@ -51,7 +51,7 @@ def lying_proxy(
         for data in send(requests):
             response = getattr(rpc_pb2, f"{stem}Response").FromString(data)
             if isinstance(added := lie(response), Iterator):
-                yield from (one.SerializeToString() for one in added)
+                yield from (message.SerializeToString() for message in added)
             yield response.SerializeToString()
 
     with ThreadPoolExecutor(16) as pool, grpc.insecure_channel(address) as channel:

@@ -38,10 +38,10 @@ READS = {
 EVERYTHING = (
     WRITES
     | READS
-    | {f"local-{name}": one | {"serializable": True} for name, one in READS.items()}
+    | {f"local-{name}": operation | {"serializable": True} for name, operation in READS.items()}
     | {
-        f"{how}-{name}": one | {"distribution": how, "weight": 0.02}
-        for name, one in WRITES.items()
+        f"{how}-{name}": operation | {"distribution": how, "weight": 0.02}
+        for name, operation in WRITES.items()
         for how in ("new", "latest")
     }
 )

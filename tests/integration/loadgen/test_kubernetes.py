@@ -56,13 +56,15 @@ def test_the_rates_and_watches_are_the_recorded_ones() -> None:
     workload = read_workload("kubernetes", nodes=NODES)
     compact = workload.operations.pop("compact")
     assert (compact.every, compact.physical) == (300, False) and recorded("Compact physical=False")
-    counts = {name: one.own_rate * SECONDS for name, one in workload.operations.items()}
+    counts = {name: operation.own_rate * SECONDS for name, operation in workload.operations.items()}
     assert counts == pytest.approx({name: recorded(row) for name, row in ROWS.items()}, rel=0.03)
     assert round(sum(counts.values()) / recorded("(Txn|Range|Lease|Status)"), 2) == 0.9
-    assert sum(one.streams for one in workload.watchers) == recorded("watch") == 56
-    caches = [one for one in workload.watchers if one.progress_notify and one.prev_kv]
-    assert sum(one.streams for one in caches) == recorded("watch range_end prev_kv progress_notify")
-    assert sum(one.streams * SECONDS / one.progress_every for one in caches) == pytest.approx(
+    assert sum(group.streams for group in workload.watchers) == recorded("watch") == 56
+    caches = [group for group in workload.watchers if group.progress_notify and group.prev_kv]
+    assert sum(group.streams for group in caches) == recorded(
+        "watch range_end prev_kv progress_notify"
+    )
+    assert sum(group.streams * SECONDS / group.progress_every for group in caches) == pytest.approx(
         recorded("Watch progress_request"), rel=0.03
     )
 

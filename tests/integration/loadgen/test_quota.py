@@ -116,7 +116,7 @@ def test_runs_that_do_not_see_each_other_load_their_keys_in_parts(tmp_path: Path
         # All six may find room for one more request at the same moment.
         assert root.status().db_size_in_use < 0.8 * 48 * MIB + 5 * PRELOAD_TXN_BYTES
         assert not root.alarms().alarms
-        assert {type(one.exception()) for one in outcomes} <= {QuotaError, type(None)}
+        assert {type(outcome.exception()) for outcome in outcomes} <= {QuotaError, type(None)}
 
 
 @pytest.mark.slow(seconds=40)

@@ -437,7 +437,11 @@ def test_an_honest_server_passes_all_kinds_at_once(node: Node, tmp_path: Path, w
             }
         )
         del mix["compact"]  # it would end lists and watches
-        steady = {name: one for name, one in mix.items() if "-" not in name and name != "insert"}
+        steady = {
+            name: operation
+            for name, operation in mix.items()
+            if "-" not in name and name != "insert"
+        }
         for operations, size in ((steady, 20), (mix, [0, 20])):
             assert not errors(
                 load(

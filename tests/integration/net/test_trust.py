@@ -189,7 +189,7 @@ def test_one_ca_for_both_ports_is_reported(
         "twin": [made("twin", cn="ca")],
     }[clients]
     trusted = tmp_path / "clients.pem"
-    trusted.write_bytes(b"".join(one.cert.read_bytes() for one in files))
+    trusted.write_bytes(b"".join(certificate.cert.read_bytes() for certificate in files))
     check_certificates(
         load(
             "--listen-client-urls=https://127.0.0.1:1",
@@ -215,7 +215,9 @@ def test_a_clients_ca_in_a_peers_chain_is_reported_once(
     clients = Authority(tmp_path, root=between.issue("clients", uses=(), is_authority=True))
     peer = {"clients": clients, "between": between}[issuer].issue("al")
     peer.cert.write_bytes(
-        b"".join(one.cert.read_bytes() for one in (peer, clients.root, between.root))
+        b"".join(
+            certificate.cert.read_bytes() for certificate in (peer, clients.root, between.root)
+        )
     )
     trusted = Authority(tmp_path, "trusted").root.cert
     config = load(

@@ -266,7 +266,8 @@ def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     store.put({"/h2": "1"})
     listed = json.loads(store.run("history --prefix /h -w json"))["revisions"]
     assert [
-        (one["revision"] - start, one["added"], one["changed"], one["deleted"]) for one in listed
+        (entry["revision"] - start, entry["added"], entry["changed"], entry["deleted"])
+        for entry in listed
     ] == [(3, 0, 0, 1), (2, 2, 5, 0), (1, 5, 0, 0)]
     assert re.fullmatch(
         f"Note: the history before revision {start} has been compacted\n"

@@ -165,12 +165,20 @@ def test_against_a_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         )
         for _ in range(600)
     ]
-    live = {one.key: one for one in records}
+    live = {record.key: record for record in records}
 
     def expected(name: bytes, is_folder: bool) -> Size:
-        own = [one for one in records if (one.key[: len(name)] if is_folder else one.key) == name]
-        alive = [len(one.key + one.value) for one in own if live[one.key] is one and one.version]
-        stored = sum(len(one.key + one.value) for one in own)
+        own = [
+            record
+            for record in records
+            if (record.key[: len(name)] if is_folder else record.key) == name
+        ]
+        alive = [
+            len(record.key + record.value)
+            for record in own
+            if live[record.key] is record and record.version
+        ]
+        stored = sum(len(record.key + record.value) for record in own)
         return Size(name, len(alive), sum(alive), stored - sum(alive), len(own))
 
     def by_size(size: Size) -> tuple[int, bytes]:

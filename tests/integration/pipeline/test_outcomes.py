@@ -122,7 +122,9 @@ def test_reports_match_the_store_after_every_loss(store: StoreUnderTest) -> None
 @pytest.mark.parametrize("other", ["edit", "delete"])
 def test_an_edit_after_a_lost_response_stays(store: StoreUnderTest, other: str) -> None:
     start = store.revision
-    with losing(store, Loss("response", meanwhile=lambda one: OTHERS[other](one, "/p/k"))) as url:
+    with losing(
+        store, Loss("response", meanwhile=lambda rival: OTHERS[other](rival, "/p/k"))
+    ) as url:
         printed = store.run(f"import - --format env --prefix /p/ --endpoints {url}", stdin="k=1")
     assert f"1 added, 0 changed, 0 deleted, 0 unchanged; revision {start + 1}\n" in printed
     assert store.contents() == ({"/p/k": "theirs"} if other == "edit" else {})
@@ -220,7 +222,7 @@ def test_an_import_that_stops_halfway_says_what_it_wrote(
 def test_a_conflict_after_a_write_is_not_a_refusal(store: StoreUnderTest) -> None:
     store.put(STORED)
     write_files(".", FILES)
-    with losing(store, Loss("nothing", meanwhile=lambda one: one.put("/p/c", "theirs"))) as url:
+    with losing(store, Loss("nothing", meanwhile=lambda rival: rival.put("/p/c", "theirs"))) as url:
         store.run("diff mixed.env --prefix /p/ --prune --save plan", 1)
         store.run(f"import --plan plan --no-atomic --endpoints {url}", PARTIAL)
 
@@ -257,7 +259,7 @@ def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
     to = store.client.put("/p/a", "old").revision
     previewed = store.client.put("/p/a", "new").revision
     with (
-        losing(store, Loss("response", member, lambda one: one.put("/p/a", "theirs"))) as url,
+        losing(store, Loss("response", member, lambda rival: rival.put("/p/a", "theirs"))) as url,
         kvnode.connect(url, timeout=WAIT_SECONDS) as client,
     ):
         history = HistoryRoutes(client, ReadAccess(client, ""))

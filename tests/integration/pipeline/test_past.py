@@ -202,7 +202,7 @@ def test_commands_take_a_time(store: StoreUnderTest) -> None:
         f"--until {second} --since {first} --limit 1": [1],
         f"--since {last}": [0],
     }.items():
-        assert [last - one["revision"] for one in listed(store, f"--prefix /t {flags}")] == ages
+        assert [last - entry["revision"] for entry in listed(store, f"--prefix /t {flags}")] == ages
     assert json.loads(store.run(f"blame --prefix /t --at {second} -w json")) == {
         "keys": [
             {
@@ -334,7 +334,7 @@ def test_a_message_changes_nothing_else_about_put_and_del(store: StoreUnderTest)
     }
     plain, start = run(""), store.revision + 1
     assert run("-m why") == plain
-    assert [one["message"] for one in listed(store, f"--since {start}")] == (
+    assert [entry["message"] for entry in listed(store, f"--since {start}")] == (
         [None if store.is_etcd else "why"] * 9
     )
     assert ("not stored" in store.run("put a 1 -m why")) == store.is_etcd
@@ -380,7 +380,7 @@ def test_every_revision_of_a_change_gets_its_message(
     store.run(f"revert {start + 1}-{start + 3} -m 'with a lease'")
     assert store.client.range("/m/a").kvs[0].lease == lease
     store.run(f"rollback --prefix /m --at {start + 3} --message back")
-    assert [one["message"] for one in listed(store, f"--since {start}")] == [
+    assert [entry["message"] for entry in listed(store, f"--since {start}")] == [
         "back",
         "with a lease",
         "split",
@@ -406,7 +406,7 @@ def test_history_of_a_revision_above_the_clients_memory_limit(
     ):
         client.publish(dict.fromkeys(map(str, range(15_000)), ""), message="m" * 1000)
         client.put("last")
-        assert [one.added for one in pipeline.history(client).revisions] == [1, 15_000]
+        assert [entry.added for entry in pipeline.history(client).revisions] == [1, 15_000]
 
 
 def test_only_kvnode_is_asked_for_fragments(
@@ -435,8 +435,8 @@ def test_on_etcd_all_is_unknown(store: StoreUnderTest) -> None:
     heading = f"revision {store.revision}  unknown  unknown\n"
     assert store.run("history --prefix /e").endswith(f"{heading}  + /e/a\n")
     assert store.run("blame --prefix /e") == f"/e/a  {heading}"
-    (one,) = listed(store, "--prefix /e")
-    assert (one["time"], one["author"], one["author_kind"]) == (None, None, "unknown")
+    (entry,) = listed(store, "--prefix /e")
+    assert (entry["time"], entry["author"], entry["author_kind"]) == (None, None, "unknown")
     assert "1 left out because the time" in store.run("history --prefix /e --author a")
     for command in (
         "get /e/a --at",
@@ -490,7 +490,7 @@ def test_history_with_a_limit_reads_the_newest_revisions_first(
 
     def newest(limit: int, **period: int) -> tuple[list[int], int]:
         found = pipeline.history(store.client, prefix="/n/", limit=limit, **period)
-        return [one.revision for one in reversed(found.revisions)], found.compacted
+        return [entry.revision for entry in reversed(found.revisions)], found.compacted
 
     past_events, starts, ours = kvnode.Client.past_events, [], []
     monkeypatch.setattr(kvnode.Client, "past_events", recording)

@@ -46,7 +46,9 @@ def test_traefik(store: StoreUnderTest) -> None:
         with urlopen(f"http://127.0.0.1:{api}/api/rawdata", timeout=WAIT_SECONDS) as response:
             data = json.loads(response.read().replace(f"@{provider}".encode(), b"@"))
         return {
-            kind: {name: one for name, one in data.get(kind, {}).items() if name[-1] == "@"}
+            kind: {
+                name: settings for name, settings in data.get(kind, {}).items() if name[-1] == "@"
+            }
             for kind in ("routers", "services", "middlewares")
         }
 

@@ -66,7 +66,7 @@ def test_a_key_that_has_changed_since_refuses_it(
 def test_the_undo_of_many_revisions_skips_those_of_others(store: StoreUnderTest) -> None:
     store.put(STORED)
     start = store.revision
-    with losing(store, Loss("nothing", meanwhile=lambda one: one.put("/p/theirs", "1"))) as url:
+    with losing(store, Loss("nothing", meanwhile=lambda rival: rival.put("/p/theirs", "1"))) as url:
         printed = store.run(f"{IMPORT} --no-atomic --endpoints {url}", stdin=SOURCE)
         assert f"revert {start + 1} {start + 3} --prefix /p/ --no-atomic " in printed
     store.run(f"revert {start + 1} {start + 3} --prefix /p/ --no-atomic")
@@ -122,8 +122,8 @@ def test_random_histories_against_a_model(
     for turn in range(30):
         states = {store.revision: store.contents()}
         for step in range(4):
-            one, other = rng.sample("abcdefgh", 2)
-            revision = store.client.txn(then=[put(one, f"{turn}.{step}"), delete(other)]).revision
+            first, other = rng.sample("abcdefgh", 2)
+            revision = store.client.txn(then=[put(first, f"{turn}.{step}"), delete(other)]).revision
             states[revision] = store.contents()
         chosen = sorted(rng.sample(list(states)[1:], 2), reverse=True)
         expected, clean = store.contents(), True

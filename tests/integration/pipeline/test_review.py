@@ -305,16 +305,16 @@ def twins(
     """Two default nodes. Commands use the first, unless they have --endpoints."""
     monkeypatch.chdir(tmp_path)
     with (
-        Node(tmp_path / "1") as one,
-        kvnode.connect(one.endpoint, 60) as first,
-        Node(tmp_path / "2") as two,
-        kvnode.connect(two.endpoint, 60) as second,
+        Node(tmp_path / "1") as first_node,
+        kvnode.connect(first_node.endpoint, 60) as first,
+        Node(tmp_path / "2") as second_node,
+        kvnode.connect(second_node.endpoint, 60) as second,
     ):
         assert first.range("a").header.cluster_id == second.range("a").header.cluster_id
-        monkeypatch.setenv("KVNODE_ENDPOINTS", one.address)
+        monkeypatch.setenv("KVNODE_ENDPOINTS", first_node.address)
         yield (
-            StoreUnderTest(one.endpoint, first, capfd, False),
-            StoreUnderTest(two.endpoint, second, capfd, False),
+            StoreUnderTest(first_node.endpoint, first, capfd, False),
+            StoreUnderTest(second_node.endpoint, second, capfd, False),
         )
 
 
@@ -401,7 +401,9 @@ def test_hostile_text_stays_in_the_comments_code_block(store: StoreUnderTest) ->
     printed = store.run("diff c --prefix /p/ --prune -w markdown --show-values", 1)
     comment = printed.partition("\n")[2]  # after the warning
     assert len(comment.encode()) < 65_536
-    heading, block, ending = (one.content for one in MarkdownIt().parse(comment) if one.content)
+    heading, block, ending = (
+        token.content for token in MarkdownIt().parse(comment) if token.content
+    )
     assert heading.startswith("**206 to add, 1 to change, 1 to delete")
     assert re.match(r"- /p/zz  \(last changed by 127.0.0.1 .* UTC\)\n", block)
     assert block.splitlines()[-1].startswith("! Warning: ")

@@ -210,7 +210,9 @@ def test_an_export_gives_plain_values_their_types(format: str, lists: str) -> No
     document = encode_document(records, b"", format, lists).decode()
     assert list(yaml.safe_load(document).values()) == list((typed | texts).values())
     assert not any(f": {text}\n" in document for text in texts)
-    assert pairs(read_text(document, f"a.{format}")) == {one.key: one.value for one in records}
+    assert pairs(read_text(document, f"a.{format}")) == {
+        record.key: record.value for record in records
+    }
 
 
 @pytest.mark.parametrize("lists", ["json", "padded"])

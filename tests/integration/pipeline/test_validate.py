@@ -63,7 +63,7 @@ def test_the_schema_sees_the_whole_source() -> None:
     write_files("c", {"a.yml": "hosts: [a]\nport: x", "b.toml": "port = 80", "c.env": "port=80"})
     assert problems(["c/a.yml", "c/b.toml"], schema=SCHEMA, override=True) == []
     each = {"additionalProperties": SCHEMA, "$defs": SCHEMA["$defs"]}
-    assert [one.split(" does")[0] for one in problems("c", schema=each)] == [
+    assert [problem.split(" does")[0] for problem in problems("c", schema=each)] == [
         "c/a.yml:2: a/port",
         "c/c.env:1: c/port",
     ]
@@ -102,7 +102,9 @@ def test_unique_items() -> None:
             "long.json": json.dumps({"a": [{"a": number} for number in range(5000)]}),
         },
     )
-    assert [one.split(" does")[0] for one in problems("a.yml", schema=schema)] == ["a.yml:2: b"]
+    assert [problem.split(" does")[0] for problem in problems("a.yml", schema=schema)] == [
+        "a.yml:2: b"
+    ]
     begun = time.process_time()
     assert problems("long.json", schema=schema) == [] and time.process_time() - begun < 5
 
@@ -126,7 +128,7 @@ def test_the_syntax_of_whole_files() -> None:
             "g.yaml": "a: 1\na: 2",
         },
     )
-    assert [one.split(": ")[0] for one in problems(Files("c", format="files"))] == [
+    assert [problem.split(": ")[0] for problem in problems(Files("c", format="files"))] == [
         "c/a.json:2",
         "c/c.toml:1",
         "c/e.env:2",
@@ -246,7 +248,7 @@ def test_tag_directives_are_bounded(head: str) -> None:
 def test_a_long_path_is_not_repeated_without_bound() -> None:
     write_files("c" + f"/{'d' * 250}" * 3, {"a.properties": "a\n" * 20_000})
     found = problems("c")
-    assert max(map(len, found)) < 2000 and any("too large" in one for one in found)
+    assert max(map(len, found)) < 2000 and any("too large" in problem for problem in found)
 
 
 @pytest.mark.slow(seconds=10)

@@ -214,11 +214,11 @@ def test_server_with_an_invalid_certificate_receives_nothing(
     logged: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    one = nets.start(1, *ca.peer_flags())
-    two = nets.start(2, *ca.peer_flags(ca.member("wrong", **made)))
+    first = nets.start(1, *ca.peer_flags())
+    second = nets.start(2, *ca.peer_flags(ca.member("wrong", **made)))
     wait_until(lambda: logged in caplog.text)
-    assert not one.receive() and not two.receive()
-    assert one.reached() == [] and not one.gone
+    assert not first.receive() and not second.receive()
+    assert first.reached() == [] and not first.gone
 
 
 @contextmanager
@@ -235,13 +235,13 @@ def stalled(port: int, count: int) -> Iterator[None]:
 @pytest.mark.usefixtures("many_files")
 def test_stalled_handshakes_do_not_block_members(ca: Authority, nets: Nets) -> None:
     flags = ca.peer_flags()
-    one, two = nets.start(1, *flags), nets.start(2, *flags)
-    two.set_members({})
+    first, second = nets.start(1, *flags), nets.start(2, *flags)
+    second.set_members({})
     before = memory([os.getpid()]).rss
     with stalled(nets.port(1), 1000):
-        two.set_members(nets.urls)
-        send(two, 1, b"x")
-        assert wait(one)[0].payload == b"x"
+        second.set_members(nets.urls)
+        send(second, 1, b"x")
+        assert wait(first)[0].payload == b"x"
         assert memory([os.getpid()]).rss - before < 64 << 20
 
 
@@ -258,10 +258,10 @@ def test_traffic_is_encrypted(ca: Authority, nets: Nets) -> None:
     secret = b"/registry/secrets/" + bytes(range(65, 91))
     with Tap(nets.port(2)) as tap:
         flags = ca.peer_flags()
-        one, two = nets.start(1, *flags), nets.start(2, *flags)
-        one.set_members({2: [f"https://{tap.address}"]})
-        send(one, 2, secret)
-        assert wait(two)[0].payload == secret
+        first, second = nets.start(1, *flags), nets.start(2, *flags)
+        first.set_members({2: [f"https://{tap.address}"]})
+        send(first, 2, secret)
+        assert wait(second)[0].payload == secret
         assert len(wire) > 1000 and b"KVP1" not in wire and secret not in wire
 
 
@@ -275,9 +275,9 @@ def test_certificates_can_be_rotated_during_traffic(
     trusted = tmp_path / "trusted.pem"
     trusted.write_bytes(ca.root.cert.read_bytes())
     flags = [*ca.peer_flags(own), f"--peer-trusted-ca-file={trusted}"]
-    one, two = nets.start(1, *flags), nets.start(2, *flags)
-    send(one, 2, b"first")
-    wait(two)
+    first, second = nets.start(1, *flags), nets.start(2, *flags)
+    send(first, 2, b"first")
+    wait(second)
     links = nets.relays[1].relay
 
     def replace(target: Path, data: bytes) -> None:
@@ -285,8 +285,8 @@ def test_certificates_can_be_rotated_during_traffic(
         (tmp_path / "next").write_bytes(data)
         shutil.move(tmp_path / "next", target)
         wait_until(lambda: links.certificates.context is not context)
-        assert one.send(2, PeerFrame.MESSAGE, b"on"), "the connection must stay open"
-        assert wait(two)[0].payload == b"on"
+        assert first.send(2, PeerFrame.MESSAGE, b"on"), "the connection must stay open"
+        assert wait(second)[0].payload == b"on"
 
     replace(trusted, ca.root.cert.read_bytes() + new.root.cert.read_bytes())
     later = new.member("later")
@@ -302,24 +302,24 @@ def test_exited_member_is_reported_and_can_reconnect(
     ca: Authority, nets: Nets, whole_node: bool
 ) -> None:
     flags = ca.peer_flags()
-    one, two = nets.start(1, *flags), nets.start(2, *flags)
-    send(one, 2, b"x", urgent=True)
-    wait(two)
+    first, second = nets.start(1, *flags), nets.start(2, *flags)
+    send(first, 2, b"x", urgent=True)
+    wait(second)
     if whole_node:
         nets.relays.pop(2).close()
-    two.close()
+    second.close()
     if whole_node:
         shutil.rmtree(nets.folder / "run2")
     began = time.monotonic()
-    while not one.gone:
+    while not first.gone:
         assert time.monotonic() < began + SECONDS_MAX
-        select.select([one], [], [], 0.05)
-        assert one.receive() == []
-    assert one.gone == {2}
-    one.gone.clear()
+        select.select([first], [], [], 0.05)
+        assert first.receive() == []
+    assert first.gone == {2}
+    first.gone.clear()
     back = nets.start(2, *flags)
-    send(one, 2, b"y")
-    assert wait(back)[0].payload == b"y" and not one.gone
+    send(first, 2, b"y")
+    assert wait(back)[0].payload == b"y" and not first.gone
 
 
 @pytest.mark.parametrize("accepts", [False, True], ids=["node is down", "consensus is down"])
@@ -380,7 +380,9 @@ def test_a_closed_connection_is_freed_at_once(
     with no_collection():
         assert probe(nets.port(1), ca.root.cert, ca.member(), GREETING)
         assert sessions
-        wait_until(lambda: not any(one() for one in sessions), "the TLS session is freed")
+        wait_until(
+            lambda: not any(reference() for reference in sessions), "the TLS session is freed"
+        )
 
 
 def test_joining_member_uses_tls(ca: Authority, nets: Nets) -> None:
@@ -401,7 +403,9 @@ def test_a_name_is_checked_without_waiting_for_reverse_dns(
 
     monkeypatch.setattr(relay, "FRESH_SECONDS", 0.01)
     monkeypatch.setattr(relay, "names_of", hang)
-    monkeypatch.setattr(relay, "addresses_of", lambda one: answers.pop() if answers else hang(one))
+    monkeypatch.setattr(
+        relay, "addresses_of", lambda host: answers.pop() if answers else hang(host)
+    )
     nets.open.callback(over.set)
     nets.start(1, *ca.peer_flags())
     named = ca.member("named", hosts=("n7.example",))
@@ -420,25 +424,25 @@ def test_a_refusal_for_lack_of_dns_says_so(
 
 
 def test_self_signed_certificates(nets: Nets) -> None:
-    one, two = (nets.start(m, "--peer-auto-tls") for m in (1, 2))
-    send(one, 2, b"x")
-    assert wait(two)[0].payload == b"x"
+    first, second = (nets.start(m, "--peer-auto-tls") for m in (1, 2))
+    send(first, 2, b"x")
+    assert wait(second)[0].payload == b"x"
 
 
 @pytest.mark.parametrize("restarted", [1, 2])
 def test_connections_wait_for_the_next_relay(ca: Authority, nets: Nets, restarted: int) -> None:
     flags = ca.peer_flags()
-    one, two = nets.start(1, *flags), nets.start(2, *flags)
-    wait_until(lambda: not one.receive() and one.reached() == [2])
+    first, second = nets.start(1, *flags), nets.start(2, *flags)
+    wait_until(lambda: not first.receive() and first.reached() == [2])
     running = nets.relays[restarted]
     running.stop()
-    wait_until(lambda: not one.receive() and not one.reached())
+    wait_until(lambda: not first.receive() and not first.reached())
     waiting = running.requests if restarted == 1 else running.listeners[0]
     assert select.select([waiting], [], [], SECONDS_MAX)[0]
     running.start()
-    wait_until(lambda: not one.receive() and one.reached() == [2])
-    send(one, 2, b"x", urgent=True)
-    assert wait(two)[0].payload == b"x" and not one.gone
+    wait_until(lambda: not first.receive() and first.reached() == [2])
+    send(first, 2, b"x", urgent=True)
+    assert wait(second)[0].payload == b"x" and not first.gone
 
 
 def test_the_busiest_address_loses_its_oldest_handshake(

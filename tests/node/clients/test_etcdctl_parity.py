@@ -242,9 +242,9 @@ class Side:
             ):
                 break
         errors = [
-            re.sub("rpc error: code = .* desc = ", "", one)
-            for one in err.decode().splitlines()
-            if one.startswith("Error: ")
+            re.sub("rpc error: code = .* desc = ", "", line)
+            for line in err.decode().splitlines()
+            if line.startswith("Error: ")
         ]
         output = self._masked(out.decode("utf-8", "backslashreplace"))
         if command.startswith(("lease", "member")):

@@ -26,9 +26,9 @@ def test_examples_print_the_documented_output(
     examples = EXAMPLE.findall((ROOT / "docs/guides/use-python.md").read_text())
     assert len(examples) > 12
     examples += [
-        one
-        for one in EXAMPLE.findall((ROOT / "README.md").read_text())
-        if "http://127.0.0.1:2379" in one[0]
+        example
+        for example in EXAMPLE.findall((ROOT / "README.md").read_text())
+        if "http://127.0.0.1:2379" in example[0]
     ]
     session = {"__name__": "__main__"}
     with server(tmp_path / "data") as running:

@@ -80,9 +80,9 @@ def test_events_arrive_exactly_once_across_connection_faults(
                     member.thaw()
 
     goodbye = ["goaway"] if server.scheme == "http" else []
-    with TcpProxy(server.port) as one, TcpProxy(server.port) as other:
-        members = one, other
-        run(case, style, [f"{server.scheme}://{one.address}" for one in members], clock)
+    with TcpProxy(server.port) as first, TcpProxy(server.port) as other:
+        members = first, other
+        run(case, style, [f"{server.scheme}://{member.address}" for member in members], clock)
 
 
 @pytest.mark.parametrize("style", STYLES)
@@ -136,7 +136,7 @@ def test_mirror_resyncs_after_a_compaction(style: str, server: Target, writer: C
             writer.compact(writer.delete("heal/a").revision)
             members.refuses = False
             events = [await anext(changes) for _ in range(3)]
-            assert {(one.type, one.kv.key, one.prev_kv is None) for one in events} == {
+            assert {(event.type, event.kv.key, event.prev_kv is None) for event in events} == {
                 ("PUT", b"heal/c", True),
                 ("PUT", b"heal/b", False),
                 ("DELETE", b"heal/a", False),
@@ -360,15 +360,15 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
             client.lease(60) as lease,
             client.lock("l", ttl=60) as lock,  # leaving a silent member takes up to 10.5 s
         ):
-            for number, stopped in enumerate([*([one] for one in members), members[1:]]):
-                for one in stopped:
-                    os.kill(one.pid, signal.SIGSTOP)
-                    os.waitid(os.P_PID, one.pid, os.WSTOPPED)
+            for number, stopped in enumerate([*([member] for member in members), members[1:]]):
+                for member in stopped:
+                    os.kill(member.pid, signal.SIGSTOP)
+                    os.waitid(os.P_PID, member.pid, os.WSTOPPED)
                 if len(stopped) > 1:
                     with pytest.raises(UnavailableError):  # there is no leader
                         await client.get("s/a", timeout=3)
-                    for one in stopped:
-                        os.kill(one.pid, signal.SIGCONT)
+                    for member in stopped:
+                        os.kill(member.pid, signal.SIGCONT)
                 await asyncio.to_thread(write, str(number))
                 value = b""
                 while value != b"%d" % number:
@@ -376,8 +376,8 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
                     event = await anext(watch)
                     assert event.kv.version == seen
                     value = event.kv.value
-                for one in stopped:
-                    os.kill(one.pid, signal.SIGCONT)
+                for member in stopped:
+                    os.kill(member.pid, signal.SIGCONT)
             async with asyncio.timeout(60):
                 await async_wait_until(lambda: lease.alive and lock.held)
             await client.put("s/b", "", guard=lock, lease=lease)
@@ -392,14 +392,14 @@ def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: P
                 return
 
     members = etcd_cluster(tmp_path, 3)
-    endpoints = [f"http://127.0.0.1:{one.port}" for one in members]
+    endpoints = [f"http://127.0.0.1:{member.port}" for member in members]
     try:
-        for one in members:
-            one.begin()
-        for one in members:
-            one.wait_line("ready to serve client requests")
+        for member in members:
+            member.begin()
+        for member in members:
+            member.wait_line("ready to serve client requests")
         with Client(endpoints) as writer:
             run(case, style, endpoints)
     finally:
-        for one in members:
-            one.kill()
+        for member in members:
+            member.kill()

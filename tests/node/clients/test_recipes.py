@@ -74,7 +74,7 @@ def test_watch(play: Callable[[Case], None]) -> None:
         await client.delete("w/", prefix=True)
         async with (
             client.watch("w/", prefix=True, prev_kv=True) as all_keys,
-            client.watch("w/a", deletes=False) as one,
+            client.watch("w/a", deletes=False) as puts,
             client.watch("w/a", puts=False) as deletions,
         ):
             first = (await client.put("w/a", "1")).revision
@@ -82,14 +82,14 @@ def test_watch(play: Callable[[Case], None]) -> None:
             await client.delete("w/a")
             await client.put("w/a", "3")
             events = [await anext(all_keys) for _ in range(4)]
-            assert [(one.type, one.kv.key, one.kv.value) for one in events] == [
+            assert [(event.type, event.kv.key, event.kv.value) for event in events] == [
                 ("PUT", b"w/a", b"1"),
                 ("PUT", b"w/b", b"2"),
                 ("DELETE", b"w/a", b""),
                 ("PUT", b"w/a", b"3"),
             ]
             assert events[0].prev_kv is None and events[2].prev_kv.value == b"1"
-            assert [(await anext(one)).kv.value for _ in range(2)] == [b"1", b"3"]
+            assert [(await anext(puts)).kv.value for _ in range(2)] == [b"1", b"3"]
             assert (await anext(deletions)).kv.mod_revision == first + 2
             assert all_keys.revision >= first + 3
         async with client.watch("w/a", start_revision=first) as again:
@@ -185,7 +185,7 @@ def test_a_mirror(play: Callable[[Case], None]) -> None:
                 then=[conditions.delete("m/7"), conditions.put("m/8", "new")]
             )
             events = [await anext(changes) for _ in range(2)]
-            assert {(one.type, one.kv.key, one.prev_kv.value) for one in events} == {
+            assert {(event.type, event.kv.key, event.prev_kv.value) for event in events} == {
                 ("DELETE", b"m/7", b"7"),
                 ("PUT", b"m/8", b"8"),
             }
@@ -330,11 +330,11 @@ def test_conflicting_transactions_are_retried(play: Callable[[Case], None]) -> N
     async def case(client: Any) -> None:
         await client.put("sum", "0")
 
-        async def add(one: Any) -> int:
-            total = int(await one.get("sum")) + 1
-            one.put("sum", str(total))
-            one.delete("nothing")
-            assert await one.get("sum") == b"%d" % total
+        async def add(txn: Any) -> int:
+            total = int(await txn.get("sum")) + 1
+            txn.put("sum", str(total))
+            txn.delete("nothing")
+            assert await txn.get("sum") == b"%d" % total
             return total
 
         results = await asyncio.gather(*(client.transaction(add) for _ in range(4)))

@@ -45,7 +45,9 @@ class Log:
         node.argv.append(f"--log-outputs=stderr,{self.path}")
 
     def lines(self, message: str, **fields: object) -> list[dict[str, Any]]:
-        wanted = {"msg": message} | {name.replace("_", "-"): one for name, one in fields.items()}
+        wanted = {"msg": message} | {
+            name.replace("_", "-"): value for name, value in fields.items()
+        }
         found = map(json.loads, self.path.read_text().split("\n")[:-1])
         return [line for line in found if wanted.items() <= line.items()]
 

@@ -80,11 +80,11 @@ def fill(made: grpc.Channel, keys: int, value_bytes: int) -> None:
         ]
         waiting.append(run.future(rpcpb.TxnRequest(success=puts), timeout=60))
         if len(waiting) == 16:
-            for one in waiting:
-                one.result()
+            for future in waiting:
+                future.result()
             waiting.clear()
-    for one in waiting:
-        one.result()
+    for future in waiting:
+        future.result()
 
 
 def nested(levels: int) -> bytes:

@@ -247,8 +247,8 @@ def test_separate_urls_for_http(tmp_path: Path) -> None:
         with server:
             assert ask(port, "GET", "/health")[0] == ask(port, "GET", "/metrics")[0] == 200
             assert ask(port, "POST", "/v3/kv/put", body)[0] == 200
-            for one, served in ((server.port, True), (port, False)):
-                with grpc.insecure_channel(f"127.0.0.1:{one}") as channel:
+            for tried_port, served in ((server.port, True), (port, False)):
+                with grpc.insecure_channel(f"127.0.0.1:{tried_port}") as channel:
                     read = channel.unary_unary("/etcdserverpb.KV/Range")
                     asked = pb.RangeRequest(key=b"foo").SerializeToString()
                     if served:

@@ -55,12 +55,12 @@ def connect(node: Node) -> Iterator[Connect]:
     """A factory for connections that have completed the handshake."""
     made: list[Binding] = []
 
-    def one(messages_max: int = 1000) -> Binding:
+    def new_binding(messages_max: int = 1000) -> Binding:
         made.append(Binding(node.endpoint, messages_max))
         made[-1].hello()
         return made[-1]
 
-    yield one
+    yield new_binding
     for binding in made:
         binding.close()
 

@@ -66,11 +66,11 @@ def connect(node: Node) -> Iterator[Connect]:
     """A factory for connections that have not sent HELLO yet."""
     made: list[Binding] = []
 
-    def one() -> Binding:
+    def new_binding() -> Binding:
         made.append(Binding(node.endpoint))
         return made[-1]
 
-    yield one
+    yield new_binding
     for binding in made:
         binding.close()
 
@@ -205,8 +205,8 @@ def test_a_write_may_overtake_a_write(binding: Binding) -> None:
 def test_connections_may_share_a_session(connect: Connect, binding: Binding) -> None:
     other = connect()
     assert other.hello(binding.hello(want=True).session).session == binding.session
-    for sequence, one in enumerate((binding, other, binding, other), 1):
-        assert one.ask(PUT, put(b"shared", b"%d" % sequence), sequence)[:2] == (0, 0)
+    for sequence, sender in enumerate((binding, other, binding, other), 1):
+        assert sender.ask(PUT, put(b"shared", b"%d" % sequence), sequence)[:2] == (0, 0)
     # Reusing a sequence number returns the earlier response and drops the new write.
     assert binding.ask(PUT, put(b"shared", b"lost"), sequence=4)[:2] == (0, 1)
     assert values(binding.ask(RANGE, get(b"shared"))) == [b"4"]

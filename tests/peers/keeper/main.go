@@ -94,10 +94,10 @@ func (s *share) grant(conn *grpc.ClientConn, count int, ttl int64) {
 					fail("grant", err)
 				}
 				now := time.Now()
-				one := &lease{made.ID, now, now}
+				held := &lease{made.ID, now, now}
 				s.mu.Lock()
-				s.leases = append(s.leases, one)
-				s.index[one.id] = one
+				s.leases = append(s.leases, held)
+				s.index[held.id] = held
 				s.mu.Unlock()
 			}
 		}()
@@ -116,10 +116,10 @@ func (s *share) due(period time.Duration, again bool) []*lease {
 	var out []*lease
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, one := range s.leases {
-		if now.Sub(one.asked) >= period || (again && one.heard.Before(one.asked)) {
-			one.asked = now
-			out = append(out, one)
+	for _, held := range s.leases {
+		if now.Sub(held.asked) >= period || (again && held.heard.Before(held.asked)) {
+			held.asked = now
+			out = append(out, held)
 		}
 	}
 	return out
@@ -134,17 +134,17 @@ func (s *share) receive(stream pb.Lease_LeaseKeepAliveClient, ttl time.Duration)
 		}
 		now := time.Now()
 		s.mu.Lock()
-		one := s.index[kept.ID]
+		held := s.index[kept.ID]
 		s.answered++
 		if kept.TTL <= 0 {
 			s.lost++
 		}
-		if now.Sub(one.heard) > ttl {
+		if now.Sub(held.heard) > ttl {
 			s.late++
 		}
-		one.heard = now
+		held.heard = now
 		if s.answered%16 == 0 {
-			s.delays = append(s.delays, now.Sub(one.asked).Seconds()*1000)
+			s.delays = append(s.delays, now.Sub(held.asked).Seconds()*1000)
 		}
 		s.mu.Unlock()
 	}
@@ -183,8 +183,8 @@ func (s *share) keep(links []*grpc.ClientConn, at int, ttl, period time.Duration
 				broken = true
 			case <-tick.C:
 			}
-			for _, one := range s.due(period, again) {
-				if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: one.id}); err != nil {
+			for _, held := range s.due(period, again) {
+				if err := stream.Send(&pb.LeaseKeepAliveRequest{ID: held.id}); err != nil {
 					broken = true
 					break
 				}
@@ -233,8 +233,8 @@ func main() {
 	began := time.Now()
 	length := time.Duration(*ttl) * time.Second
 	for i := range shares {
-		for _, one := range endpoints {
-			links[i] = append(links[i], dial(one))
+		for _, address := range endpoints {
+			links[i] = append(links[i], dial(address))
 		}
 		at := i % len(endpoints)
 		shares[i].index = map[int64]*lease{}

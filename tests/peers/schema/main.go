@@ -29,10 +29,10 @@ func main() {
 	set := &descriptorpb.FileDescriptorSet{}
 	for _, message := range messages {
 		var file protoreflect.FileDescriptor = message.ProtoReflect().Descriptor().ParentFile()
-		one := protodesc.ToFileDescriptorProto(file)
+		descriptor := protodesc.ToFileDescriptorProto(file)
 		// Drop the options, which refer to third-party schemas (HTTP paths, field versions).
-		one.Options = nil
-		set.File = append(set.File, one)
+		descriptor.Options = nil
+		set.File = append(set.File, descriptor)
 	}
 	data, err := proto.Marshal(set)
 	if err != nil {

@@ -174,8 +174,8 @@ func (c *client) finish(found *report) {
 		count("events missed", c.events[write{key, kv.ModRevision}] == 0)
 		count("refused writes executed", c.refused[key])
 	}
-	for _, one := range c.acknowledged {
-		count("writes lost", revisions[one.key] != one.revision)
+	for _, acked := range c.acknowledged {
+		count("writes lost", revisions[acked.key] != acked.revision)
 	}
 	for _, times := range c.events {
 		count("events repeated", times > 1)

@@ -97,7 +97,7 @@ class Awaited:
     async def transaction(self, function: Callable[[Any], Awaitable[Any]]) -> Any:
         """Runs `Client.transaction` with a coroutine function."""
         return await asyncio.to_thread(
-            self.made.transaction, lambda one: asyncio.run(function(_made(one)))
+            self.made.transaction, lambda txn: asyncio.run(function(_made(txn)))
         )  # type: ignore[arg-type]
 
     def __getitem__(self, key: Any) -> Any:
@@ -133,16 +133,16 @@ class Awaited:
 async def _in_thread(method: Callable[..., Any], *args: Any, **options: Any) -> Any:
     """Calls a blocking method with the blocking objects behind its arguments."""
 
-    def unwrap(one: Any) -> Any:
-        return one.made if isinstance(one, Awaited) else one
+    def unwrap(value: Any) -> Any:
+        return value.made if isinstance(value, Awaited) else value
 
     return await asyncio.to_thread(
-        method, *map(unwrap, args), **{name: unwrap(one) for name, one in options.items()}
+        method, *map(unwrap, args), **{name: unwrap(value) for name, value in options.items()}
     )
 
 
-def _made(one: Any) -> Awaited:
-    return Awaited(lambda: one)
+def _made(value: Any) -> Awaited:
+    return Awaited(lambda: value)
 
 
 def run(

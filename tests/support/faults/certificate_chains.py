@@ -66,7 +66,7 @@ class _Maker:
         """Returns a certificate whose file also contains `sent`."""
         made = issuer.member(self.name(), **more)
         with made.cert.open("ab") as file:
-            file.writelines(one.root.cert.read_bytes() for one in sent)
+            file.writelines(authority.root.cert.read_bytes() for authority in sent)
         return made
 
     def pinned(self, issuer: Authority, *sent: Authority, **more: Any) -> Certificate:
@@ -158,7 +158,7 @@ def make_chains(folder: Path) -> Chains:
         "a path that is too long": m.pinned(m.renewed(deep, old), deep),
     }
     trusted = folder / "trusted.pem"
-    trusted.write_bytes(b"".join(one.cert.read_bytes() for one in m.trusted))
+    trusted.write_bytes(b"".join(certificate.cert.read_bytes() for certificate in m.trusted))
     return Chains(trusted, m.leaf(root), m.leaf(root, hosts=("n7.example",)), good, only_go, bad)
 
 

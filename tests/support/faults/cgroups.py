@@ -44,7 +44,9 @@ def memory_cgroup(limit_bytes: int) -> Iterator[Cgroup]:
 
     Errors: OSError if that is not allowed, or the new cgroup has no memory controller.
     """
-    own = next((one for one in cgroup.folders("memory") if (one / "cgroup.procs").exists()), None)
+    own = next(
+        (folder for folder in cgroup.folders("memory") if (folder / "cgroup.procs").exists()), None
+    )
     if own is None:
         raise FileNotFoundError("no cgroup is mounted")
     with child_cgroup(own) as group:

@@ -70,13 +70,13 @@ def regions(state: Path) -> dict[str, list[range]]:
     pages = range(0, len(data), PAGE_BYTES)
     found = {
         name.decode(): [
-            one for key, value in entries for one in around(key + (value or b""), CRC_BYTES)
+            span for key, value in entries for span in around(key + (value or b""), CRC_BYTES)
         ]
         for name, entries in zip(TREE_NAMES, read_trees(state), strict=True)
     }
     return found | {
         "meta pages": [range(at, at + 152) for at in pages[:2]],
-        "list of trees": [one for name in TREE_NAMES for one in around(name + bytes(4), 44)],
+        "list of trees": [span for name in TREE_NAMES for span in around(name + bytes(4), 44)],
         "page headers": [range(at, at + 24) for at in pages],
         "page ends": [range(at + PAGE_BYTES - 64, at + PAGE_BYTES) for at in pages],
         "anywhere": [range(len(data))],
@@ -142,7 +142,10 @@ def search(state: Path, seed: int, count: int) -> bool:
             outcomes[outcome] += 1
             if outcome not in good:
                 print(f"{outcome.name}: {name}, offset {offset}, bit {bit}", flush=True)
-    print(f"seed {seed}: {outcomes.total()} cases:", {one.name: n for one, n in outcomes.items()})
+    print(
+        f"seed {seed}: {outcomes.total()} cases:",
+        {outcome.name: n for outcome, n in outcomes.items()},
+    )
     return outcomes.keys() <= good
 
 

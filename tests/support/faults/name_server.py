@@ -68,6 +68,7 @@ class NameServer:
             response.set_rcode(dns.rcode.NXDOMAIN)
         elif question.rdtype in (A, PTR):
             response.answer += [
-                dns.rrset.from_text(question.name, 0, "IN", question.rdtype, one) for one in found
+                dns.rrset.from_text(question.name, 0, "IN", question.rdtype, answer)
+                for answer in found
             ]
         return response.to_wire()

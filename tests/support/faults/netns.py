@@ -142,10 +142,10 @@ class Net:
 
     def partition(self, left: Sequence[int], right: Sequence[int]) -> None:
         """Partitions the two groups from each other."""
-        for one in left:
+        for member in left:
             for other in right:
-                self.cut(one, other)
-                self.cut(other, one)
+                self.cut(member, other)
+                self.cut(other, member)
 
     def drop_large(self, sender: int, receiver: int) -> None:
         """Drops the full-sized packets in one direction without an ICMP error, like a wrong MTU."""

@@ -115,11 +115,11 @@ class Member:
         faults.announce(**self.announced)(message)
         if self.mute:
             faults.drop(message)
-        elif self.losses and any(one.kind not in OWN_KINDS for one in frame.responses):
+        elif self.losses and any(response.kind not in OWN_KINDS for response in frame.responses):
             self.losses.pop(0)(message)
-        elif held := [one for one in frame.responses if one.kind in self.held_kinds]:
-            self.held += [(message.connection, one) for one in held]
-            frame.responses = [one for one in frame.responses if one not in held]
+        elif held := [response for response in frame.responses if response.kind in self.held_kinds]:
+            self.held += [(message.connection, response) for response in held]
+            frame.responses = [response for response in frame.responses if response not in held]
             message.withheld = not frame.responses
 
 

@@ -85,11 +85,11 @@ def wait_archived(archive: Archive, client: Client) -> Period:
     found: list[Period] = []
 
     def is_archived() -> bool:
-        own = [one for one in Lineages(archive).unexpired() if one.has_id_of(identity)]
+        own = [lineage for lineage in Lineages(archive).unexpired() if lineage.has_id_of(identity)]
         found[:] = own[-1].periods[-1:] if own else []
         return any(
-            one.last >= identity.revision and one.end_ms > max(now_ms, one.start_ms)
-            for one in found
+            period.last >= identity.revision and period.end_ms > max(now_ms, period.start_ms)
+            for period in found
         )
 
     wait_until(is_archived, f"revision {identity.revision} is archived", 90)

@@ -145,10 +145,10 @@ class Authority:
             .last_update(now)
             .next_update(now + datetime.timedelta(days=1))
         )
-        for one in revoked:
+        for certificate in revoked:
             builder = builder.add_revoked_certificate(
                 x509.RevokedCertificateBuilder()
-                .serial_number(one.made.serial_number)
+                .serial_number(certificate.made.serial_number)
                 .revocation_date(now)
                 .build()
             )

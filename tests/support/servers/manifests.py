@@ -180,7 +180,7 @@ def chart(machine: Machine, members: Sequence[Machine]) -> Start:
         "DISASTER_RECOVERY": "no",
         "INITIAL_ADVERTISE_PEER_URLS": f"https://{host}:2380",
         "INITIAL_CLUSTER": ",".join(
-            f"{one.name}=https://{one.name}.{CHART_DOMAIN}:2380" for one in members
+            f"{member.name}=https://{member.name}.{CHART_DOMAIN}:2380" for member in members
         ),
         "INITIAL_CLUSTER_STATE": "new",
         "INITIAL_CLUSTER_TOKEN": "etcd-cluster-k8s",

@@ -221,7 +221,7 @@ class MovingCluster:
 
     def check_moved(self) -> None:
         """Waits until kvnode serves on all machines, and checks what it has."""
-        self.tend_until(lambda: all(one.node.ready_seconds for one in self.machines))
+        self.tend_until(lambda: all(machine.node.ready_seconds for machine in self.machines))
         revision = self.kvnode.put("after", "the move").revision
         self.stop_writer()
         self.check_writes(self.kvnode)

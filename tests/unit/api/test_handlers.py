@@ -432,7 +432,7 @@ def test_health_of_the_server_and_of_an_unknown_service(router):
     request = health_pb2.HealthCheckRequest(service="x")
     assert router.call(H + "Check", request) == (Grpc.NOT_FOUND, "unknown service")
     listed = router.call(H + "List", b"")
-    assert {name: one.status for name, one in listed.statuses.items()} == {"": Health.SERVING}
+    assert {name: entry.status for name, entry in listed.statuses.items()} == {"": Health.SERVING}
 
 
 def test_health_watch_sends_nothing_after_a_disconnect(router):

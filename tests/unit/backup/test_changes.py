@@ -43,14 +43,14 @@ def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> byte
                 kv=kv_pb2.KeyValue(
                     key=b"k",
                     value=value,
-                    mod_revision=one,
-                    lease=one,
-                    stamp=kv_pb2.Stamp(time_ms=one * 1000)
-                    if stamped and one not in revisions[:at]
+                    mod_revision=revision,
+                    lease=revision,
+                    stamp=kv_pb2.Stamp(time_ms=revision * 1000)
+                    if stamped and revision not in revisions[:at]
                     else None,
                 )
             )
-            for at, one in enumerate(revisions)
+            for at, revision in enumerate(revisions)
         ],
     ).SerializeToString()
 
@@ -67,7 +67,7 @@ def revisions(archive: Archive, **wanted: int) -> list[int]:
     archive.verify(point.snapshot)
     return [
         point.snapshot.revision,
-        *(event.kv.mod_revision for one in point.changes() for event in one.events()),
+        *(event.kv.mod_revision for batch in point.changes() for event in batch.events()),
     ]
 
 
@@ -114,11 +114,11 @@ def test_the_clock_does_not_jump_inside_a_file(time_ms: int) -> None:
 
 
 def test_the_public_fingerprint_says_nothing_about_a_value() -> None:
-    one, other = ChangeBuffer(5, True), ChangeBuffer(5, True)
-    one.add(response(5, value=b"yes"), False, 0)
+    first, other = ChangeBuffer(5, True), ChangeBuffer(5, True)
+    first.add(response(5, value=b"yes"), False, 0)
     other.add(response(5, value=b"no"), False, 0)
-    assert one.opening and other.opening
-    assert one.opening[0] != other.opening[0] and one.opening[1] == other.opening[1]
+    assert first.opening and other.opening
+    assert first.opening[0] != other.opening[0] and first.opening[1] == other.opening[1]
 
 
 @pytest.mark.parametrize("last", [5, 9])

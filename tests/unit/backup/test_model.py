@@ -110,7 +110,9 @@ class World:
                 kv["stamp"] = {"time_ms": self.time.node_ms}
             put = kv | {"value": self.rng.randbytes(2).hex().encode(), "version": 1}
             kinds = [{"kv": put}, {"kv": put | {"lease": 7}}, {"kv": kv, "type": "DELETE"}]
-            events = [kv_pb2.Event(**one) for one in self.rng.sample(kinds, self.rng.randint(1, 2))]
+            events = [
+                kv_pb2.Event(**fields) for fields in self.rng.sample(kinds, self.rng.randint(1, 2))
+            ]
             self.commit(cluster, events)
 
     def commit(self, cluster: Cluster, events: list[kv_pb2.Event]) -> None:
@@ -164,7 +166,7 @@ class World:
         return cluster
 
     def stop(self, cluster: Cluster) -> None:
-        for running in [one for one in self.running if one.cluster is cluster]:
+        for running in [process for process in self.running if process.cluster is cluster]:
             self.running.remove(running)
             self.time.stop(running)
 
@@ -273,14 +275,14 @@ class World:
             point = choose(self.reader, name, revision, time_ms)
             state = point.download(self.reader, "")
             state += b"".join(
-                text_of(event.kv) for one in point.changes() for event in one.events()
+                text_of(event.kv) for batch in point.changes() for event in batch.events()
             )
             assert state in self.states, "a state that never existed"
             return state
         return None
 
     def restorable(self) -> Iterator[bytes]:
-        plain = [one.name for one in self.reader.backups() if not one.timeline]
+        plain = [backup.name for backup in self.reader.backups() if not backup.timeline]
         for name in list_timelines(self.storage) + plain:
             if (state := self.restored(name)) is not None:
                 yield state
@@ -288,10 +290,10 @@ class World:
     def check(self) -> None:
         self.excuse_gaps()
         default = self.restored()
-        names = [*list_timelines(self.storage), *(one.name for one in self.reader.backups())]
+        names = [*list_timelines(self.storage), *(backup.name for backup in self.reader.backups())]
         for owed in self.owed.values():
             found = (self.restored(name, at) for at in (0, owed.revision) for name in names)
-            assert any(one is not None and one.startswith(owed.state) for one in found), (
+            assert any(state is not None and state.startswith(owed.state) for state in found), (
                 "data is lost"
             )
             assert default is None or default.startswith(owed.state), "another history is taken"
@@ -378,7 +380,7 @@ def test_a_snapshot_from_another_endpoint_is_refused(world: World) -> None:
 
 
 def newest_states(world: World) -> list[bytes | None]:
-    return [world.restored(one.name) for one in Lineages(world.reader).unretired]
+    return [world.restored(lineage.name) for lineage in Lineages(world.reader).unretired]
 
 
 @pytest.mark.parametrize("has_timeline", [False, True])
@@ -472,11 +474,11 @@ def test_one_cluster_raises_no_question(kind: str, monkeypatch: pytest.MonkeyPat
                 assert len(Lineages(world.reader).stored) <= 1
             world.time.call_seconds_max = 0.2
             world.settle(world.start(cluster))
-            assert not any(one.archiver.losses for one in world.running)
+            assert not any(process.archiver.losses for process in world.running)
 
 
 def lineages_metric(world: World) -> float:
-    metrics = {one.name: one for one in world.running[0].archiver.collect()}
+    metrics = {metric.name: metric for metric in world.running[0].archiver.collect()}
     return metrics["kvnode_archive_lineages"].samples[0].value
 
 

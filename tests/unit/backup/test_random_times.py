@@ -127,7 +127,7 @@ class World:
         write_changes(self.archive, file, data, {})
         new = {revision: self.writes[revision] for revision in range(tail.last, events.last + 1)}
         self.archived.setdefault(tail.timeline, {}).update(new)
-        if self.node_error or any(one.stamp_ms != one.true_ms for one in new.values()):
+        if self.node_error or any(write.stamp_ms != write.true_ms for write in new.values()):
             self.misdated.add(tail.timeline)
         return events.last
 
@@ -190,7 +190,7 @@ class World:
     # --- checks -----------------------------------------------------------------------------------
 
     def check(self, point: RestorePoint) -> bytes:
-        values = [event.kv.value for one in point.changes() for event in one.events()]
+        values = [event.kv.value for batch in point.changes() for event in batch.events()]
         state = b"".join([*self.archive.read(point.snapshot), *values])
         assert state == self.archived[point.snapshot.timeline][point.revision].state
         return state
@@ -203,7 +203,9 @@ class World:
             return
         self.check(point)
         assert point.snapshot.timeline == max(self.archived)
-        assert point.revision == max(max(self.archived[one]) for one in self.first_snapshot)
+        assert point.revision == max(
+            max(self.archived[timeline]) for timeline in self.first_snapshot
+        )
 
     def check_the_past(self) -> None:
         timeline = self.rng.choice(list(self.first_snapshot)[-3:])

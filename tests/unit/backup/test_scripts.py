@@ -125,10 +125,10 @@ class Script:
         return (line for _, line in _period_rows(list_periods(self.archive)))
 
     def stored(self) -> Iterator[str]:
-        yield " ".join(["snapshots:", *(one.name for one in self.archive.backups())])
+        yield " ".join(["snapshots:", *(backup.name for backup in self.archive.backups())])
         for timeline in list_timelines(self.storage):
             files = list_files(self.storage, timeline)
-            yield f"{timeline}: " + " ".join(f"{one.first}-{one.last}" for one in files)
+            yield f"{timeline}: " + " ".join(f"{file.first}-{file.last}" for file in files)
 
     def restore(self, name: str = "", at: str = "0") -> Iterator[str]:
         point = (
@@ -136,7 +136,7 @@ class Script:
             if at.isdecimal()
             else choose(self.archive, name, time_ms=ms(at))
         )
-        replayed = [event.kv.mod_revision for one in point.changes() for event in one.events()]
+        replayed = [event.kv.mod_revision for batch in point.changes() for event in batch.events()]
         assert replayed == list(range(point.snapshot.revision + 1, point.revision + 1))
         yield f"revision {point.revision} from {point.snapshot.name}"
         yield from (f"warning: {text}" for text in point.warnings)

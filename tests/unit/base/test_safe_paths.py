@@ -131,7 +131,7 @@ def test_two_snapshots_to_one_path_do_not_mix(victim: Path) -> None:
         yield from snapshot(b"1")
 
     save(interrupted(), victim / "file")
-    assert [one.read_bytes()[:512] for one in victim.iterdir()] == [b"1" * 512]
+    assert [path.read_bytes()[:512] for path in victim.iterdir()] == [b"1" * 512]
 
 
 def test_access_is_kept(victim: Path) -> None:

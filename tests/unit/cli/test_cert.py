@@ -99,7 +99,10 @@ def test_a_lifetime_changes_only_on_request(bare: Run) -> None:
         ok(bare("cert", *line.split()))
         found = (certificates_in(f"certs/{name}.crt")[0] for name in (CLIENT, PEER))
         now = datetime.now(UTC)
-        return [round((one.not_valid_after_utc - now) / timedelta(days=1)) for one in found]
+        return [
+            round((certificate.not_valid_after_utc - now) / timedelta(days=1))
+            for certificate in found
+        ]
 
     assert days_after("create --users=ann --valid-for=1d") == [1, 365]
     assert days_after("renew n1 --valid-for=3650d") == [1, 3650]

@@ -78,7 +78,7 @@ def test_the_commands_have_exactly_the_flags_of_the_table() -> None:
 
 def test_a_concept_has_one_name() -> None:
     concepts = [concept for concept, _, _ in ROWS]
-    assert [one for one in concepts if concepts.count(one) > 1] == []
+    assert [concept for concept in concepts if concepts.count(concept) > 1] == []
     assert [flag for _, flag, _ in ROWS if flag.count("--") > 1] == []
 
 

@@ -225,5 +225,5 @@ def test_each_command_and_flag_that_a_message_names_exists() -> None:
                 for flag in FLAG.findall(text)
                 if flag not in ANY_FLAG | UNDECLARED and not is_flag(flag[2:])
             ]
-            wrong += [(path.name, one) for one in dead_ends(text) + unknown]
+            wrong += [(path.name, mistake) for mistake in dead_ends(text) + unknown]
     assert not wrong, "\n".join(map(str, wrong))

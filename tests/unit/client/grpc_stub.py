@@ -43,10 +43,10 @@ class GrpcStub:
 
     def close(self) -> None:
         """Closes the listener and all connections."""
-        for one in [self._listener, *self._open]:
+        for sock in [self._listener, *self._open]:
             with contextlib.suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
-            one.close()
+                sock.shutdown(socket.SHUT_RDWR)
+            sock.close()
 
     def _accept(self) -> None:
         with contextlib.suppress(OSError):

@@ -41,8 +41,8 @@ def stub() -> Iterator[Callable[[Answer], GrpcStub]]:
         return started[-1]
 
     yield start
-    for one in started:
-        one.close()
+    for server in started:
+        server.close()
 
 
 def script(*replies: Reply) -> Answer:
@@ -104,7 +104,10 @@ def test_a_change_that_every_member_refuses_is_not_repeated(
     stub: Callable[[Answer], GrpcStub],
 ) -> None:
     servers = [stub(script((14, "etcdserver: unhealthy cluster"))) for _ in range(2)]
-    with Client([one.endpoint for one in servers]) as client, pytest.raises(RequestError) as error:
+    with (
+        Client([server.endpoint for server in servers]) as client,
+        pytest.raises(RequestError) as error,
+    ):
         client.member_add(["http://127.0.0.1:1"])
     assert error.value.code == Code.UNHEALTHY
 

@@ -164,9 +164,9 @@ def test_nothing_searches_an_endless_iterator() -> None:
 def test_what_holds_a_value_is_not_compared_with_one() -> None:
     names = [name for name, kind in TYPES.items() if is_result(kind) or hasattr(kind, "__int__")]
     for name, value, compare in product(names, PLAIN_VALUES, (operator.eq, operator.ne)):
-        one = TYPES[name].decode(b"") if is_result(TYPES[name]) else bare(name)
-        assert one == one and one not in (None, object())
-        for sides in ((one, value), (value, one)):
+        instance = TYPES[name].decode(b"") if is_result(TYPES[name]) else bare(name)
+        assert instance == instance and instance not in (None, object())
+        for sides in ((instance, value), (value, instance)):
             with pytest.raises(TypeError, match=f"{name} can't be compared"):
                 compare(*sides)
 

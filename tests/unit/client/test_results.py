@@ -47,21 +47,21 @@ def expect(result: Any, message: Any) -> None:
             assert len(mine) == len(theirs)
         else:
             mine, theirs = [mine], [theirs]
-        for one, other in zip(mine, theirs, strict=True):
-            if isinstance(one, Result) and other.DESCRIPTOR.name == "ResponseOp":
-                expect(one, getattr(other, other.WhichOneof("response")))
-            elif isinstance(one, Result):
-                expect(one, other)
-            elif one is None:
+        for decoded, other in zip(mine, theirs, strict=True):
+            if isinstance(decoded, Result) and other.DESCRIPTOR.name == "ResponseOp":
+                expect(decoded, getattr(other, other.WhichOneof("response")))
+            elif isinstance(decoded, Result):
+                expect(decoded, other)
+            elif decoded is None:
                 assert not message.HasField(field.name)
             elif field.enum_type is not None:
-                assert one == field.enum_type.values_by_number[other].name
+                assert decoded == field.enum_type.values_by_number[other].name
             else:
-                assert one == other and type(one) is type(other)
+                assert decoded == other and type(decoded) is type(other)
 
 
 @pytest.mark.parametrize(
-    ("result", "message"), sorted(PAIRS, key=str), ids=lambda one: str(one.__name__)
+    ("result", "message"), sorted(PAIRS, key=str), ids=lambda kind: str(kind.__name__)
 )
 def test_fields(result: type[Result], message: type[Message]) -> None:
     """No field is missing, and random messages decode to the same values."""
@@ -69,14 +69,14 @@ def test_fields(result: type[Result], message: type[Message]) -> None:
     assert {field.number for field in message.DESCRIPTOR.fields} <= numbers
     rng = random.Random(7)
     for _ in range(30):
-        one = message()
-        fill(rng, one)
+        original = message()
+        fill(rng, original)
         if result is TxnResult:
-            drop_unset(one)
+            drop_unset(original)
         if result is RangeResult:  # keys of one revision would share their stamp
-            for revision, kv in enumerate(one.kvs):
+            for revision, kv in enumerate(original.kvs):
                 kv.mod_revision = revision
-        expect(result.decode(one.SerializeToString()), one)
+        expect(result.decode(original.SerializeToString()), original)
 
 
 def drop_unset(answer: Any) -> None:
@@ -98,11 +98,11 @@ def test_corrupt_input_raises_only_decode_error() -> None:
     rng = random.Random(3)
     refused = 0
     for _ in range(1000):
-        one = rpc_pb2.TxnResponse()
-        fill(rng, one)
-        drop_unset(one)
+        original = rpc_pb2.TxnResponse()
+        fill(rng, original)
+        drop_unset(original)
         try:
-            TxnResult.decode(damage(rng, one.SerializeToString()))
+            TxnResult.decode(damage(rng, original.SerializeToString()))
         except DecodeError:
             refused += 1
     assert 0 < refused < 1000
@@ -130,10 +130,10 @@ def varint(value: int) -> bytes:
 def test_results_compare_and_print() -> None:
     """Equality and repr are based on the fields."""
     answer = rpc_pb2.PutResponse(header={"revision": 5}).SerializeToString()
-    one, other = RESULTS[Kind.PUT].decode(answer), RESULTS[Kind.PUT].decode(answer)
-    assert one == other and "revision=5" in repr(one)
+    first, other = RESULTS[Kind.PUT].decode(answer), RESULTS[Kind.PUT].decode(answer)
+    assert first == other and "revision=5" in repr(first)
     other.header.revision = 6
-    assert one != other
+    assert first != other
 
 
 def test_a_class_does_not_inherit_the_decoder_of_its_base() -> None:

@@ -362,7 +362,7 @@ def test_the_discovery_section_sets_the_discovery_flags(tmp_path: Path) -> None:
 def test_older_names_and_settings_from_common_deployments(flags, environ, expected) -> None:
     warnings = load(*flags, **environ).warnings
     assert len(warnings) == len(expected), warnings
-    assert all(any(one in warning for warning in warnings) for one in expected)
+    assert all(any(text in warning for warning in warnings) for text in expected)
 
 
 def test_older_option_names_take_effect() -> None:

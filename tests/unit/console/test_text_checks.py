@@ -10,7 +10,7 @@ from kvnode.console.text_checks import matcher, problems
 
 
 @pytest.mark.parametrize(
-    ("one", "other"),
+    ("first", "other"),
     [
         ("äpfel", "Äpfel"),
         ("äpfel", "A\u0308PFEL"),
@@ -24,8 +24,8 @@ from kvnode.console.text_checks import matcher, problems
         ("file", "\ufb01le"),
     ],
 )
-def test_a_search_ignores_case_and_form(one: str, other: str) -> None:
-    for text, data in ((one, other), (other, one)):
+def test_a_search_ignores_case_and_form(first: str, other: str) -> None:
+    for text, data in ((first, other), (other, first)):
         assert matcher(text.encode())(b"\xff/" + data.encode() + b"s")
         assert not matcher(text.encode())(data[1:].encode())
 

@@ -87,7 +87,7 @@ def test_a_new_image_is_one_line_of_a_deployment(js: Call) -> None:
         "namespace: monitoring",
     ]
     image = '        2: "quay.io/prometheus/blackbox-exporter:%s"'
-    assert [(one, other) for one, other in zip(old, new, strict=False) if one != other][:2] == [
+    assert [(line, other) for line, other in zip(old, new, strict=False) if line != other][:2] == [
         ("  generation: 1", "  generation: 2"),
         (image % "v0.28.0", image % "v0.99.0"),
     ]

@@ -22,7 +22,7 @@ def snapshot(index: int, term: int) -> tuple[int, bytes]:
 
 
 def read(tail: WalTail, is_stopped: bool = False) -> list[tuple[int, int]]:
-    return [(one.position, one.term) for one in tail.read(is_stopped)]
+    return [(entry.position, entry.term) for entry in tail.read(is_stopped)]
 
 
 @pytest.mark.parametrize("room", [0, 1024])
@@ -37,7 +37,7 @@ def test_only_committed_entries_are_returned(tmp_path: Path, room: int, after: i
             file.write(bytes([byte]))
             found += read(tail)
     assert found == [(1, 1), (2, 2)][after:]
-    assert [(one.position, one.term) for one in tail.waiting] == [(3, 2)]
+    assert [(entry.position, entry.term) for entry in tail.waiting] == [(3, 2)]
 
 
 def test_a_restarted_etcd_replaces_a_torn_record(tmp_path: Path) -> None:

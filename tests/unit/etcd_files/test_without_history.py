@@ -50,7 +50,7 @@ def random_events(seed: int, last: int) -> Iterator[Event]:
 def files_of(events: list[Event], first: int, last: int, step: int) -> Iterator[SimpleNamespace]:
     """Yields change files, which also hold revisions that are not wanted."""
     for start in range(first, last + 1, step):
-        own = [one for one in events if start - 1 <= one.kv.mod_revision <= start + step]
+        own = [event for event in events if start - 1 <= event.kv.mod_revision <= start + step]
         yield SimpleNamespace(
             data=WatchResponse(events=own).SerializeToString(),
             first=start,
@@ -68,11 +68,11 @@ def test_only_the_state_is_written(
     events, upto = list(random_events(seed, 140)), (30, 55, 100)[seed % 3] + seed
     records = [
         (
-            one.kv.mod_revision.to_bytes(8) + b"_" + sub.to_bytes(8) + b"t" * one.type,
-            one.kv.SerializeToString(),
+            event.kv.mod_revision.to_bytes(8) + b"_" + sub.to_bytes(8) + b"t" * event.type,
+            event.kv.SerializeToString(),
         )
-        for sub, one in enumerate(events)
-        if one.kv.mod_revision <= 50
+        for sub, event in enumerate(events)
+        if event.kv.mod_revision <= 50
     ]
 
     def restore(bump: int, step: int) -> SimpleNamespace:
@@ -93,7 +93,8 @@ def test_only_the_state_is_written(
     assert state == restore(bump=1, step=7)
     live = {(kv.key, kv.mod_revision) for kv in state.keys}
     assert len(state.records) == sum(
-        one.kv.mod_revision == upto or (one.kv.key, one.kv.mod_revision) in live for one in events
+        event.kv.mod_revision == upto or (event.kv.key, event.kv.mod_revision) in live
+        for event in events
     )
 
 
@@ -119,4 +120,4 @@ def test_a_dropped_event_passes_on_its_stamp() -> None:
     history = HistoryFilter()
     history.scan_changes(data, 2, 3)
     kept = WatchResponse.FromString(history.filter_changes(data, 2, 3)).events
-    assert [(one.kv.key, one.kv.stamp) for one in kept] == [(b"b", stamp), (b"a", Stamp())]
+    assert [(event.kv.key, event.kv.stamp) for event in kept] == [(b"b", stamp), (b"a", Stamp())]

@@ -85,8 +85,12 @@ class Rig:
     def log(
         self, *requests: bytes | Fence | Lift | Note, commits: bool = True, kind: int = 0
     ) -> None:
-        for one in requests:
-            data = one if isinstance(one, bytes) else encode_fields([(10, encode_message(one))])
+        for request in requests:
+            data = (
+                request
+                if isinstance(request, bytes)
+                else encode_fields([(10, encode_message(request))])
+            )
             self.index += 1
             self.records.append(entry_record(self.index, 2, data, kind))
         if commits:

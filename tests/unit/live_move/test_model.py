@@ -60,15 +60,15 @@ def commit(world: World, message: object) -> Iterator[World]:
     if new.phase in (Phase.OPEN, Phase.ABORTED):
         new = replace(new, votes=frozenset(), harm="")
     is_harm = old.phase is Phase.GO and isinstance(message, Lift | UnfencedChange)
-    if is_harm and any(one.has_harm for one in world.machines):
+    if is_harm and any(machine.has_harm for machine in world.machines):
         return
-    past = [replace(one, votes=frozenset()) for one in world.log]
+    past = [replace(attempt, votes=frozenset()) for attempt in world.log]
     log = (*past, new) if is_harm or new.phase is not old.phase else (*past[:-1], new)
-    running = [one for one in world.machines if one.stopped_at is None]
+    running = [machine for machine in world.machines if machine.stopped_at is None]
     for majority in combinations(running, len(world.machines) // 2 + 1):
         after = world._replace(log=log)
-        for one in majority if is_harm else ():
-            after = after.changed(one._replace(has_harm=True))
+        for harmed in majority if is_harm else ():
+            after = after.changed(harmed._replace(has_harm=True))
         yield after
 
 
@@ -112,7 +112,7 @@ def migrators(world: World) -> Iterator[World]:
     now = world.log[-1]
     for machine in world.machines:
         own = machine.member_stage
-        others = [one.member_stage for one in world.machines if one is not machine]
+        others = [peer.member_stage for peer in world.machines if peer is not machine]
         steps = set()
         for view in world.log[: machine.stopped_at]:
             if view.fence < own.fence:
@@ -130,16 +130,20 @@ def migrators(world: World) -> Iterator[World]:
 
 def check(world: World, is_settled: bool) -> None:
     now = world.log[-1]
-    member_stages = [one.member_stage for one in world.machines]
-    switched = [one for one in member_stages if one.stage is Stage.SWITCHED]
-    assert all(now.phase is Phase.GO and one.fence == now.fence for one in switched)
+    member_stages = [machine.member_stage for machine in world.machines]
+    switched = [
+        member_stage for member_stage in member_stages if member_stage.stage is Stage.SWITCHED
+    ]
+    assert all(
+        now.phase is Phase.GO and member_stage.fence == now.fence for member_stage in switched
+    )
     if 2 * len(switched) > len(member_stages):
-        assert not any(one.has_harm for one in world.machines), "both stores take writes"
+        assert not any(machine.has_harm for machine in world.machines), "both stores take writes"
         assert not world.was_told_etcd, "the operator was told to use etcd"
     if is_settled and now.phase is Phase.GO and len(switched) < len(member_stages):
-        assert {protocol.verdict(one, now, member_stages) for one in member_stages} == {
-            Verdict.ETCD
-        }
+        assert {
+            protocol.verdict(member_stage, now, member_stages) for member_stage in member_stages
+        } == {Verdict.ETCD}
 
 
 def search(size: int, attempts: int) -> set[World]:
@@ -167,7 +171,8 @@ def search(size: int, attempts: int) -> set[World]:
 def test_every_order_of_events_is_safe_and_can_end(size: int, attempts: int) -> None:
     moved = tuple(MemberStage(member, Stage.SWITCHED, attempts) for member in range(size))
     assert moved in {
-        tuple(one.member_stage for one in world.machines) for world in search(size, attempts)
+        tuple(machine.member_stage for machine in world.machines)
+        for world in search(size, attempts)
     }
 
 

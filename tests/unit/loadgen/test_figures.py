@@ -182,8 +182,8 @@ def test_the_report_tells_the_break_between_rounds_from_an_outage() -> None:
 @pytest.mark.slow(seconds=5)
 def test_the_legend_names_the_errors_of_a_target_once() -> None:
     rounds = [measurement([100]) for _ in range(3)]
-    for errors, one in enumerate(rounds):  # the first round has none
-        one.series = [Point(seconds=1, rate=10, p99=0.1, errors=errors)]
+    for errors, measured in enumerate(rounds):  # the first round has none
+        measured.series = [Point(seconds=1, rate=10, p99=0.1, errors=errors)]
     rates, _ = _over_time(Case(PUT, {"a": rounds, "b": rounds}), {"a": "red", "b": "blue"})
     legend = [trace.name for trace in rates.data if trace.showlegend is not False]
     assert legend == ["a", "errors of a", "b", "errors of b"]

@@ -48,7 +48,7 @@ def test_a_chain_of_cas_with_one_name_and_a_huge_exponent_is_cheap(tmp_path: Pat
         for number in range(4)
     ]
     own = Authority(tmp_path, root=forged[0]).member("stranger")
-    own.cert.write_bytes(b"".join(one.cert.read_bytes() for one in (own, *forged)))
+    own.cert.write_bytes(b"".join(certificate.cert.read_bytes() for certificate in (own, *forged)))
     sides = both_sides(ca, own)
     started = time.thread_time()
     with pytest.raises(CertificateError):

@@ -22,7 +22,7 @@ def test_encoding_matches_protobuf_and_is_canonical() -> None:
     data = encode_members(TABLE)
     expected = b""
     for member in sorted(TABLE):
-        one = rpcpb.Member(
+        etcd_member = rpcpb.Member(
             ID=member.id,
             name=member.name,
             peerURLs=sorted(member.peer_urls),
@@ -31,7 +31,9 @@ def test_encoding_matches_protobuf_and_is_canonical() -> None:
         )
         # Members are field 2 in MemberListResponse but field 1 here, so replace the tag.
         expected += (
-            rpcpb.MemberListResponse(members=[one]).SerializeToString().replace(b"\x12", b"\x0a", 1)
+            rpcpb.MemberListResponse(members=[etcd_member])
+            .SerializeToString()
+            .replace(b"\x12", b"\x0a", 1)
         )
     assert data == expected
     assert decode_members(data) == sorted(TABLE)

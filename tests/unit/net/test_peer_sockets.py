@@ -58,41 +58,41 @@ def test_non_member_requests_do_not_fill_the_header_cache(
 ) -> None:
     """A member's header is cached even after many CLUSTER_REQUEST requests from non-members."""
     monkeypatch.setattr(peer_sockets, "ACCEPTED_MAX", 4)
-    one, two, urls = pair
+    first, second, urls = pair
     with zmq.Context() as context, context.socket(zmq.DEALER) as stranger:
         stranger.connect(urls[1][0].replace("http", "tcp"))
         for number in range(10):
             stranger.send_multipart(
                 (PeerHeader(PeerFrame.CLUSTER_REQUEST, 0, number, 0, 0).encode(), b"")
             )
-        wait(one, 10)
-    send(two, 1, b"hello")
-    wait(one)
-    assert {header.sender for header in one.accepted.values()} == {2}
+        wait(first, 10)
+    send(second, 1, b"hello")
+    wait(first)
+    assert {header.sender for header in first.accepted.values()} == {2}
 
 
 def test_a_refusal_with_braces_is_logged_unchanged(
     pair: Pair, caplog: pytest.LogCaptureFixture
 ) -> None:
-    one, two, _ = pair
-    send(two, 1, b"before")
-    assert two.send(1, PeerFrame.REFUSED, b"{1} %s {")
-    send(two, 1, b"after")
-    assert [frame.payload for frame in wait(one, 2)] == [b"before", b"after"]
+    first, second, _ = pair
+    send(second, 1, b"before")
+    assert second.send(1, PeerFrame.REFUSED, b"{1} %s {")
+    send(second, 1, b"after")
+    assert [frame.payload for frame in wait(first, 2)] == [b"before", b"after"]
     assert "{1} %s {" in caplog.text
 
 
 def test_frames_arrive_with_their_sender(pair: Pair) -> None:
-    one, two, _ = pair
-    send(one, 2, b"bulk" * 100_000)
-    send(one, 2, b"urgent", urgent=True)
-    got = wait(two, 2)
+    first, second, _ = pair
+    send(first, 2, b"bulk" * 100_000)
+    send(first, 2, b"urgent", urgent=True)
+    got = wait(second, 2)
     assert {(g.sender, g.kind, g.payload) for g in got} == {
         (1, PeerFrame.MESSAGE, b"bulk" * 100_000),
         (1, PeerFrame.MESSAGE, b"urgent"),
     }
-    send(two, 1, b"back")
-    assert wait(one)[0].payload == b"back"
+    send(second, 1, b"back")
+    assert wait(first)[0].payload == b"back"
 
 
 @pytest.mark.parametrize("size", [PART_BYTES - 1, PART_BYTES, PART_BYTES + 1, 3 * PART_BYTES])
@@ -121,13 +121,13 @@ def test_a_frame_may_take_longer_than_the_timer_for_dead_peers(
     monkeypatch.setattr(peer_sockets, "DEAD_MS", 1000)
     (port,) = free_ports(1)
     with (
-        closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as one,
-        closing(PeerSockets(CLUSTER, 2, FIRST_START, [f"http://127.0.0.1:{port}"])) as two,
+        closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as first,
+        closing(PeerSockets(CLUSTER, 2, FIRST_START, [f"http://127.0.0.1:{port}"])) as second,
         TcpProxy(port, 4_000_000) as link,
     ):
-        one.set_members({2: [f"http://{link.address}"]})
-        send(one, 2, bytes(6_000_000))
-        assert len(wait(two)[0].payload) == 6_000_000
+        first.set_members({2: [f"http://{link.address}"]})
+        send(first, 2, bytes(6_000_000))
+        assert len(wait(second)[0].payload) == 6_000_000
 
 
 def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
@@ -144,15 +144,15 @@ def test_a_name_is_looked_up_until_one_of_its_addresses_responds(
     )
     (port,) = free_ports(1)
     with (
-        closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as one,
+        closing(PeerSockets(CLUSTER, 1, FIRST_START, ())) as first,
         closing(PeerSockets(CLUSTER, 2, FIRST_START, [f"http://127.0.0.1:{port}"])),
     ):
-        one.set_members({2: [f"http://two.test:{port}"]})
+        first.set_members({2: [f"http://two.test:{port}"]})
         end = time.monotonic() + SECONDS_MAX
-        while not one.receive() and not one.reached():
+        while not first.receive() and not first.reached():
             assert time.monotonic() < end
-            if not select.select([one], [], [], 0.02)[0]:
-                one.ping()
+            if not select.select([first], [], [], 0.02)[0]:
+                first.ping()
     assert "DNS failed (no response)" in caplog.text
 
 
@@ -170,19 +170,19 @@ def test_clock_skew(
     most: int,
 ) -> None:
     """In the last case, the PONG was on its way for a long time."""
-    one, two, _ = pair
+    first, second, _ = pair
     monkeypatch.setattr(peer_sockets, "monotonic_us", lambda: monotonic_us() + trip_seconds * 10**6)
-    send(two, 1, b"connected", urgent=True)
-    wait(one)
-    send(one, 2, Ping(monotonic_us(), encode_members([])).encode())
+    send(second, 1, b"connected", urgent=True)
+    wait(first)
+    send(first, 2, Ping(monotonic_us(), encode_members([])).encode())
     with monkeypatch.context() as there:
         there.setattr(peer_sockets, "wall_us", lambda: wall_us() + ahead_seconds * 10**6)
-        two.on_ping(*wait(two))
-    (pong,) = wait(one)
+        second.on_ping(*wait(second))
+    (pong,) = wait(first)
     monkeypatch.setattr(metrics, "PEER_CLOCK_SKEW", gauge := Mock())
-    one.on_pong(pong)
+    first.on_pong(pong)
     assert least * 10**6 <= gauge.set.call_args.args[0] <= most * 10**6
-    one.on_pong(pong)
+    first.on_pong(pong)
     assert caplog.text.count("the clock of member 2 differs") == (1 if least else 0)
 
 
@@ -190,61 +190,61 @@ def test_newcomers_that_stop_pinging_give_up_their_slots(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_sockets, "MEMBERS_MAX", 4)
-    one, two, urls = pair
-    one.set_members({1: urls[1]})  # it lags, and does not know member 2
+    first, second, urls = pair
+    first.set_members({1: urls[1]})  # it lags, and does not know member 2
 
     def ping_from(member: int, url: str) -> None:
         ping = Ping(0, encode_members([Member(member, "", (url,))])).encode()
         with closing(PeerSockets(CLUSTER, member, FIRST_START, ())) as sender:
             sender.set_members({1: urls[1]})
             send(sender, 1, ping, urgent=True)
-            one.on_ping(*wait(one))
+            first.on_ping(*wait(first))
 
     for made_up in range(100, 105):
         ping_from(made_up, "http://127.0.0.1:1")
     for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):
         ping_from(2, urls[2][0])
-        one.ping()
+        first.ping()
     ping_from(2, urls[2][0])
-    send(one, 2, b"hello")
-    while b"hello" not in [frame.payload for frame in wait(two)]:
+    send(first, 2, b"hello")
+    while b"hello" not in [frame.payload for frame in wait(second)]:
         pass
-    wait_until(lambda: not one.receive() and one.reached() == [2], "the connection")
+    wait_until(lambda: not first.receive() and first.reached() == [2], "the connection")
     for _ in range(peer_sockets.NEWCOMER_ROUNDS + 1):  # a real one keeps its slot
         ping_from(2, urls[2][0])
-        one.ping()
-        assert one.reached() == [2]
+        first.ping()
+        assert first.reached() == [2]
 
 
 def test_every_established_connection_is_reported() -> None:
     """This includes connections that the peer accepts immediately."""
     (port,) = free_ports(1)
     urls = {1: [f"http://127.0.0.1:{port}"]}
-    one = PeerSockets(CLUSTER, 1, FIRST_START, urls[1])
+    first = PeerSockets(CLUSTER, 1, FIRST_START, urls[1])
     for _ in range(20):
-        two = PeerSockets(CLUSTER, 2, FIRST_START, ())
-        two.set_members(urls)
+        second = PeerSockets(CLUSTER, 2, FIRST_START, ())
+        second.set_members(urls)
         end = time.monotonic() + SECONDS_MAX
-        while two.reached() != [1]:
+        while second.reached() != [1]:
             assert time.monotonic() < end
-            select.select([two], [], [], 0.01)
-            two.receive()
-        two.close()
-    one.close()
+            select.select([second], [], [], 0.01)
+            second.receive()
+        second.close()
+    first.close()
 
 
 def test_frames_to_a_disconnected_peer_are_dropped(pair: Pair) -> None:
-    one, two, _ = pair
-    send(one, 2, b"x")
-    wait(two)
-    two.close()
-    before = one.dropped
+    first, second, _ = pair
+    send(first, 2, b"x")
+    wait(second)
+    second.close()
+    before = first.dropped
     end = time.monotonic() + SECONDS_MAX
-    while one.send(2, PeerFrame.MESSAGE, b"y" * 1000):
+    while first.send(2, PeerFrame.MESSAGE, b"y" * 1000):
         assert time.monotonic() < end
-        select.select([one], [], [], 0.005)
-    assert one.dropped == before + 1
-    assert not one.send(3, PeerFrame.MESSAGE, b"")
+        select.select([first], [], [], 0.005)
+    assert first.dropped == before + 1
+    assert not first.send(3, PeerFrame.MESSAGE, b"")
 
 
 def test_queues_are_bounded() -> None:
@@ -280,7 +280,7 @@ def test_wrong_peer_is_rejected_and_logged(
     words: str,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    _, two, urls = pair
+    _, second, urls = pair
     [port] = free_ports(1)
     wrong = PeerSockets(cluster, 9, FIRST_START, [f"http://127.0.0.1:{port}"])
     wrong.set_members({meant: urls[2]})
@@ -290,15 +290,15 @@ def test_wrong_peer_is_rejected_and_logged(
         end = time.monotonic() + SECONDS_MAX
         while not any("refuses this member" in m for m in caplog.messages):
             assert time.monotonic() < end
-            select.select([two, wrong], [], [], 0.05)
-            assert two.receive() == [] and wrong.receive() == []
+            select.select([second, wrong], [], [], 0.05)
+            assert second.receive() == [] and wrong.receive() == []
     assert sum(words in m and "member 9 is refused" in m for m in caplog.messages) == 1
     assert sum(words in m and "refuses this member" in m for m in caplog.messages) == 1
     wrong.close()
 
 
 def test_malformed_frames_are_dropped(pair: Pair) -> None:
-    one, two, urls = pair
+    first, second, urls = pair
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(urls[2][0].replace("http", "tcp"))
     header = PeerHeader(PeerFrame.MESSAGE, CLUSTER, 1, 2, 0).encode()
@@ -312,9 +312,9 @@ def test_malformed_frames_are_dropped(pair: Pair) -> None:
     ):
         sock.send_multipart(parts)
     sock.send_multipart([header, b"good"])
-    assert [g.payload for g in wait(two)] == [b"good"]
+    assert [g.payload for g in wait(second)] == [b"good"]
     sock.close(0)
-    del one
+    del first
 
 
 def test_a_busy_port_is_an_error(pair: Pair) -> None:
@@ -325,7 +325,7 @@ def test_a_busy_port_is_an_error(pair: Pair) -> None:
 def test_non_member_can_request_cluster_information(
     pair: Pair,
 ) -> None:
-    _, two, urls = pair
+    _, second, urls = pair
     [port] = free_ports(1)
     joiner = PeerSockets(0, 0, FIRST_START, [f"http://127.0.0.1:{port}"])
     joiner.set_members({2: urls[2]})
@@ -333,9 +333,9 @@ def test_non_member_can_request_cluster_information(
     while not joiner.send(2, PeerFrame.CLUSTER_REQUEST, b""):
         assert time.monotonic() < end
         select.select([joiner], [], [], 0.01)
-    asked = wait(two)[0]
+    asked = wait(second)[0]
     assert (asked.sender, asked.kind) == (0, PeerFrame.CLUSTER_REQUEST)
-    two.reply(asked, PeerFrame.CLUSTER, b"members")
+    second.reply(asked, PeerFrame.CLUSTER, b"members")
     assert wait(joiner)[0][:3] == (2, PeerFrame.CLUSTER, b"members")
     joiner.close()
 
@@ -362,26 +362,26 @@ def test_exited_peer_is_reported_as_gone_once(
     pair: Pair,
 ) -> None:
     """A peer counts as gone when its port refuses connections."""
-    one, two, urls = pair
-    send(one, 2, b"x", urgent=True)
-    wait(two)
-    assert one.receive() == [] and not one.gone
-    two.close()
+    first, second, urls = pair
+    send(first, 2, b"x", urgent=True)
+    wait(second)
+    assert first.receive() == [] and not first.gone
+    second.close()
     end = time.monotonic() + SECONDS_MAX
-    while not one.gone:
+    while not first.gone:
         assert time.monotonic() < end
-        select.select([one], [], [], 0.05)
-        assert one.receive() == []
-    assert one.gone == {2}
-    one.gone.clear()
-    one.reconnected.clear()
+        select.select([first], [], [], 0.05)
+        assert first.receive() == []
+    assert first.gone == {2}
+    first.gone.clear()
+    first.reconnected.clear()
     # Further refused connections are not reported, and the restarted peer is reachable.
     back = PeerSockets(CLUSTER, 2, incarnation_of(2, 1), urls[2])
     back.set_members(urls)
-    send(one, 2, b"y", urgent=True)
+    send(first, 2, b"y", urgent=True)
     assert wait(back)[0].payload == b"y"
-    assert one.receive() == [] and not one.gone
-    wait_until(lambda: not one.receive() and one.reconnected == {2}, "the report of its return")
+    assert first.receive() == [] and not first.gone
+    wait_until(lambda: not first.receive() and first.reconnected == {2}, "the report of its return")
     back.close()
 
 
@@ -402,15 +402,15 @@ def test_broken_connection_to_a_listening_peer_is_not_reported_as_gone() -> None
 def test_a_member_that_lags_finds_one_that_has_moved(
     pair: Pair,
 ) -> None:
-    one, two, urls = pair
-    one.set_members({1: urls[1], 2: ["http://127.0.0.1:1"]})
+    first, second, urls = pair
+    first.set_members({1: urls[1], 2: ["http://127.0.0.1:1"]})
 
     def has_found() -> bool:
-        two.receive()
-        two.ping()
-        for frame in one.receive():
-            one.on_ping(frame)
-        return one.reached() == [2]
+        second.receive()
+        second.ping()
+        for frame in first.receive():
+            first.on_ping(frame)
+        return first.reached() == [2]
 
     wait_until(has_found, "the connection")
 
@@ -419,11 +419,11 @@ def test_a_member_stays_reached_while_one_of_its_urls_works(
     pair: Pair,
 ) -> None:
     """Raft talks only to members that are reached (server/consensus/safeguards/old_copy_guard)."""
-    one, _, urls = pair
+    first, _, urls = pair
     with socket.create_server(("127.0.0.1", 0)) as broken:
         broken.settimeout(SECONDS_MAX)
-        one.set_members({2: [*urls[2], f"http://127.0.0.1:{broken.getsockname()[1]}"]})
-        wait_until(lambda: not one.receive() and one.reached() == [2], "the connection")
+        first.set_members({2: [*urls[2], f"http://127.0.0.1:{broken.getsockname()[1]}"]})
+        wait_until(lambda: not first.receive() and first.reached() == [2], "the connection")
         for _ in range(6):
             broken.accept()[0].close()
-            assert not one.receive() and one.reached() == [2] and not one.gone
+            assert not first.receive() and first.reached() == [2] and not first.gone

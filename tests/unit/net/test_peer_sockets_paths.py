@@ -51,32 +51,32 @@ class StallingProxy(TcpProxy):
 def proxied() -> Iterator[tuple[PeerSockets, PeerSockets, StallingProxy]]:
     ports = free_ports(2)
     urls = {m: [f"http://127.0.0.1:{p}"] for m, p in zip((1, 2), ports, strict=True)}
-    one, two = (PeerSockets(CLUSTER, m, FIRST_START, urls[m]) for m in (1, 2))
+    first, second = (PeerSockets(CLUSTER, m, FIRST_START, urls[m]) for m in (1, 2))
     with StallingProxy(ports[1]) as proxy:
-        one.set_members({2: [f"http://{proxy.address}"]})
-        two.set_members(urls)
-        yield one, two, proxy
-        one.close()
-        two.close()
+        first.set_members({2: [f"http://{proxy.address}"]})
+        second.set_members(urls)
+        yield first, second, proxy
+        first.close()
+        second.close()
 
 
 def test_heartbeats_bypass_a_stalled_bulk_path(
     proxied: tuple[PeerSockets, PeerSockets, StallingProxy],
 ) -> None:
     """Heartbeats arrive while a 5 MB entry and the snapshot chunks after it are stalled."""
-    one, two, proxy = proxied
+    first, second, proxy = proxied
     entry, chunk = b"e" * 5_000_000, b"p" * BUDGET
-    send(one, 2, entry)
+    send(first, 2, entry)
     for _ in range(8):
-        assert one.send(2, PeerFrame.CHUNK, chunk)
+        assert first.send(2, PeerFrame.CHUNK, chunk)
     beats = [b"beat %d" % n for n in range(200)]
     for beat in beats:
-        send(one, 2, beat, urgent=True)
-        assert [got.payload for got in wait(two)] == [beat]
+        send(first, 2, beat, urgent=True)
+        assert [got.payload for got in wait(second)] == [beat]
     wait_until(lambda: proxy.stuck)
     assert proxy.stuck == 1, "only the bulk path should be stalled"
     proxy.stalls = False
-    assert [len(got.payload) for got in wait(two, 9)] == [len(entry)] + [len(chunk)] * 8
+    assert [len(got.payload) for got in wait(second, 9)] == [len(entry)] + [len(chunk)] * 8
 
 
 class CuttingProxy(TcpProxy):
@@ -147,11 +147,11 @@ def listening(member: int, incarnation: int, url: list[str]) -> PeerSockets:
 def test_restarted_peer_is_reachable(
     proxied: tuple[PeerSockets, PeerSockets, StallingProxy],
 ) -> None:
-    one, two, proxy = proxied
-    del one, proxy
+    first, second, proxy = proxied
+    del first, proxy
     [port] = free_ports(1)
     url = [f"http://127.0.0.1:{port}"]
-    two.set_members({3: url})
+    second.set_members({3: url})
     for incarnation in range(3):
         three = listening(3, incarnation_of(1 + incarnation, 1), url)
         for urgent in (False, True):
@@ -160,7 +160,7 @@ def test_restarted_peer_is_reachable(
             got: list[bytes] = []
             while b"%d" % incarnation not in got:
                 assert time.monotonic() < end
-                two.send(3, PeerFrame.MESSAGE, b"%d" % incarnation, urgent)
+                second.send(3, PeerFrame.MESSAGE, b"%d" % incarnation, urgent)
                 select.select([three], [], [], 0.02)
                 got += [frame.payload for frame in three.receive()]
             assert set(got) == {b"%d" % incarnation}, "received a frame of an earlier connection"
@@ -174,7 +174,7 @@ def test_peer_with_another_format_is_rejected_and_logged(
     format: int,
     known: str,
 ) -> None:
-    _, two, proxy = proxied
+    _, second, proxy = proxied
     sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
     sock.connect(f"tcp://127.0.0.1:{proxy.target}")
     header = PeerHeader(PeerFrame.MESSAGE, CLUSTER, 0xABC, 2, 0).encode()
@@ -185,7 +185,7 @@ def test_peer_with_another_format_is_rejected_and_logged(
             sock.send_multipart([header, b"from another time"])
         end = time.monotonic() + SECONDS_MAX
         while not sock.poll(50):
-            assert time.monotonic() < end and two.receive() == []
+            assert time.monotonic() < end and second.receive() == []
     reply, why = split_reply(sock.recv())
     assert decode_header(reply).kind == PeerFrame.REFUSED and why.decode() == expected
     assert sum(expected in m and "member abc is refused" in m for m in caplog.messages) == 1

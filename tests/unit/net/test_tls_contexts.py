@@ -103,7 +103,7 @@ def test_no_connection_keeps_the_session_of_another(
     for client, server in pairs:
         shake(client, server)
     kept = [creators[server.tls] for _, server in pairs]
-    assert [one.session_stats()["number"] for one in kept] == [0, 0, 1, 1]
+    assert [context.session_stats()["number"] for context in kept] == [0, 0, 1, 1]
     assert kept[0] is kept[1]
 
 

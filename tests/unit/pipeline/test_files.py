@@ -125,7 +125,7 @@ def test_what_cannot_be_read_is_never_skipped(
     monkeypatch.setattr(os, "listdir", refuse_closed)
     with pytest.raises(SourceError) as caught:
         read(Files(tmp_path, tmp_path / "typo"))
-    assert {Path(one.source).name: one.reason for one in caught.value.problems} == {
+    assert {Path(problem.source).name: problem.reason for problem in caught.value.problems} == {
         "closed": "Permission denied",
         "dangling": "a link to nothing",
         "loop": "this link makes a loop; remove it",

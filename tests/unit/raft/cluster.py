@@ -231,17 +231,17 @@ class Cluster:
     def check_logs(self) -> None:
         """Checks log matching for each pair of members, on the entries that both still have."""
         logs = [self._log_of(member) for member in self.members.values() if member.up]
-        for i, one in enumerate(logs):
+        for i, log in enumerate(logs):
             for other in logs[i + 1 :]:
                 common = [
                     index
-                    for index in one.keys() & other.keys()
-                    if one[index].term == other[index].term
+                    for index in log.keys() & other.keys()
+                    if log[index].term == other[index].term
                 ]
                 if not common:
                     continue
-                for index in one.keys() & other.keys():
-                    if index <= max(common) and one[index] != other[index]:
+                for index in log.keys() & other.keys():
+                    if index <= max(common) and log[index] != other[index]:
                         raise SafetyError(f"logs differ at {index} but agree at {max(common)}")
 
     @staticmethod
@@ -295,7 +295,7 @@ class Cluster:
                 self.deliver(message)
             self.check()
             if not busy and not messages:
-                delayed = [self.end_delays(one) for one in self.members.values() if one.up]
+                delayed = [self.end_delays(member) for member in self.members.values() if member.up]
                 if not any(delayed):
                     return
         raise SafetyError("the cluster did not become idle")

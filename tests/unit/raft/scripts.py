@@ -302,8 +302,8 @@ class Script(Cluster):
     def do_trace(self) -> None:
         self.stabilize()
 
-    def do_cut(self, one: str, other: str) -> None:
-        a, b = MemberID(int(one)), MemberID(int(other))
+    def do_cut(self, first: str, other: str) -> None:
+        a, b = MemberID(int(first)), MemberID(int(other))
         self.cut |= {(a, b), (b, a)}
 
     def do_reconnect(self) -> None:
@@ -328,12 +328,12 @@ class Script(Cluster):
         self.of(member).checkpoint = min(self.of(member).checkpoint, int(last))
 
     def do_image(self, member: str) -> None:
-        one = self.of(member)
-        self.images[one.id] = (one.storage.copy(), one.checkpoint)
+        node = self.of(member)
+        self.images[node.id] = (node.storage.copy(), node.checkpoint)
 
     def do_old(self, member: str) -> None:
-        one = self.of(member)
-        one.storage, one.checkpoint = self.images[one.id]
+        node = self.of(member)
+        node.storage, node.checkpoint = self.images[node.id]
 
     def do_expect_idle(self) -> None:
         assert not self.reads, f"the reads {list(self.reads)} still wait"

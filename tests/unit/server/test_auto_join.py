@@ -72,8 +72,8 @@ def view_of(identity: Identity, starts: int = 0) -> PeerClusterView:
 
 def test_each_founder_gets_one_directory(tmp_path: Path) -> None:
     founders = [found(tmp_path / f"first{number}", number) for number in range(3)]
-    assert len({one.cluster for one in founders}) == 1
-    assert len({one.member for one in founders}) == 3
+    assert len({founder.cluster for founder in founders}) == 1
+    assert len({founder.member for founder in founders}) == 3
     for number in range(3):
         assert found(tmp_path / f"first{number}", number) == founders[number]  # after a crash
         with pytest.raises(NotYetError, match="founded before"):

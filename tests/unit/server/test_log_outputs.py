@@ -72,12 +72,12 @@ def test_an_error_before_the_log_exists_has_its_priority_in_the_journal(
 
 
 def test_files_are_appended_to(tmp_path: Path, root: logging.Logger) -> None:
-    one, other = tmp_path / "one.log", tmp_path / "other.log"
-    one.write_text("kept\n")
-    set_up_log(Config(log_outputs=(str(one), str(other)), log_format="json", log_level="warn"))
+    first, other = tmp_path / "one.log", tmp_path / "other.log"
+    first.write_text("kept\n")
+    set_up_log(Config(log_outputs=(str(first), str(other)), log_format="json", log_level="warn"))
     root.info("not said")
     root.warning("said", extra={"fields": {"n": 1}})
-    kept, line = one.read_text().splitlines()
+    kept, line = first.read_text().splitlines()
     assert kept == "kept"
     record = json.loads(line)
     assert (record["level"], record["msg"], record["n"]) == ("warn", "said", 1)

@@ -36,7 +36,7 @@ def render(template: Template, value: str) -> str:
         "{% if v %}x{% endif %}",
         "{% if false %}{% elif v | lower %}x{% endif %}",
         "{% if true and v %}x{% endif %}",
-        "{% for one in [v] if one %}x{% endfor %}",
+        "{% for item in [v] if item %}x{% endfor %}",
         "{% macro m(one) %}{{ 1 if one }}{% endmacro %}{{ m(v) }}",
         "{{ not v.split(',')[0] }}",
         "{{ not key('a') | tojson | fromjson }}",
@@ -185,7 +185,7 @@ def test_numbers_are_not_compared_as_text() -> None:
 
 
 def test_a_loop_yields_no_characters() -> None:
-    loop = template("{% for one in v %}x{% endfor %}")
+    loop = template("{% for item in v %}x{% endfor %}")
     assert render(loop, "") == ""
     for value in '["a"]', "a,b":
         with pytest.raises(CallerError, match="not a list"):
@@ -198,7 +198,7 @@ def test_templates_are_replaced_together(caplog: pytest.LogCaptureFixture) -> No
     for part, result in ("{% if", "old"), ("new", "new"):
         write_files(".", {"a": "new", "part": part})
         files.read_templates()
-        assert [render(one, "") for one in files.templates.values()] == [result] * 2
+        assert [render(template, "") for template in files.templates.values()] == [result] * 2
     assert "part:1" in caplog.text
 
 

@@ -29,7 +29,7 @@ def change(
     *changes: tuple[ChangeType, int], rows: tuple[Member, ...] = (), replace: bool = False
 ) -> ConfigurationChange:
     return ConfigurationChange(
-        tuple(Change(*one) for one in changes), encode_members(rows), replace
+        tuple(Change(*fields) for fields in changes), encode_members(rows), replace
     )
 
 
@@ -118,12 +118,12 @@ def test_table_and_configuration_have_the_same_members(seed: int) -> None:
         number = rng.randrange(1, 9)
         kind = rng.choice(list(ChangeType))
         rows = (Member(number, f"m{number}", (f"http://{number}:1",)),)
-        one = change((kind, number), rows=rows if rng.random() < 0.8 else ())
+        proposed = change((kind, number), rows=rows if rng.random() < 0.8 else ())
         try:
-            configuration = apply_change(configuration, one)
+            configuration = apply_change(configuration, proposed)
         except ConfigurationRefusedError:
             continue
-        table = table.apply(one)
+        table = table.apply(proposed)
         assert tuple(table.members) == configuration.members()
         learners = tuple(m.id for m in table.members.values() if m.learner)
         assert learners == configuration.learners

@@ -92,7 +92,7 @@ def test_passes_do_not_depend_on_freeing_or_replay(seed: int) -> None:
     for _ in range(25):
         puts = [Put(key, bytes(rng.choice([0, 10, 4000]))) for key in rng.sample(keys, 12)]
         scans = tuple(scan() for _ in range(rng.randint(8, 9)))
-        batch = PutBatch(tuple(Txn((), (one,)) for one in scans), Kind.TXN_BATCH)
+        batch = PutBatch(tuple(Txn((), (scan,)) for scan in scans), Kind.TXN_BATCH)
         pair.apply([[Group([*puts, batch if rng.random() < 0.3 else Txn((), scans)])]])
         exhausted[pair.model.mvcc.budget.exhausted] += 1
         if rng.random() < 0.3:

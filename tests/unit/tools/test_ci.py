@@ -106,10 +106,10 @@ def test_no_worker_starts_processes_at_a_low_priority(nodes: int, others: int) -
             worker.done += 1
             scheduler.mark_test_complete(worker, worker.given[worker.done - 1])
     ran = [[names[index] for index in worker.given[: worker.done]] for worker in workers]
-    assert sorted(name for one in ran for name in one) == sorted(names)
+    assert sorted(name for shard_names in ran for name in shard_names) == sorted(names)
     assert sum(map(bool, ran)) >= min(len(files), 3)
-    for one in ran:
-        with_processes = [name.startswith(PROCESSES) for name in one]
+    for shard_names in ran:
+        with_processes = [name.startswith(PROCESSES) for name in shard_names]
         assert with_processes == sorted(with_processes, reverse=True)
 
 
@@ -152,9 +152,9 @@ def test_a_slice_ends_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
         LongTest(10, takes=60, fails=True),
         LongTest(1),  # the last 20 s are for the retry
     ]
-    one = slow_slice.Slice("12345678", deadline=100)
-    one.pytest_runtestloop(session)
-    assert started == [10, 10] and one.left_out == 3
+    plugin = slow_slice.Slice("12345678", deadline=100)
+    plugin.pytest_runtestloop(session)
+    assert started == [10, 10] and plugin.left_out == 3
     session.testsfailed = 0
     with pytest.raises(pytest.exit.Exception, match="no slow test fits"):
         slow_slice.Slice("12345678", deadline=now).pytest_runtestloop(session)

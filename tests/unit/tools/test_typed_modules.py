@@ -34,7 +34,7 @@ def copy(tmp_path: Path) -> Path:
 @needs_binaries
 def test_the_tests_run_the_binaries() -> None:
     names = [
-        ".".join(one.relative_to(ROOT).with_suffix("").parts) for one in typed_modules.sources()
+        ".".join(path.relative_to(ROOT).with_suffix("").parts) for path in typed_modules.sources()
     ]
     assert {Path(import_module(name).__file__).suffix for name in names} == {".so"}
 

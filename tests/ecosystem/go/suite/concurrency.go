@@ -183,10 +183,10 @@ func contended(t *T) {
 
 // campaign checks that the second candidate becomes leader when the first resigns.
 func campaign(t *T) {
-	one, two := t.session(), t.session()
-	defer one.Close()
-	defer two.Close()
-	first, second := concurrency.NewElection(one, t.key("e")), concurrency.NewElection(two, t.key("e"))
+	sessionA, sessionB := t.session(), t.session()
+	defer sessionA.Close()
+	defer sessionB.Close()
+	first, second := concurrency.NewElection(sessionA, t.key("e")), concurrency.NewElection(sessionB, t.key("e"))
 	_, err := first.Leader(t)
 	t.refused(err, concurrency.ErrElectionNoLeader)
 	t.ok(first.Campaign(t, "one"))

@@ -19,10 +19,10 @@ func init() {
 		manager := must(endpoints.NewManager(t.Client, t.prefix+"service"))
 		watch := must(manager.NewWatchChannel(t))
 		lease := must(t.Grant(t, 60)).ID
-		one := endpoints.Endpoint{Addr: "127.0.0.1:1", Metadata: "one"}
-		t.ok(manager.AddEndpoint(t, t.prefix+"service/1", one, clientv3.WithLease(lease)))
+		endpoint := endpoints.Endpoint{Addr: "127.0.0.1:1", Metadata: "one"}
+		t.ok(manager.AddEndpoint(t, t.prefix+"service/1", endpoint, clientv3.WithLease(lease)))
 		added := take(t, "added", watch)
-		t.equal("added", []any{added[0].Op, added[0].Endpoint.Addr}, []any{endpoints.Add, one.Addr})
+		t.equal("added", []any{added[0].Op, added[0].Endpoint.Addr}, []any{endpoints.Add, endpoint.Addr})
 		t.ok(manager.Update(t, []*endpoints.UpdateWithOpts{
 			endpoints.NewAddUpdateOpts(t.prefix+"service/2", endpoints.Endpoint{Addr: "127.0.0.1:2"}),
 			endpoints.NewAddUpdateOpts(t.prefix+"service/3", endpoints.Endpoint{Addr: "127.0.0.1:3"}),

@@ -343,7 +343,7 @@ final class Suite {
         equal("sizes", status.getDbSize() > 0 && status.getRaftIndex() > 0, true);
         var members = get(client.getClusterClient().listMember()).getMembers();
         equal("members", members.size(), urls.length);
-        equal("leader", members.stream().anyMatch(one -> one.getId() == status.getLeader()), true);
+        equal("leader", members.stream().anyMatch(listed -> listed.getId() == status.getLeader()), true);
         equal("alarms", get(maintenance.listAlarms()).getAlarms().size(), 0);
         get(maintenance.hashKV(urls[0], 0));
         get(maintenance.defragmentMember(urls[0]));

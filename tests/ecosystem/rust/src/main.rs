@@ -266,7 +266,7 @@ async fn maintenance(mut t: T) -> Done {
     holds("sizes", status.db_size() > 0 && status.raft_index() > 0 && status.raft_term() > 0)?;
     let members = t.client.member_list().await?;
     equal("members", members.members().len(), endpoints().len())?;
-    holds("leader", members.members().iter().any(|one| one.id() == status.leader()))?;
+    holds("leader", members.members().iter().any(|member| member.id() == status.leader()))?;
     t.client.hash().await?;
     t.client.hash_kv(0).await?;
     t.client.defragment().await?;

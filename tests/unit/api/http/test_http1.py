@@ -155,11 +155,11 @@ def test_a_range_of_many_keys_is_read_as_a_stream() -> None:
             "count": "50",
         }
 
-        def one(call: Any, request: Any) -> None:
+        def reply_once(call: Any, request: Any) -> None:
             call.reply(part(0, 2, header=header, count=2))
             call.end(0, "")
 
-        site.handlers[stream] = one
+        site.handlers[stream] = reply_once
         status, headers, raw = await served.ask("POST", "/v3/kv/range", body)
         assert int(headers["content-length"]) == len(raw)
         assert len(json.loads(raw)["kvs"]) == 2
@@ -360,9 +360,11 @@ def test_an_idle_connection_has_no_deadline(unread: bytes) -> None:
 
 def test_pipelined_requests_keep_their_order() -> None:
     async def case(site: FakeSite, served: Served) -> None:
-        one = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"
-        two = b"GET /nope HTTP/1.1\r\nHost: x\r\n\r\n"
-        raw = await served.raw(one + two + one.replace(b"Host", b"Connection: close\r\nHost"))
+        known = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n"
+        unknown = b"GET /nope HTTP/1.1\r\nHost: x\r\n\r\n"
+        raw = await served.raw(
+            known + unknown + known.replace(b"Host", b"Connection: close\r\nHost")
+        )
         assert [line[9:12] for line in raw.split(b"HTTP/1.1")[1:]] != []
         statuses = [part.split()[0] for part in raw.split(b"HTTP/1.1 ")[1:]]
         assert statuses == [b"200", b"404", b"200"]
@@ -631,8 +633,8 @@ def test_draining_closes_idle_connections_and_finishes_responses() -> None:
         site.calls[0].end(0, "")
         assert b" 200 " in await reader.read(-1)
         assert not served.http.busy()
-        for one in (writer, idle_writer):
-            one.close()
+        for stream in (writer, idle_writer):
+            stream.close()
 
     serve(case)
 

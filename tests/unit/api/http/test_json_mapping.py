@@ -80,8 +80,8 @@ def build(message: Message, given: dict[str, Any]) -> Message:
         field = message.DESCRIPTOR.fields_by_name[name]
         if field.cpp_type == FieldDescriptor.CPPTYPE_MESSAGE:
             if field.is_repeated:
-                for one in value:
-                    build(getattr(message, name).add(), one)
+                for item in value:
+                    build(getattr(message, name).add(), item)
             else:
                 getattr(message, name).SetInParent()
                 build(getattr(message, name), value)

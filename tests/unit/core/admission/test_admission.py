@@ -93,7 +93,9 @@ def test_admission_rejects_missing_and_invalid_tokens(gateway: Gateway, applier:
     for path, (nobody, stranger) in calls.items():
         assert (nobody.ended, stranger.ended) == (EMPTY, INVALID), path
     reasons = [pb.WatchResponse.FromString(call.messages[0]) for call in watches]
-    assert [(one.canceled, one.cancel_reason.partition("desc = ")[2]) for one in reasons] == [
+    assert [
+        (response.canceled, response.cancel_reason.partition("desc = ")[2]) for response in reasons
+    ] == [
         (True, EMPTY[1]),
         (True, INVALID[1]),
     ]
@@ -259,7 +261,7 @@ def test_a_watch_is_canceled_when_its_permission_is_revoked(
         Call(gateway, PUT, put, {"token": "root"})
     settled(applier)
     ended, still_open = [
-        [pb.WatchResponse.FromString(one) for one in call.messages[1:]] for call in calls
+        [pb.WatchResponse.FromString(data) for data in call.messages[1:]] for call in calls
     ]
-    assert [(one.canceled, len(one.events)) for one in ended] == [(True, 0)]
-    assert [(one.canceled, len(one.events)) for one in still_open] == [(False, 1)]
+    assert [(response.canceled, len(response.events)) for response in ended] == [(True, 0)]
+    assert [(response.canceled, len(response.events)) for response in still_open] == [(False, 1)]

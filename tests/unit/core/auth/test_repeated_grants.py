@@ -50,11 +50,11 @@ def test_a_replay_of_etcds_log_keeps_what_etcd_kept() -> None:
     field_of = {kind: field for field, kind in KINDS.items()}
     add = UserChange(Kind.ROLE_ADD, pb.AuthRoleAddRequest(name="al").SerializeToString())
     entries = [
-        EtcdEntry(index, 1, ENTRY_NORMAL, encode_fields([(field_of[one.kind], one.body)]))
-        for index, one in enumerate([add, KEY, WRITE_PREFIX, READ_PREFIX], 1)
+        EtcdEntry(index, 1, ENTRY_NORMAL, encode_fields([(field_of[request.kind], request.body)]))
+        for index, request in enumerate([add, KEY, WRITE_PREFIX, READ_PREFIX], 1)
     ]
     store = MemStore()
     replay(Machine(store, 1, 1, work_max=0), store, entries)
     with store.begin_read() as txn:
         role = authpb.Role.FromString(txn.get(TREE_AUTH, ROLE + b"al") or b"")
-    assert [one.range_end for one in role.keyPermission] == [b"", b"/apq", b"/apq"]
+    assert [permission.range_end for permission in role.keyPermission] == [b"", b"/apq", b"/apq"]

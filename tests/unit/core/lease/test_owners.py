@@ -53,7 +53,7 @@ def test_random_logs_agree_with_the_model() -> None:
         request = rng.choice(requests)
         author = rng.choice(authors if isinstance(request, LeaseGrant) else AUTHORS)
         pair.apply([[Group([request], author=author)]])
-        owners = Counter((one.user, one.address) for one in pair.model.mvcc.leases.values())
+        owners = Counter((lease.user, lease.address) for lease in pair.model.mvcc.leases.values())
         with reading(pair) as reader:
             assert lease_counts(reader, 100) == owners
     assert not has_findings(pair)

@@ -93,17 +93,17 @@ def test_full_queue_rejects_the_whole_message(pair: Pair) -> None:
 def test_pending_recovers_a_wakeup_consumed_by_send(pair: Pair) -> None:
     """Both sides send and receive on one socket for enough rounds to expose a lost wakeup."""
     dealer, router = pair
-    one, two = io(dealer), io(router)
-    assert one.send(b"", b"hello")
-    [[route, _, _]] = receive(router, two, 1)
+    first, second = io(dealer), io(router)
+    assert first.send(b"", b"hello")
+    [[route, _, _]] = receive(router, second, 1)
     for number in range(300):
         # The response may arrive before the next sends, which consume libzmq's notifications.
-        two.on_activity()
+        second.on_activity()
         router.send_multipart([route, b"%d" % number])
         for _ in range(2):
-            assert one.send(b"x", b"y")
-        assert receive(dealer, one, 1) == [[b"%d" % number]]
-        receive(router, two, 2)
+            assert first.send(b"x", b"y")
+        assert receive(dealer, first, 1) == [[b"%d" % number]]
+        receive(router, second, 2)
 
 
 def test_closed_socket_raises(pair: Pair) -> None:

@@ -58,9 +58,9 @@ def test_limits_hold_and_no_sequence_is_executed_twice(seed: int) -> None:
             )
             sent.append(group)
         pair.apply([[group]])
-        clients = [one for one in pair.model.sessions.values() if not one.gateway]
-        assert len(clients) <= 7 and all(one.size <= 250 for one in clients)
-        assert pair.machine.outcome_bytes == sum(one.size for one in clients) <= 900
+        clients = [session for session in pair.model.sessions.values() if not session.gateway]
+        assert len(clients) <= 7 and all(session.size <= 250 for session in clients)
+        assert pair.machine.outcome_bytes == sum(session.size for session in clients) <= 900
         assert all(size <= 400 for size in pair.model.usage(by_size=True).values())
         if rng.random() < 0.1:
             pair.open()

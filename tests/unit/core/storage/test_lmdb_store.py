@@ -169,8 +169,8 @@ def test_reader_check_removes_dead_readers(tmp_path: Path) -> None:
 def test_snapshots_are_renewed(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, 64 * MIB)
     for _ in range(100):
-        with store.begin_read() as one, store.begin_read() as two:
-            assert one.entries(TREE_KEYS) == two.entries(TREE_KEYS)
+        with store.begin_read() as first, store.begin_read() as second:
+            assert first.entries(TREE_KEYS) == second.entries(TREE_KEYS)
     assert store.info()["readers"] <= 2 and store.info()["reads"] == 0
     store.close()
 

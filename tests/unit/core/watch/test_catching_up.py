@@ -21,7 +21,7 @@ def long_history(**options: int) -> Site:
 
 
 def has_last_event(responses: list[WatchResponse]) -> bool:
-    return any(event.kv.key == b"last" for one in responses for event in one.events)
+    return any(event.kv.key == b"last" for response in responses for event in response.events)
 
 
 def turns_until_the_event(client: Client, behind: int, newcomers: list[WatchSpec]) -> int:

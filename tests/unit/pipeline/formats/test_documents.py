@@ -159,7 +159,9 @@ def test_errors_name_the_line_and_show_no_value(
     name: str, text: str | bytes, lines: list[int], reason: str
 ) -> None:
     problems = read_text(text, name).problems
-    assert [(one.source, one.line) for one in problems] == [(name, line) for line in lines]
+    assert [(problem.source, problem.line) for problem in problems] == [
+        (name, line) for line in lines
+    ]
     assert reason in problems[0].reason and "secret" not in repr(problems)
 
 

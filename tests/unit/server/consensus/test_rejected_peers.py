@@ -44,50 +44,50 @@ def test_removed_members_and_old_copies_learn_why_they_are_rejected() -> None:
             b"was started 3 times, and so was another copy",
         ),
     ):
-        one, two = nets(incarnation_of(3, 6))
+        first, second = nets(incarnation_of(3, 6))
         try:
-            one.set_known(removed, starts, 1)
-            send(two, 1, b"anything")
+            first.set_known(removed, starts, 1)
+            send(second, 1, b"anything")
             end = time.monotonic() + SECONDS_MAX
             got = []
             while not got:
                 assert time.monotonic() < end
-                assert one.receive() == []
-                got = two.receive()
+                assert first.receive() == []
+                got = second.receive()
             assert got[0].kind == kind and reason in got[0].payload
         finally:
-            one.close()
-            two.close()
+            first.close()
+            second.close()
 
 
 def test_the_known_incarnation_and_later_ones_are_accepted() -> None:
     for start in ((4, 9), (5, 1), (5, 1 << 40)):
-        one, two = nets(incarnation_of(*start))
+        first, second = nets(incarnation_of(*start))
         try:
-            one.set_known(frozenset(), {2: incarnation_of(4, 9)}, 1)
-            send(two, 1, b"hello")
-            assert wait(one)[0].payload == b"hello"
+            first.set_known(frozenset(), {2: incarnation_of(4, 9)}, 1)
+            send(second, 1, b"hello")
+            assert wait(first)[0].payload == b"hello"
         finally:
-            one.close()
-            two.close()
+            first.close()
+            second.close()
 
 
 def test_a_joining_member_gets_the_table_from_the_first_peer_that_responds() -> None:
-    one, two = nets(1)
+    first, second = nets(1)
     ended = threading.Event()
 
     def serve() -> None:
         while not ended.is_set():
-            for frame in one.receive():
+            for frame in first.receive():
                 assert (frame.kind, frame.sender) == (PeerFrame.CLUSTER_REQUEST, 0)
-                one.reply(frame, PeerFrame.CLUSTER, b"table")
+                first.reply(frame, PeerFrame.CLUSTER, b"table")
             ended.wait(0.01)
 
     thread = threading.Thread(target=serve)
     thread.start()
     try:
         (unused_port,) = free_ports(1)
-        (endpoint,) = one._router.getsockopt_string(zmq.LAST_ENDPOINT).split("\n")
+        (endpoint,) = first._router.getsockopt_string(zmq.LAST_ENDPOINT).split("\n")
         urls = [f"http://127.0.0.1:{unused_port}", endpoint.replace("tcp", "http")]
         threads = os.listdir("/proc/self/task")
         assert fetch_cluster(urls, SECONDS_MAX) == (CLUSTER, b"table")
@@ -96,8 +96,8 @@ def test_a_joining_member_gets_the_table_from_the_first_peer_that_responds() -> 
     finally:
         ended.set()
         thread.join()
-        one.close()
-        two.close()
+        first.close()
+        second.close()
 
 
 def test_the_known_incarnation_never_goes_back() -> None:

@@ -285,10 +285,10 @@ def test_newer_file_replaces_an_older_one() -> None:
 def test_second_file_with_the_same_index_must_wait() -> None:
     disk = Disk(random.Random(1))
     receiver = ChunkReceiver(disk, lambda index: True)
-    one, two = SnapshotID(50, 2, 1, 500), SnapshotID(50, 2, 2, 500)
-    receiver.on_chunk(1, chunk_of(one), 0.0)
+    first, second = SnapshotID(50, 2, 1, 500), SnapshotID(50, 2, 2, 500)
+    receiver.on_chunk(1, chunk_of(first), 0.0)
     disk.step(receiver)
-    assert state_of(receiver.on_chunk(2, chunk_of(two), 1.0)) == ChunkState.UNWANTED
+    assert state_of(receiver.on_chunk(2, chunk_of(second), 1.0)) == ChunkState.UNWANTED
 
 
 def test_claimed_file_is_not_replaced() -> None:

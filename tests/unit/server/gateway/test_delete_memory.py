@@ -123,7 +123,7 @@ def test_deleted_keys_hide_no_live_ones(site: Site) -> None:
     empty = (Delete(b"b~", b"c"),) * 60
     for end, code in (b"d", Code.DELETE_TOO_LARGE), (b"c%0400d" % 50, Code.OK):
         deletes = (*empty, Delete(b"b~", end))
-        batch = PutBatch(tuple(Txn(failure=(one,)) for one in deletes), Kind.TXN_BATCH)
+        batch = PutBatch(tuple(Txn(failure=(delete,)) for delete in deletes), Kind.TXN_BATCH)
         assert site.finish(Txn(failure=deletes)) == site.finish(batch) == code
     assert site.finish(Delete(b"b~", b"c%0400d" % 50)) == Code.OK
 

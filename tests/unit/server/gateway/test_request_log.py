@@ -33,7 +33,7 @@ def test_noisy_clients_hide_nobody(caplog: pytest.LogCaptureFixture) -> None:
     assert lines == {CLIENT_REFUSALS_MAX: 5, 1: REFUSALS_MAX // 2, 0: 5}
     for _ in range(PERIOD_FLUSHES - 1):
         log.flush()
-    assert [vars(one)["fields"] for one in caplog.records] == [{"count": 3300 - REFUSALS_MAX}]
+    assert [vars(record)["fields"] for record in caplog.records] == [{"count": 3300 - REFUSALS_MAX}]
     assert claims(log, 0, 1) == 0
     log.flush()
     assert claims(log, 0, 1) == 1

@@ -191,15 +191,15 @@ def test_any_file_is_a_shared_secret(tmp_path: Path, method: str) -> None:
 
 
 def test_bad_keys(tmp_path: Path) -> None:
-    one, other = [write_keys(tmp_path, "ES256", name) for name in ("", "other")]
+    first, other = [write_keys(tmp_path, "ES256", name) for name in ("", "other")]
     for options in (
         {"sign-method": "RS256"},
         {"sign-method": "HS256"},
-        one | {"sign-method": "RS256"},
-        one | {"pub-key": other["pub-key"]},
-        one | {"priv-key": "/none"},
-        one | {"priv-key": one["pub-key"]},
-        one | {"pub-key": one["priv-key"]},
+        first | {"sign-method": "RS256"},
+        first | {"pub-key": other["pub-key"]},
+        first | {"priv-key": "/none"},
+        first | {"priv-key": first["pub-key"]},
+        first | {"pub-key": first["priv-key"]},
     ):
         with pytest.raises(ConfigError, match="--auth-token"):
             JwtKeys(options)
@@ -229,7 +229,7 @@ def test_token_use_is_reported_at_once_and_then_once_per_half_ttl() -> None:
         if b"busy" in logins:
             logins[b"busy"].used = True
         made.report_used(now, logins)
-    used = [[one.sha256 for one in change.used] for change in log.changes]
+    used = [[token.sha256 for token in change.used] for change in log.changes]
     assert used == [[digest(b"busy"), digest(b"once")], *[[digest(b"busy")]] * 5]
     assert list(logins) == [b"busy"], "the idle token must be evicted from the cache"
 

@@ -238,7 +238,11 @@ def test_open_watches_and_revokes_go_on_beside_a_full_queue() -> None:
     assert len(stream.messages) == 4
     member.wait(1)
     later = map(pb.WatchResponse.FromString, stream.messages[2:])
-    assert [(one.watch_id, one.canceled) for one in later] == [(1, False), (1, True), (2, False)]
+    assert [(response.watch_id, response.canceled) for response in later] == [
+        (1, False),
+        (1, True),
+        (2, False),
+    ]
 
 
 def test_waiting_calls_leave_the_places_of_their_connection_free() -> None:

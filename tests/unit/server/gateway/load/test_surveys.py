@@ -36,7 +36,7 @@ class Asker(MeteredMember):
         self.sent.append(payload)
 
     def answer(self, member: int, gateway: int, gateway_count: int, **fields: Any) -> None:
-        (survey,) = [one for one in map(Survey.decode, self.sent) if one.member == member]
+        (survey,) = [survey for survey in map(Survey.decode, self.sent) if survey.member == member]
         load = kvnodepb.GatewayLoad(**fields).SerializeToString()
         answer = survey.answer(gateway, gateway_count, load)
         self.surveys.on_frame(Frame.SURVEY_ANSWER, answer.encode())
@@ -62,7 +62,7 @@ def test_it_names_the_members_without_an_answer_or_a_limit() -> None:
     asker = Asker(3, 3, 3, 3, 2)
     limit = kvnodepb.LimitRequest(user="ann", rate=5, duration_ms=60_000)
     asker.surveys.ask(limit, Mock(), asker.done)
-    assert [Survey.decode(one).member for one in asker.sent] == [1, 2, 3, 4]
+    assert [Survey.decode(data).member for data in asker.sent] == [1, 2, 3, 4]
     asker.answer(2, 0, 2, limits=[{"user": "ann", "rate": 5}])
     asker.answer(3, 0, 0)
     asker.wait(ANSWER_SECONDS)
