@@ -790,14 +790,11 @@ cdef class LmdbStore(Store):
         """Drops LMDB's pages from this process's resident set. They stay in the page cache, so
         the next access costs a minor fault.
 
-        Blocking, without the GIL; a new reader waits for at most one chunk. On a read-only store,
-        call it inside a transaction, which keeps the mapping from moving.
+        Blocking, without the GIL; a new reader waits for at most one chunk.
         """
         cdef size_t at = 0
         cdef size_t end
         self.require_open()
-        if self.readonly and self.env.address == NULL:
-            self.find_mapping()
         end = <size_t>(self.info()["last_page"] + 1) * self.env.page_bytes
         with nogil:
             while at < end:

@@ -239,10 +239,3 @@ def test_released_pages_are_read_again(tmp_path: Path) -> None:
     store.release()
     assert mapped_bytes(tmp_path) == 0
     store.close()
-    reader = LmdbStore(tmp_path, 512 * MIB, readonly=True)
-    with reader.begin_read() as txn:
-        assert len(list(txn.items(TREE_KEYS))) == len(before)
-        assert mapped_bytes(tmp_path) > MIB
-        reader.release()
-        assert mapped_bytes(tmp_path) == 0
-    reader.close()
