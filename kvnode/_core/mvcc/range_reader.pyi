@@ -2,6 +2,8 @@ from typing import Final
 
 from kvnode._core.storage.store import Store
 
+def is_filtered(request: bytes) -> bool: ...
+
 class RangeReader:
     revision: Final[int]
     compact_revision: Final[int]

@@ -12,7 +12,7 @@ from kvnode._core.bytes.buf cimport kv_buf_free, kv_buf_trim
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
 from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.mvcc.meta_values cimport read_heads
-from kvnode._core.mvcc.ranges cimport range_execute
+from kvnode._core.mvcc.ranges cimport has_filters, range_execute
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK, SCRATCH_KEEP, must
 from kvnode._core.shared.codes cimport (
     CODE_CORRUPT,
@@ -56,6 +56,12 @@ cdef int reader_serve(
         out.n = base
         return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
     return code
+
+
+def is_filtered(bytes request not None):
+    """Returns whether an encoded RangeRequest has filters. A malformed one has none."""
+    cdef RangeReq decoded
+    return decode_range(request, len(request), &decoded) == CODE_OK and has_filters(&decoded)
 
 
 cdef class RangeReader:

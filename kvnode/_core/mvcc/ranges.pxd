@@ -80,6 +80,7 @@ cdef inline bint needs_sorting(const RangeReq *request) noexcept nogil:
     return request.sort_target != SORT_BY_KEY or request.sort_order == SORT_DESCEND
 
 cdef inline bint has_filters(const RangeReq *request) noexcept nogil:
+    """This also decides what a Txn costs (txn/work_budget), so a new filter needs a new format."""
     return (
         request.min_mod_revision != 0
         or request.max_mod_revision != 0

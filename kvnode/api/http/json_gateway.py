@@ -38,6 +38,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from kvnode._core.admission.memory_accounts import AccountHolder
+from kvnode._core.mvcc.range_reader import is_filtered
 from kvnode._core.mvcc.revision_set import RevisionSet
 from kvnode._core.shared.connection_errors import log
 from kvnode._core.shared.refusals import report_refused_call
@@ -281,13 +282,7 @@ def may_be_large(encoded: bytes) -> bool:
     request = rpcpb.RangeRequest.FromString(encoded)
     is_small = not request.range_end or request.count_only or 0 < request.limit <= SMALL_LIMIT
     sorts = request.sort_order or request.sort_target
-    filters = (
-        request.min_mod_revision
-        or request.max_mod_revision
-        or request.min_create_revision
-        or request.max_create_revision
-    )
-    return not (is_small or sorts or filters)
+    return not (is_small or sorts or is_filtered(encoded))
 
 
 class JsonGateway:

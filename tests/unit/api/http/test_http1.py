@@ -194,7 +194,10 @@ def test_which_ranges_are_read_as_a_stream() -> None:
         ({"range_end": b"z", "count_only": True}, False),
         ({"range_end": b"z", "sort_order": 1}, False),
         ({"range_end": b"z", "sort_target": 1}, False),
+        ({"range_end": b"z", "min_mod_revision": 1}, False),
         ({"range_end": b"z", "max_mod_revision": 1}, False),
+        ({"range_end": b"z", "min_create_revision": 1}, False),
+        ({"range_end": b"z", "max_create_revision": 1}, False),
         ({"range_end": b"z", "keys_only": True, "serializable": True, "revision": 4}, True),
     ):
         request = rpcpb.RangeRequest(key=b"a", **given)  # type: ignore[arg-type]
