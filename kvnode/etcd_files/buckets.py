@@ -34,11 +34,12 @@ from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.etcd_files.importer import Importer
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, ReadTxn, WriteTxn
+from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.fence import is_fence
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
+from kvnode.base.trees import TREE_AUTH, TREE_META
 from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST
 from kvnode.etcd_files.without_history import ArchivedEvents, LiveChanges
 from kvnode.etcd_snapshot.meta_bucket import FORMAT_KEY, read_meta

@@ -17,10 +17,11 @@ from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import decode_fields
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASE_KEYS, TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
+from kvnode.base.trees import TREE_AUTH, TREE_LEASE_KEYS, TREE_META
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType

@@ -25,10 +25,11 @@ from typing import NamedTuple
 
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.storage.store_txn import TREE_LEASES, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError, reason_of
 from kvnode.base.limits import MIB, MISSING_LEASE_SECONDS
+from kvnode.base.trees import TREE_LEASES
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import RangeResult, StatusResult

@@ -40,9 +40,10 @@ from typing import NamedTuple
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import encode_checkpoints, encode_lease
 from kvnode._core.lease.lease_clock import LeaseClock
-from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.connections.authors import EXPIRY
+from kvnode.base.trees import TREE_LEASE_KEYS
 from kvnode.state.debt import WorkDebt
 
 CHECKPOINT_SECONDS = 300  # etcd's interval: longer leases are checkpointed this often

@@ -30,8 +30,9 @@ from typing import NamedTuple
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import CorruptionError, require_format
+from kvnode.base.trees import TREE_META
 from kvnode.storage.disk.files import write_durably
 
 FLUSHED = "flushed"

@@ -46,12 +46,13 @@ from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.paced_writes import PacedWrites
-from kvnode._core.storage.store_txn import TREE_META, StoreError
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
 from kvnode.base.system.thread_activity import ActivityMonitor
+from kvnode.base.trees import TREE_META
 from kvnode.state.debt import WorkDebt
 from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -30,18 +31,20 @@ from typing import NamedTuple
 
 from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.fsck import CheckedSlice, StoreChecker
-from kvnode._core.storage.lmdb_store import TREE_NAMES, LmdbStore
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import (
+from kvnode._core.storage.store_txn import ReadTxn, StoreError
+from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
+from kvnode.base.trees import (
+    ENTRY_CHECKED_TREES,
     TREE_AUTH,
     TREE_COUNT,
     TREE_HIST,
+    TREE_LEASE_KEYS,
     TREE_META,
-    ReadTxn,
-    StoreError,
+    TREES,
 )
-from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SLICE_RANGE_BYTES
 from kvnode.storage import layout
 from kvnode.storage.auth_check import AuthRecordCheck
 from kvnode.storage.disk.files import lock_file
@@ -88,12 +91,9 @@ class ScanTotals:
     record_bytes: int = 0
     keys: int = 0
     deleted_keys: int = 0
-    history: int = 0
-    leases: int = 0
-    attached: int = 0
-    owners: int = 0
-    stamps: int = 0
     leased_keys: int = 0
+    entries: Counter[int] = field(default_factory=Counter)
+    """The entries that were read in each of ENTRY_CHECKED_TREES."""
 
 
 def _entry_count(store: Store) -> int:
@@ -114,7 +114,7 @@ def _slices(
 
 
 def _findings(part: CheckedSlice) -> list[Finding]:
-    return [Finding(TREE_NAMES[tree].decode(), key, text) for tree, key, text in part.findings]
+    return [Finding(TREES[tree].name, key, text) for tree, key, text in part.findings]
 
 
 def scan(
@@ -146,9 +146,9 @@ def scan(
         yield _findings(part), part.records
     for part in _slices(store, checker.changes, b"", SLICE_RANGE_BYTES):
         yield _findings(part), part.records
-    for name in ("history", "leases", "attached", "owners", "stamps"):
-        for part in _slices(store, getattr(checker, name), b"", SLICE_KEYS):
-            setattr(totals, name, getattr(totals, name) + part.records)
+    for tree in ENTRY_CHECKED_TREES:
+        for part in _slices(store, partial(checker.entries, tree), b"", SLICE_KEYS):
+            totals.entries[tree] += part.records
             yield _findings(part), part.records
 
 
@@ -201,16 +201,18 @@ class DatabaseReport:
 def check_counts(store: LmdbStore, totals: ScanTotals) -> list[Finding]:
     """Compares the counts that must agree if nothing was written during the pass."""
     found = []
+    history = totals.entries[TREE_HIST]
+    attached = totals.entries[TREE_LEASE_KEYS]
     if totals.heads != totals.keys:
         text = f"{totals.keys} keys, but {totals.heads} records are the latest of a key"
         found.append(Finding("keys", b"", text))
     with store.begin_read() as txn:
         entries = txn.entries(TREE_HIST)
-        if not totals.sparse == totals.history == entries:
-            text = f"{totals.sparse} 64th versions, {totals.history} of {entries} entries read"
+        if not totals.sparse == history == entries:
+            text = f"{totals.sparse} 64th versions, {history} of {entries} entries read"
             found.append(Finding("hist", b"", text))
-        if totals.leased_keys != totals.attached:
-            text = f"{totals.leased_keys} keys have a lease, {totals.attached} are attached to one"
+        if totals.leased_keys != attached:
+            text = f"{totals.leased_keys} keys have a lease, {attached} are attached to one"
             found.append(Finding("lease_keys", b"", text))
         if txn.get(TREE_META, b"applied") is None and totals.records:
             found.append(Finding("meta", b"applied", "applied index is missing"))

@@ -26,12 +26,13 @@ from pathlib import Path
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_COUNT, TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.limits import MAP_BYTES_MAX, MAP_BYTES_MIN, MAP_QUOTA_FACTOR, QUOTA_BYTES_DEFAULT
 from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
+from kvnode.base.trees import TREE_COUNT, TREE_META
 from kvnode.storage import layout
 from kvnode.storage.disk import files
 from kvnode.storage.disk.disk_space import DiskSpace, index_bytes

@@ -14,8 +14,9 @@ from typing import NamedTuple
 import pytest
 from google.protobuf.message import Message
 
-from kvnode._core.storage.store_txn import TREE_AUTH, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import STATUS, Code
+from kvnode.base.trees import TREE_AUTH
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.cluster.network.peer_proxy import Outbox, PeerProxy

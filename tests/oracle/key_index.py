@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_TAILS, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
+from kvnode.base.trees import TREE_KEYS, TREE_TAILS
 
 STRIDE = 64
 

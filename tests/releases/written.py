@@ -21,11 +21,11 @@ from unittest.mock import patch
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode._core.codec.envelope import build_batch, merge
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS, TREE_META
 from kvnode.backup.files import archive, changes, merged_files, records
 from kvnode.backup.files.storage import Folder
 from kvnode.base.codes import Kind
 from kvnode.base.connections.authors import CERTIFICATE, grantor_of
+from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_META
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import ENTRY
 from kvnode.net.members import Member, StoreID, encode_members

@@ -23,10 +23,11 @@ from kvnode._core.admission.admission import Admission
 from kvnode._core.auth import users as auth
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_META, TREE_SESSIONS, StoreError
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base import typed_modules
 from kvnode.base.codes import Kind
 from kvnode.base.integer_types import Index
+from kvnode.base.trees import TREE_AUTH, TREE_META, TREE_SESSIONS
 from kvnode.net.frames import Frame, ReadIndex, ReadIndexOk
 from kvnode.net.link import LinkMessage
 from kvnode.net.peers.peer_frames import Chunk, Started, is_older_copy

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvnode._core.storage.store_txn import TREE_COUNT
+from kvnode.base.trees import TREE_COUNT
 from kvnode.storage.snapshot.file_format import SnapshotID
 from kvnode.storage.snapshot.receive import ChunkWritten, FileCompleted, FileOpened, IncomingEvent
 from tests.ext.memory_store import MemStore

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import APPLIED
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.store_txn import TREE_COUNT, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import USER_NODE, Kind
+from kvnode.base.trees import TREE_COUNT
 from kvnode.server.gateway.database_view import DatabaseView
 from tests.oracle.requests import Range
 from tests.sim.clients import Operation

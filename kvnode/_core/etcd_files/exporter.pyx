@@ -68,13 +68,22 @@ from kvnode._core.mvcc.records cimport (
     stamp_of_head,
 )
 from kvnode._core.mvcc.stamps cimport read_stamp
-from kvnode._core.storage.store cimport ST_NOTFOUND, ST_OK, TREE_LEASES, TREE_REVS, TREE_SESSIONS
+from kvnode._core.storage.store cimport (
+    ST_NOTFOUND,
+    ST_OK,
+    TREE_LEASES,
+    TREE_REVS,
+    TREE_SESSIONS,
+    TREE_STAMPS,
+)
 from kvnode._core.storage.store_txn cimport ReadTxn
 
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.trees import BUCKETS
 
-STAMPS = b"kvnode_stamps"
-TREES = {b"key": TREE_REVS, b"lease": TREE_LEASES, b"kvnode": TREE_SESSIONS}
+STAMPS = BUCKETS[TREE_STAMPS]
+# The tree to walk for each bucket. The stamps are written during the walk over the records.
+TREES = {bucket: tree for tree, bucket in BUCKETS.items() if bucket != STAMPS}
 
 
 cdef class Exporter:
@@ -181,6 +190,7 @@ cdef class Exporter:
                 elif tree == TREE_LEASES:
                     self.add_lease(key, value)
                 else:
+                    assert tree == TREE_SESSIONS, "no code exports this tree"
                     self.add_session(key, value)
         return True
 

@@ -71,8 +71,11 @@ from kvnode._core.mvcc.stamps cimport hold_message, number_author
 from kvnode._core.storage.store cimport (
     ST_NOTFOUND,
     ST_OK,
+    TREE_LEASES,
     TREE_LEASE_KEYS,
+    TREE_REVS,
     TREE_SESSIONS,
+    TREE_STAMPS,
     Store,
     kv_store,
 )
@@ -82,6 +85,7 @@ from kvnode._core.txn.writer cimport KeyWriter, writer_free, writer_init
 
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, MISSING_LEASE_SECONDS
+from kvnode.base.trees import BUCKETS
 
 cdef enum:
     SLICE_BYTES = 8 << 20
@@ -99,7 +103,7 @@ cdef class StampBucket:
     cdef bint more
 
     def __cinit__(self, BoltReader file not None):
-        self.walk = file.walk(b"kvnode_stamps")
+        self.walk = file.walk(BUCKETS[TREE_STAMPS])
         self.more = self.walk.next(&self.name, &self.value)
 
     def __dealloc__(self):
@@ -192,10 +196,12 @@ cdef class Importer:
         Records after revision `upto` are skipped, unless it is 0. Blocking, mostly without the GIL.
         Errors: CorruptionError, DiskError, OSError.
         """
+        # A bucket that is exported, but not read below, would be lost in every restore.
+        assert set(BUCKETS) == {TREE_STAMPS, TREE_LEASES, TREE_REVS, TREE_SESSIONS}
         self.upto = upto or UINT64_MAX
         self.stamps = StampBucket(file)
-        self.add_bucket(file.walk(b"lease"), Importer.add_lease)
-        self.add_bucket(file.walk(b"key", "restoring"), Importer.add_record)
+        self.add_bucket(file.walk(BUCKETS[TREE_LEASES]), Importer.add_lease)
+        self.add_bucket(file.walk(BUCKETS[TREE_REVS], "restoring"), Importer.add_record)
         self.changes = ChangeWalk(changes)
         self.add_bucket(None, Importer.add_record)
         file.progress("indexing", 0, None)
@@ -207,7 +213,7 @@ cdef class Importer:
             with nogil:
                 counter_build(&self.writer.counter, self.writer.txn, min(self.revision, self.upto))
             txn.commit()
-        self.add_bucket(file.walk(b"kvnode"), Importer.add_session)
+        self.add_bucket(file.walk(BUCKETS[TREE_SESSIONS]), Importer.add_session)
         return self.revision, self.writer.hash
 
     def carry_time_over(self, WriteTxn txn not None, uint64_t revision, int64_t raised):

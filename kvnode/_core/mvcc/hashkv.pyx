@@ -73,11 +73,8 @@ from kvnode._core.shared.codes cimport (
 )
 from kvnode._core.shared.work cimport BYTES_PER_WORK, count_work, work_clock, work_clock_reached
 from kvnode._core.storage.store cimport (
-    TREE_AUTH,
-    TREE_LEASES,
     TREE_META,
     TREE_REVS,
-    TREE_SESSIONS,
     TreeScan,
     kv_store,
     scan_close,
@@ -85,15 +82,14 @@ from kvnode._core.storage.store cimport (
     scan_open,
 )
 
+from kvnode.base.trees import HASHED_TREES
+
 kv_crc_init()
 
 cdef enum:
     REV_BYTES = 18  # etcd's name of a record, with the mark of a tombstone
-    HASHED_TREES = 5
 
-# The trees that Hash covers, in order. HashKV covers only the first.
-cdef int TREES[HASHED_TREES]
-TREES[:] = [TREE_REVS, TREE_META, TREE_LEASES, TREE_SESSIONS, TREE_AUTH]
+assert HASHED_TREES[0] == TREE_REVS  # HashKV ends after the first tree
 
 
 cdef class HistoryHash:
@@ -110,7 +106,7 @@ cdef class HistoryHash:
         bint crcs_differ  # `crc` and `fallback` cover different records
         readonly uint32_t crc  # with the versions at R
         uint32_t fallback  # with the versions at C; the result if no key is live at R
-        int stage  # position in TREES
+        int stage  # position in HASHED_TREES
         kv_buf last  # the last key processed in that tree
         kv_buf scratch
         readonly int code
@@ -160,28 +156,28 @@ cdef class HistoryHash:
         if self.reader.heads.freed > self.lowest:
             self.refuse(CODE_COMPACTED)
             return True
+        cdef int tree = HASHED_TREES[self.stage]
         with nogil:
-            rc = self.add_slice(work_max)
+            rc = self.add_slice(tree, work_max)
         if rc == REC_NONE:
             self.next_tree()
         elif rc != REC_OK:
             self.refuse(CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE)
         return self.done
 
-    cdef void next_tree(self) noexcept:
+    cdef int next_tree(self) except -1:
         cdef uint8_t label
         if self.stage == 0 and self.crcs_differ and not self.has_live_key:
             self.crc = self.fallback
         self.stage += 1
-        self.done = self.stage == HASHED_TREES or not self.whole
+        self.done = self.stage == len(HASHED_TREES) or not self.whole
         if not self.done:
-            label = TREES[self.stage]
+            label = HASHED_TREES[self.stage]
             self.crc = kv_crc32c(self.crc, &label, 1)
             kv_buf_clear(&self.last)
 
-    cdef int add_slice(self, uint64_t work_max) noexcept nogil:
+    cdef int add_slice(self, int tree, uint64_t work_max) noexcept nogil:
         """Continues after `last` in the current tree. Returns REC_NONE when the tree is done."""
-        cdef int tree = TREES[self.stage]
         cdef int rc = REC_OK
         cdef kv_slice last = kv_slice(self.last.p, self.last.n)
         cdef TreeScan scan = scan_open(&self.reader.store.ops, self.reader.txn, tree, last)

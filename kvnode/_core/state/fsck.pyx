@@ -94,6 +94,7 @@ from kvnode._core.shared.work cimport work_clock_after, work_clock_reached
 from kvnode._core.storage.store cimport (
     ST_OK,
     TREE_BLOCKS,
+    TREE_COUNT,
     TREE_HIST,
     TREE_KEYS,
     TREE_LEASES,
@@ -110,6 +111,8 @@ from kvnode._core.storage.store cimport (
     scan_open,
 )
 from kvnode._core.storage.store_txn cimport ReadTxn
+
+from kvnode.base.trees import ENTRY_CHECKED_TREES
 
 cdef enum:
     FINDINGS_MAX = 64  # per slice; a longer list would not help anyone
@@ -469,9 +472,11 @@ cdef bint scan_changes(CheckedSlice slice, kv_slice start, uint64_t bytes_max) e
 
 # ---- history, leases, stamps -------------------------------------------------------------------
 
-cdef int check_hist(CheckedSlice slice, kv_slice name) except -1 nogil:
+cdef int check_hist(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil:
     cdef kv_slice key
     cdef Record record
+    if value.n:
+        return report(slice, name, b"the entry has a value")
     if name.n != HIST_KEY_BYTES:
         return report(slice, name, b"key is not (hash, revision)")
     cdef uint64_t main = kv_load_be64(name.p + 8)
@@ -493,11 +498,13 @@ cdef int check_lease(CheckedSlice slice, kv_slice name, kv_slice value) except -
         report(slice, name, b"lease has an invalid id, TTL or remaining time")
 
 
-cdef int check_attached(CheckedSlice slice, kv_slice name) except -1 nogil:
+cdef int check_attached(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil:
     cdef Record record
     cdef Lease lease
     cdef IndexEntry entry
     cdef kv_slice key
+    if value.n:
+        return report(slice, name, b"the entry has a value")
     if name.n != LEASE_KEY_BYTES:
         return report(slice, name, b"key is not (lease, revision)")
     cdef uint64_t id = kv_load_be64(name.p)
@@ -521,26 +528,33 @@ cdef int check_attached(CheckedSlice slice, kv_slice name) except -1 nogil:
         report(slice, name, b"points to a record with another lease")
 
 
+cdef int check_owner(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil:
+    if check_owner_entry(slice.ops, slice.txn, name, value) != REC_OK:
+        report(slice, name, b"entry is malformed, or its lease or count is missing")
+
+
+cdef int check_stamp(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil:
+    if check_stamp_entry(slice.ops, slice.txn, name, value) != REC_OK:
+        report(slice, name, b"entry is damaged (CRC), or is a message without a record")
+
+
+ctypedef int (*EntryCheck)(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil
+
+cdef EntryCheck ENTRY_CHECKS[TREE_COUNT]
+ENTRY_CHECKS[<int>TREE_HIST] = check_hist
+ENTRY_CHECKS[<int>TREE_LEASES] = check_lease
+ENTRY_CHECKS[<int>TREE_LEASE_KEYS] = check_attached
+ENTRY_CHECKS[<int>TREE_STAMPS] = check_stamp
+ENTRY_CHECKS[<int>TREE_LEASE_OWNERS] = check_owner
+
+
 cdef bint scan_entries(CheckedSlice slice, kv_slice start, uint64_t count_max) except -1 nogil:
     cdef TreeScan scan = scan_open(slice.ops, slice.txn, slice.tree, start)
     while scan_next(&scan):
         if slice.records >= count_max or must_pause(slice):
             pause_at(slice, scan.key)
             break
-        if slice.tree in (TREE_HIST, TREE_LEASE_KEYS) and scan.value.n:
-            report(slice, scan.key, b"the entry has a value")
-        elif slice.tree == TREE_HIST:
-            check_hist(slice, scan.key)
-        elif slice.tree == TREE_LEASES:
-            check_lease(slice, scan.key, scan.value)
-        elif slice.tree == TREE_LEASE_OWNERS:
-            if check_owner_entry(slice.ops, slice.txn, scan.key, scan.value) != REC_OK:
-                report(slice, scan.key, b"entry is malformed, or its lease or count is missing")
-        elif slice.tree == TREE_STAMPS:
-            if check_stamp_entry(slice.ops, slice.txn, scan.key, scan.value) != REC_OK:
-                report(slice, scan.key, b"entry is damaged (CRC), or is a message without a record")
-        else:
-            check_attached(slice, scan.key)
+        ENTRY_CHECKS[slice.tree](slice, scan.key, scan.value)
         slice.records += 1
     return scan_close(&scan) == ST_OK
 
@@ -654,17 +668,7 @@ cdef class StoreChecker:
     def changes(self, bytes start not None, uint64_t bytes_max):
         return self.run(scan_changes, TREE_BLOCKS, slice_of(start), bytes_max)
 
-    def history(self, bytes start not None, uint64_t count_max):
-        return self.run(scan_entries, TREE_HIST, slice_of(start), count_max)
-
-    def leases(self, bytes start not None, uint64_t count_max):
-        return self.run(scan_entries, TREE_LEASES, slice_of(start), count_max)
-
-    def owners(self, bytes start not None, uint64_t count_max):
-        return self.run(scan_entries, TREE_LEASE_OWNERS, slice_of(start), count_max)
-
-    def stamps(self, bytes start not None, uint64_t count_max):
-        return self.run(scan_entries, TREE_STAMPS, slice_of(start), count_max)
-
-    def attached(self, bytes start not None, uint64_t count_max):
-        return self.run(scan_entries, TREE_LEASE_KEYS, slice_of(start), count_max)
+    def entries(self, int tree, bytes start not None, uint64_t count_max):
+        """Checks a tree that has `entry_check` in base/trees."""
+        assert tree in ENTRY_CHECKED_TREES and ENTRY_CHECKS[tree] != NULL
+        return self.run(scan_entries, tree, slice_of(start), count_max)

@@ -3,7 +3,7 @@
 No process may open the same file through another LMDB binding too, because closing either handle
 drops the other's file locks.
 
-Each tree is a named database; see TREE_NAMES.
+Each tree is a named database; see base/trees.
 
 Invariants
  1. A commit is durable when it returns. After a crash the database opens at its last commit.
@@ -34,6 +34,7 @@ from posix.unistd cimport fdatasync
 
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.shared.meters cimport Histogram, meter_now_ns
 from kvnode._core.shared.work cimport BYTES_PER_WORK, WORK_LOOKUP, WORK_STEP, count_work
 from kvnode._core.storage.store cimport (
@@ -41,9 +42,6 @@ from kvnode._core.storage.store cimport (
     ST_KEY_MAX,
     ST_NOTFOUND,
     ST_OK,
-    TREE_AUTH,
-    TREE_META,
-    TREE_SESSIONS,
     is_below,
     kv_store,
 )
@@ -52,6 +50,8 @@ from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.shared import metrics
 from kvnode._core.storage.store_txn import StoreError, WriteTxn
 from kvnode.base.errors import CorruptionError
+from kvnode.base.trees import TREES
+from kvnode.base.versions import FORMAT_FIRST
 
 kv_crc_init()
 
@@ -64,25 +64,12 @@ cdef enum:
     IDLE_READS_MAX = 64
     SPARE_PART = 4  # a reader that has to remap allows for a quarter of further growth
     RELEASE_CHUNK_BYTES = 16 << 20
-    FIRST_TREES = 11  # those of the first format, which every database has
     FREE_DBI = 0  # LMDB's list of free pages
     MAIN_DBI = 1  # LMDB's list of the trees
 
-TREE_NAMES = (
-    b"meta",
-    b"revs",
-    b"keys",
-    b"hist",
-    b"sessions",
-    b"leases",
-    b"lease_keys",
-    b"auth",
-    b"blocks",
-    b"tails",
-    b"stamps",
-    b"lease_owners",
-)
-assert len(TREE_NAMES) == TREE_COUNT
+TREE_NAMES = tuple([info.name.encode() for info in TREES.values()])
+# The number of trees in the first format. Every database has them.
+cdef int FIRST_TREES = [info.since_format for info in TREES.values()].count(FORMAT_FIRST)
 
 
 # Databases open in this process, by real path (invariant 7).
@@ -148,8 +135,11 @@ cdef inline kv_slice to_slice(MDB_val value) noexcept nogil:
 # ---- trees -------------------------------------------------------------------------------------
 
 cdef const char *tree_names[TREE_COUNT]
-for number, name in enumerate(TREE_NAMES):
-    tree_names[number] = name
+cdef bint tree_has_crc[TREE_COUNT]
+cdef int number
+for number in range(TREE_COUNT):
+    tree_names[number] = <const char *>slice_of(TREE_NAMES[number]).p
+    tree_has_crc[number] = TREES[number].store_crc
 
 
 cdef int open_more(
@@ -206,8 +196,7 @@ cdef int open_existing(LmdbEnv *env) noexcept nogil:
 # ---- checksums ---------------------------------------------------------------------------------
 
 cdef inline bint has_checksums(int tree) noexcept nogil:
-    """The other trees have CRCs of their own, or are indexes that fsck compares with records."""
-    return tree in (TREE_META, TREE_SESSIONS, TREE_AUTH) or tree >= FIRST_TREES
+    return tree_has_crc[tree]
 
 
 cdef inline uint32_t checksum(MDB_val key, const void *value, size_t n) noexcept nogil:

@@ -25,19 +25,23 @@ cdef enum:
 
     ST_KEY_MAX = 511
 
-    TREE_META = 0  # small named values: applied index, revisions, configuration
-    TREE_REVS = 1  # revision -> record, append-only
-    TREE_KEYS = 2  # key -> index entry
-    TREE_HIST = 3  # (key hash, revision) of every 64th version, for reads at old revisions
-    TREE_SESSIONS = 4  # session -> window of outcomes
-    TREE_LEASES = 5  # lease -> lease record
-    TREE_LEASE_KEYS = 6  # (lease, revision) of each attached key
+# `make data-rewrite` generates this section from base/trees.py.
+# trees: begin
+cdef enum:
+    TREE_META = 0
+    TREE_REVS = 1
+    TREE_KEYS = 2
+    TREE_HIST = 3
+    TREE_SESSIONS = 4
+    TREE_LEASES = 5
+    TREE_LEASE_KEYS = 6
     TREE_AUTH = 7
-    TREE_BLOCKS = 8  # the number of keys in each block of TREE_KEYS, and its changes
-    TREE_TAILS = 9  # continues TREE_KEYS for long keys that start alike
-    TREE_STAMPS = 10  # the names of authors, and messages
-    TREE_LEASE_OWNERS = 11  # who granted each lease; from format 3 on
+    TREE_BLOCKS = 8
+    TREE_TAILS = 9
+    TREE_STAMPS = 10
+    TREE_LEASE_OWNERS = 11
     TREE_COUNT = 12
+# trees: end
 
 ctypedef struct kv_store:
     void *env

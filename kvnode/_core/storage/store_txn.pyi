@@ -4,20 +4,6 @@ from typing import Self
 from kvnode._core.storage.store import Store
 from kvnode.base.errors import DiskError
 
-TREE_META: int
-TREE_REVS: int
-TREE_KEYS: int
-TREE_HIST: int
-TREE_SESSIONS: int
-TREE_LEASES: int
-TREE_LEASE_KEYS: int
-TREE_AUTH: int
-TREE_BLOCKS: int
-TREE_TAILS: int
-TREE_STAMPS: int
-TREE_LEASE_OWNERS: int
-TREE_COUNT: int
-
 class StoreError(DiskError): ...
 
 class ReadTxn:

@@ -14,7 +14,6 @@ from libc.string cimport memcpy
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.storage cimport store as st
 from kvnode._core.storage.store cimport (
     ST_FAILED,
     ST_NOTFOUND,
@@ -25,20 +24,6 @@ from kvnode._core.storage.store cimport (
 )
 
 from kvnode.base.errors import CorruptionError, DiskError
-
-TREE_META = st.TREE_META
-TREE_REVS = st.TREE_REVS
-TREE_KEYS = st.TREE_KEYS
-TREE_HIST = st.TREE_HIST
-TREE_SESSIONS = st.TREE_SESSIONS
-TREE_LEASES = st.TREE_LEASES
-TREE_LEASE_KEYS = st.TREE_LEASE_KEYS
-TREE_AUTH = st.TREE_AUTH
-TREE_BLOCKS = st.TREE_BLOCKS
-TREE_TAILS = st.TREE_TAILS
-TREE_STAMPS = st.TREE_STAMPS
-TREE_LEASE_OWNERS = st.TREE_LEASE_OWNERS
-TREE_COUNT = st.TREE_COUNT
 
 
 class StoreError(DiskError):

@@ -43,7 +43,6 @@ from kvnode._core.shared.counters import (
     WRITE_WINDOW,
 )
 from kvnode._core.shared.request_meters import count_applied
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.codes import Code
 from kvnode.base.errors import (
     REPLACE_MEMBER,
@@ -55,6 +54,7 @@ from kvnode.base.errors import (
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import random_u64
+from kvnode.base.trees import TREE_META
 from kvnode.net import frames
 from kvnode.net.frames import Frame, ProcessHello, ProcessRole
 from kvnode.net.link import GONE, Peer

@@ -15,10 +15,10 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.limits import KIB
+from kvnode.base.trees import TREE_META
 from kvnode.base.versions import require_readable
 from kvnode.net.frames import ENTRY
 from kvnode.raft.configuration import decode_change

@@ -24,11 +24,11 @@ from kvnode._core.shared.counters import (
     SOLE,
     TERM,
 )
-from kvnode._core.storage.store_txn import TREE_META, TREE_SESSIONS
 from kvnode.api.node import Caller, ChangeDone, Done, HashDone, MemberFacts, describe_stalls
 from kvnode.base.codes import Code
 from kvnode.base.limits import LOAD_PERIOD_SECONDS, STALLED_SECONDS
 from kvnode.base.system.clock import random_u64
+from kvnode.base.trees import TREE_META, TREE_SESSIONS
 from kvnode.net import members as table
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb

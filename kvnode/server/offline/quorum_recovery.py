@@ -24,11 +24,11 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import MIB
+from kvnode.base.trees import TREE_META
 from kvnode.net.peers.peer_frames import START_BYTES, Started, incarnation_after, with_start
 from kvnode.raft.configuration import (
     Change,

@@ -26,13 +26,14 @@ from pathlib import Path
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_META, WriteTxn
+from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.files.atomic_file import fsync_dir
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import locate, work_folder
 from kvnode.base.integer_types import MemberID
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT
+from kvnode.base.trees import TREE_META
 from kvnode.config.loader import load_config
 from kvnode.etcd_files.buckets import fill_store, read_fences
 from kvnode.etcd_files.data_directory import EtcdMember

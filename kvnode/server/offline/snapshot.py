@@ -16,13 +16,13 @@ from pathlib import Path
 from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError
 from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.limits import MIB
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.system import address_space
 from kvnode.base.system.clock import random_u64
+from kvnode.base.trees import TREE_META
 from kvnode.base.versions import require_readable
 from kvnode.etcd_files.buckets import small_buckets
 from kvnode.net.frames import ENTRY

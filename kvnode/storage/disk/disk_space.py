@@ -17,9 +17,9 @@ from typing import NamedTuple
 from kvnode._core.mvcc import counts
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_TAILS
 from kvnode.base.limits import MIB
 from kvnode.base.text.sizes import format_size
+from kvnode.base.trees import TREE_KEYS, TREE_TAILS
 from kvnode.storage.disk.files import DiskFullError
 
 RESERVE_BYTES = 64 * MIB

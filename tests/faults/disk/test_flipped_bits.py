@@ -15,14 +15,9 @@ import pytest
 from kvnode import __version__
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import (
-    TREE_AUTH,
-    TREE_META,
-    TREE_REVS,
-    TREE_SESSIONS,
-    StoreError,
-)
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import CorruptionError
+from kvnode.base.trees import TREE_AUTH, TREE_META, TREE_REVS, TREE_SESSIONS
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.server.bootstrap.damage import repair_small_files, small_file_findings
 from kvnode.server.bootstrap.data_directory import recorded_format

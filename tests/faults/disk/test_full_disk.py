@@ -14,10 +14,10 @@ from shutil import disk_usage
 
 import pytest
 
-from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MIB
+from kvnode.base.trees import TREE_KEYS
 from kvnode.cli.main import run
 from kvnode.client import conditions
 from kvnode.client.client import Client

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import MEMBERS_MAX
+from kvnode.base.trees import TREE_META
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.client.client import Client

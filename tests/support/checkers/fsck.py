@@ -11,7 +11,8 @@ import struct
 
 from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import (
+from kvnode.base.trees import (
+    ENTRY_CHECKED_TREES,
     TREE_BLOCKS,
     TREE_HIST,
     TREE_LEASE_KEYS,
@@ -71,10 +72,7 @@ def check_state(store: Store, model: Mvcc, *, freed: bool = False) -> None:
         checker.keys(b"", 1 << 40),
         checker.blocks(b"", 1 << 40),
         checker.changes(b"", 1 << 40),
-        checker.history(b"", 1 << 40),
-        checker.leases(b"", 1 << 40),
-        checker.attached(b"", 1 << 40),
-        checker.stamps(b"", 1 << 40),
+        *(checker.entries(tree, b"", 1 << 40) for tree in ENTRY_CHECKED_TREES),
     ):
         assert slice_.findings == [] and slice_.after is None
 

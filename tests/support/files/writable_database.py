@@ -6,7 +6,7 @@ import struct
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS
+from kvnode.base.trees import TREE_KEYS, TREE_META, TREE_REVS
 from kvnode.storage.store import WritableDatabase
 
 

@@ -16,7 +16,9 @@ from typing import Any
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import (
+from kvnode.base.codes import Kind
+from kvnode.base.limits import REQUEST_WORK_MAX
+from kvnode.base.trees import (
     TREE_LEASE_KEYS,
     TREE_LEASE_OWNERS,
     TREE_LEASES,
@@ -25,8 +27,6 @@ from kvnode._core.storage.store_txn import (
     TREE_SESSIONS,
     TREE_STAMPS,
 )
-from kvnode.base.codes import Kind
-from kvnode.base.limits import REQUEST_WORK_MAX
 from tests.oracle import key_index
 from tests.oracle.requests import (
     Alarm,

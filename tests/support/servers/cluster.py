@@ -13,7 +13,7 @@ from pathlib import Path
 
 import grpc
 
-from kvnode._core.storage.store_txn import TREE_META
+from kvnode.base.trees import TREE_META
 from kvnode.client.credentials import Credentials
 from kvnode.net.members import decode_members
 from kvnode.net.peers.peer_frames import starts_of

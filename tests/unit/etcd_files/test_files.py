@@ -14,9 +14,9 @@ from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_LEASES
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
+from kvnode.base.trees import TREE_AUTH, TREE_LEASES
 from kvnode.client.reads.snapshot_download import save
 from kvnode.client.results import SnapshotPart
 from kvnode.etcd_files.buckets import fill_store, small_buckets

@@ -10,8 +10,9 @@ import pytest
 from kvnode._core.codec.messages import encode_put
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS, TREE_META, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.limits import MIB
+from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_META
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.etcd_files.replay import replay

@@ -13,7 +13,7 @@ import pytest
 
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_META, TREE_REVS
+from kvnode.base.trees import TREE_META, TREE_REVS
 from kvnode.drill import keys_of
 from kvnode.etcd_files import without_history
 from kvnode.etcd_files.buckets import fill_store

@@ -16,9 +16,9 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_REVS
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.base.limits import MIB
+from kvnode.base.trees import TREE_KEYS, TREE_REVS
 from kvnode.server import copier
 from kvnode.storage.database_copy import CopyRequest, DatabaseCopy
 from kvnode.storage.disk import disk_space

@@ -23,8 +23,8 @@ from __future__ import annotations
 import re
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_SESSIONS
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_SESSIONS
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import (

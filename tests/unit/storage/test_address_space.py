@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.errors import ConfigError, CorruptionError
 from kvnode.base.limits import GIB, MAP_BYTES_MIN, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
+from kvnode.base.trees import TREE_KEYS
 from kvnode.server.copier import copy_stopped
 from kvnode.server.supervisor.system_checks import _check_address_space
 from kvnode.storage.flusher import FlushPolicy

@@ -13,11 +13,11 @@ import pytest
 
 from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base import failpoint
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import MIB
 from kvnode.base.system.thread_activity import Activity
+from kvnode.base.trees import TREE_KEYS
 from kvnode.server.applier.pending_entries import EncodedEntry
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.storage import flush_position, store

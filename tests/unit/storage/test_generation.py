@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.errors import DiskError
+from kvnode.base.trees import TREE_KEYS
 from kvnode.storage.disk import disk_space
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.generation import GenerationBuilder

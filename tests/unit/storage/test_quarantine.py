@@ -16,9 +16,9 @@ import pytest
 from kvnode._core.shared.counters import GENERATION, QUARANTINE, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.system.system_calls import memfd_create
+from kvnode.base.trees import TREE_META
 from kvnode.config.node_config import Config
 from kvnode.net import frames
 from kvnode.net.peers import peer_frames

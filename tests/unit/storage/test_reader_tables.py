@@ -11,9 +11,9 @@ import pytest
 
 from kvnode._core.gateway.lease_calls import LeaseCalls
 from kvnode._core.http2.calls import CallTransport
-from kvnode._core.storage.store_txn import TREE_REVS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import DiskError
+from kvnode.base.trees import TREE_REVS
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import LOCK

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS
 from kvnode.base.errors import CorruptionError, DiskError
+from kvnode.base.trees import TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS
 from kvnode.storage import scrub
 from kvnode.storage.disk.files import InUseError
 from kvnode.storage.flusher import FlushPolicy

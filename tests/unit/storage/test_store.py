@@ -12,8 +12,9 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_KEYS, StoreError
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import ConfigError, CorruptionError, NewerFormatError
+from kvnode.base.trees import TREE_KEYS
 from kvnode.storage import store as env_store
 from kvnode.storage.disk.files import InUseError
 from kvnode.storage.flush_position import FlushPosition, read_flushed

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from kvnode._core.auth.records import NUMBER, ROLE, USER, records_end
-from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.api.node import NumberedUser
 from kvnode.base.limits import NAME_BYTES_MAX
+from kvnode.base.trees import TREE_AUTH
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.server.gateway.database_view import DatabaseView
 

@@ -6,8 +6,8 @@ import pytest
 
 from kvnode._core.auth.records import ROLE
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_AUTH
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.etcd_files.replay import KINDS, replay
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry

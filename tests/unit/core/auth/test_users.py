@@ -11,8 +11,8 @@ from kvnode._core.auth import users
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_AUTH
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_AUTH
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb

@@ -13,8 +13,8 @@ from kvnode._core.http2.calls import status_of
 from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.shared.counters import SHORTAGE, SharedCounters
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_STAMPS
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
+from kvnode.base.trees import TREE_STAMPS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest

@@ -9,8 +9,8 @@ import pytest
 
 from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_LEASE_KEYS, TREE_LEASES
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_LEASE_KEYS, TREE_LEASES
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext import codec_probe
 from tests.ext.memory_store import MemStore
@@ -161,7 +161,11 @@ def test_damage_is_found(how: str) -> None:
     checker = StoreChecker(pair.store)
     found = [
         text
-        for chunk in (checker.keys(b"\0", 99), checker.leases(b"", 99), checker.attached(b"", 99))
+        for chunk in (
+            checker.keys(b"\0", 99),
+            checker.entries(TREE_LEASES, b"", 99),
+            checker.entries(TREE_LEASE_KEYS, b"", 99),
+        )
         for _, _, text in chunk.findings
     ]
     assert len(found) == 1

@@ -11,10 +11,11 @@ import pytest
 
 from kvnode._core.lease.owners import lease_counts, owned_leases
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS, TREE_LEASES, WriteTxn
+from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base import limits
 from kvnode.base.codes import Code
 from kvnode.base.connections.authors import author_of, grantor_of
+from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_LEASES
 from kvnode.storage import scrub
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Delete, Group, LeaseGrant, LeasePurge, LeaseRevoke, Put, Request

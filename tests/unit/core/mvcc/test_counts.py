@@ -16,9 +16,9 @@ from kvnode._core.mvcc import counts
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_BLOCKS, TREE_KEYS
 from kvnode.base.codes import Code
 from kvnode.base.errors import CorruptionError
+from kvnode.base.trees import TREE_BLOCKS, TREE_KEYS
 from kvnode.proto import rpc_pb2
 from kvnode.storage import scrub
 from tests.ext import range_probe

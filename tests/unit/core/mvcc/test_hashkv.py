@@ -10,8 +10,8 @@ from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_LEASES, TREE_META, TREE_REVS
 from kvnode.base.codes import Code
+from kvnode.base.trees import TREE_LEASES, TREE_META, TREE_REVS
 from kvnode.proto import kv_pb2
 from tests.ext.key_index_probe import read
 from tests.ext.memory_store import MemStore

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_TAILS
 from kvnode.base.errors import CorruptionError
+from kvnode.base.trees import TREE_TAILS
 from tests.ext import key_index_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index as oracle

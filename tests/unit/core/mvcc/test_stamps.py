@@ -20,11 +20,11 @@ from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_META, TREE_REVS, TREE_STAMPS
 from kvnode.base.codes import CHANGE_REPLACES, Code, Kind
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
+from kvnode.base.trees import TREE_META, TREE_REVS, TREE_STAMPS
 from kvnode.etcd_files.buckets import fill_store, small_buckets
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kv_pb2 import KeyValue, Stamp
@@ -289,7 +289,10 @@ def test_fsck_finds_every_damaged_or_missing_text_and_a_leaked_message() -> None
             txn.delete(tree, key) if value is None else txn.put(tree, key, value)
             txn.commit()
         checker = StoreChecker(pair.store)
-        return checker.records(b"", 1 << 30).findings + checker.stamps(b"", 1 << 30).findings
+        return (
+            checker.records(b"", 1 << 30).findings
+            + checker.entries(TREE_STAMPS, b"", 1 << 30).findings
+        )
 
     for key, good in entries(pair.store).items():
         assert findings(TREE_STAMPS, key, good[:-1] + b"?")

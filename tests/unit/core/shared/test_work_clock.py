@@ -16,6 +16,7 @@ from kvnode._core.shared.work import SLICE_SHARE, use_real_time, work_clock, wor
 from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_LEASE_KEYS
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Compact, Compare, LeaseGrant, Put, PutBatch, Range, Txn
 from tests.oracle.watch import WatchSpec
@@ -154,11 +155,12 @@ def test_freeing_pauses_and_frees_everything(store: MemStore) -> None:
     assert StoreChecker(store).records(b"", 1 << 30).records == len(KEYS)
 
 
-@pytest.mark.parametrize("phase", ["records", "keys", "changes", "attached"])
+@pytest.mark.parametrize("phase", ["records", "keys", "changes", "entries"])
 def test_the_scrubber_pauses(store: MemStore, phase: str) -> None:
     check = getattr(StoreChecker(store, SLICE_SHARE), phase)
     store.slow_down(FAULT_US)
-    first = check(b"\0", 1 << 30)
+    trees = [TREE_LEASE_KEYS] if phase == "entries" else []
+    first = check(*trees, b"\0", 1 << 30)
     assert 0 < first.records < len(KEYS) / 4 and first.after and not first.findings
 
 

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.state.machine import Machine
-from kvnode._core.storage.store_txn import TREE_META
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_META
 from kvnode.proto.kvnodepb_pb2 import RecordBackupRequest
 from kvnode.proto.rpc_pb2 import AlarmRequest, DowngradeRequest
 from tests.ext.memory_store import MemStore

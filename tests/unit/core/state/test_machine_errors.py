@@ -9,9 +9,9 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_KEYS, TREE_META, TREE_REVS, TREE_SESSIONS
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
+from kvnode.base.trees import TREE_KEYS, TREE_META, TREE_REVS, TREE_SESSIONS
 from kvnode.base.versions import FORMAT
 from tests.ext.memory_store import MemStore
 from tests.fuzz.fuzz_machine import fuzz

@@ -9,8 +9,8 @@ from itertools import pairwise
 import pytest
 
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.storage.store_txn import TREE_HIST, TREE_REVS
 from kvnode.base.codes import Code, Kind
+from kvnode.base.trees import TREE_HIST, TREE_REVS
 from kvnode.etcd_files.buckets import small_buckets
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Compact, Delete, Group, Put, PutBatch, Range

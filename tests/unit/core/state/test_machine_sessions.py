@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode._core.storage.store_txn import TREE_KEYS
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import SESSION_WINDOW
+from kvnode.base.trees import TREE_KEYS
 from tests.ext.memory_store import MemStore
 from tests.oracle import key_index
 from tests.oracle.requests import (

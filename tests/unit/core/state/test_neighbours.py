@@ -7,9 +7,9 @@ import pytest
 from kvnode._core.auth.records import records_end
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
-from kvnode._core.storage.store_txn import TREE_AUTH, TREE_HIST
 from kvnode.base.codes import Code
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, MIB
+from kvnode.base.trees import TREE_AUTH, TREE_HIST
 from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.ext import key_index_probe
 from tests.ext.memory_store import MemStore

@@ -6,7 +6,7 @@ from itertools import islice
 
 from hypothesis import strategies as st
 
-from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_META, TREE_REVS
+from kvnode.base.trees import TREE_COUNT, TREE_KEYS, TREE_META, TREE_REVS
 from tests.oracle.store import OracleTxn
 
 keys = st.one_of(

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.storage.lmdb_store import LmdbStore, engine_version
-from kvnode._core.storage.store_txn import TREE_KEYS, StoreError
+from kvnode._core.storage.store_txn import StoreError
 from kvnode.base.errors import CorruptionError
+from kvnode.base.trees import TREE_KEYS
 from tests.support.paths import ROOT
 from tests.support.plugins.skips import need_programs
 
@@ -125,7 +126,7 @@ print(store.begin_read().entries(2))
 READ_DURING_COMMIT = """
 import os, sys, threading, time
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_LEASE_OWNERS
+from kvnode.base.trees import TREE_LEASE_OWNERS
 
 def add_tree():
     with store.begin_write() as txn:

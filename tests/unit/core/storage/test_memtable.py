@@ -19,10 +19,11 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.memtable import Memtable
-from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, ReadTxn, StoreError
+from kvnode._core.storage.store_txn import ReadTxn, StoreError
 from kvnode.base import failpoint
 from kvnode.base.limits import MIB
 from kvnode.base.system.system_calls import memfd_create
+from kvnode.base.trees import TREE_COUNT, TREE_KEYS, TREE_REVS
 from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.ext import table_stress
 from tests.ext.memory_store import MemStore

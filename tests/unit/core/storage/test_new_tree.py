@@ -8,8 +8,9 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import TREE_COUNT, ReadTxn
+from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.limits import MIB
+from kvnode.base.trees import TREE_COUNT
 
 TREE = TREE_COUNT - 1
 EMPTY: tuple[object, ...] = (None, [], 0)

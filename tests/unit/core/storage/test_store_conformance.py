@@ -13,7 +13,8 @@ from kvnode._core.storage import store_txn
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode._core.storage.store_txn import TREE_COUNT, TREE_KEYS, TREE_REVS, StoreError
+from kvnode._core.storage.store_txn import StoreError
+from kvnode.base.trees import TREE_COUNT, TREE_KEYS, TREE_REVS
 from kvnode.storage.memtable_registry import MemtableRegistry
 from tests.ext.memory_store import MemStore
 from tests.oracle.store import OracleStore
