@@ -16,6 +16,7 @@ from itertools import chain, zip_longest
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
+from kvnode._core.mvcc.meta_values import stored_auth_epoch
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
@@ -27,6 +28,7 @@ from kvnode.backup.files.changes import last_file
 from kvnode.backup.restore.lineages import Lineage, Lineages, store_id_of
 from kvnode.backup.restore.restore_point import RestorePoint, choose, only_lineage
 from kvnode.backup.snapshot_backup import NO_KEY, auth_epoch
+from kvnode.base.auth_epoch import auth_revision_of, is_enabled_in
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
 from kvnode.base.files.folders import scratch, temporary_folder
@@ -231,8 +233,8 @@ def users_of_cluster(client: Client) -> Iterator[str]:
 def users_of_store(txn: ReadTxn) -> Iterator[str]:
     """Like `users_of_cluster`, for a store that no node serves."""
     buckets = auth_buckets(txn)
-    auth = {name: int.from_bytes(value, "big") for name, value in buckets[b"auth"].items()}
-    yield _auth_fact(bool(auth[b"authEnabled"]), auth[b"authRevision"])
+    epoch = stored_auth_epoch(txn)
+    yield _auth_fact(is_enabled_in(epoch), auth_revision_of(epoch))
     for name, record in buckets[b"authUsers"].items():
         yield _user_fact(name.decode(), authpb.User.FromString(record).roles)
     for name, record in buckets[b"authRoles"].items():

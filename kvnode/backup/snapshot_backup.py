@@ -22,6 +22,7 @@ from kvnode.backup.files.records import Origin, Tie, write_record
 from kvnode.backup.fingerprints import Fingerprints, compare_history, read_fingerprints
 from kvnode.backup.restore.lineages import Lineages, store_id_of
 from kvnode.backup.timeline_choice import choose_lineage
+from kvnode.base.auth_epoch import epoch_of
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError, UnavailableError
 from kvnode.base.files.folders import scratch
@@ -56,7 +57,7 @@ def auth_epoch(client: Client) -> int:
     Turning authentication on does not raise the auth revision, so the lowest bit shows that.
     """
     status = client.auth_status()
-    return status.auth_revision << 1 | (1 if status.enabled else 0)
+    return epoch_of(status.auth_revision, status.enabled)
 
 
 def take(client: Client, archive: Archive, progress: Progress = no_progress) -> Backup:

@@ -23,7 +23,6 @@ from __future__ import annotations
 
 import json
 import re
-import struct
 from collections.abc import Iterable
 from tempfile import TemporaryFile
 
@@ -33,8 +32,19 @@ from kvnode._core.auth.records import NEXT, NUMBER, ROLE, USER
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.etcd_files.importer import Importer
+from kvnode._core.mvcc.meta_values import (
+    applied_position,
+    last_compaction,
+    put_alarms,
+    put_applied,
+    put_compaction,
+    put_revision,
+    put_state_hash,
+    stored_auth_epoch,
+)
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
+from kvnode.base.auth_epoch import auth_revision_of, epoch_of, is_enabled_in
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.fence import is_fence
 from kvnode.base.files.folders import scratch
@@ -47,14 +57,8 @@ from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.state.members import MemberTable
-from kvnode.state.quota import ALARM, ALARM_CORRUPT, decode_alarms
+from kvnode.state.quota import ALARM_CORRUPT, decode_alarms
 
-# Values in TREE_META.
-_APPLIED = struct.Struct("<QQ")  # index, term
-_REVISION = struct.Struct("<QQ")  # revision, auth epoch
-_COMPACTION = struct.Struct("<QQQQ")  # the compacted revision, then how far freeing has come
-_FIRST_EPOCH = 2  # auth revision 1, authentication off; it is not stored
-_AT_LIMIT = 1 << 63
 _USER_NUMBER_MAX = 1 << 24  # _core/auth/grants has an array that is indexed by these numbers
 
 
@@ -69,10 +73,6 @@ def _revision(main: int) -> bytes:
     return _u64(main) + b"_" + _u64(0)
 
 
-def _meta(txn: ReadTxn, name: bytes, form: struct.Struct) -> tuple[int, ...]:
-    return form.unpack_from((txn.get(TREE_META, name) or b"").ljust(form.size, b"\0"))
-
-
 def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[bytes, bytes]]:
     """Returns the small buckets for an Exporter. `founders` are used if no members are stored."""
     table = txn.get(TREE_META, b"members") or b""
@@ -80,8 +80,8 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
     voters = [member.id for member in members if not member.learner]
     learner_ids = [member.id for member in members if member.learner]
     learners = {"learners": learner_ids} if learner_ids else {}
-    index, term = _meta(txn, b"applied", _APPLIED)
-    compacted, *cursor, _ = _meta(txn, b"compact", _COMPACTION)
+    index, term = applied_position(txn)
+    compacted, is_freed = last_compaction(txn)
     meta = {
         b"consistent_index": _u64(index),
         b"term": _u64(term),
@@ -94,7 +94,7 @@ def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[
     if compacted:
         # Without finishedCompactRev, etcd repeats the compaction when it starts.
         meta[b"scheduledCompactRev"] = _revision(compacted)
-        if cursor == [compacted, _AT_LIMIT]:
+        if is_freed:
             meta[b"finishedCompactRev"] = _revision(compacted)
     alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
     return {
@@ -128,8 +128,7 @@ def _member(member: Member) -> bytes:
 
 def auth_buckets(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
     """Returns the buckets with the users, the roles and the state of authentication."""
-    _, stored_epoch = _meta(txn, b"rev", _REVISION)
-    epoch = stored_epoch or _FIRST_EPOCH
+    epoch = stored_auth_epoch(txn)
     users = {}
     roles = {}
     numbers = {}
@@ -142,7 +141,10 @@ def auth_buckets(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
         elif key.startswith(ROLE):
             roles[key[1:]] = value
     return {
-        b"auth": {b"authEnabled": bytes([epoch & 1]), b"authRevision": _u64(epoch >> 1)},
+        b"auth": {
+            b"authEnabled": bytes([is_enabled_in(epoch)]),
+            b"authRevision": _u64(auth_revision_of(epoch)),
+        },
         b"authUsers": users,
         b"authRoles": roles,
         b"kvnode_users": numbers,
@@ -232,25 +234,15 @@ def fill_store(
     alarms = sorted(_read_alarms(file) - (read_fences(file) if drops_fences else set()))
     with WriteTxn(store) as txn:
         epoch = _fill_users(txn, file)
-        txn.put(TREE_META, b"applied", _APPLIED.pack(index, term))
-        if epoch == _FIRST_EPOCH:
-            txn.put(TREE_META, b"rev", revision.to_bytes(8, "little"))
-        else:
-            txn.put(TREE_META, b"rev", _REVISION.pack(revision, epoch))
-        txn.put(TREE_META, b"hash", state_hash.to_bytes(8, "little"))
+        put_applied(txn, index, term)
+        put_revision(txn, revision, epoch)
+        put_state_hash(txn, state_hash)
         importer.carry_time_over(txn, revision - bump, revision)
         if compacted:
             is_freed = meta.compaction_done and not bump
-            txn.put(TREE_META, b"compact", _compaction(compacted, is_freed))
-        rows = (ALARM.pack(member, kind, 0) for kind, member in alarms)
-        txn.put(TREE_META, b"alarms", b"".join(rows))
+            put_compaction(txn, compacted, is_freed)
+        put_alarms(txn, alarms)
         txn.commit()
-
-
-def _compaction(revision: int, is_freed: bool) -> bytes:
-    """Encodes the state of a compaction. Unless `is_freed`, the node scans all records again."""
-    progress = (revision, _AT_LIMIT, revision) if is_freed else (0, 0, 0)
-    return _COMPACTION.pack(revision, *progress)
 
 
 def _read_alarms(file: BoltReader) -> set[tuple[int, int]]:
@@ -286,7 +278,7 @@ def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: byt
 
 
 def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
-    """Imports users and roles. Returns the epoch: auth revision << 1 | authentication enabled."""
+    """Imports users and roles. Returns the auth epoch."""
     auth = file.entries(b"auth")
     users = file.entries(b"authUsers")
     numbers = file.entries(b"kvnode_users")
@@ -314,5 +306,4 @@ def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
     revision = int.from_bytes(auth.get(b"authRevision", b"\1"), "big") or 1
     if revision > RESTORED_COUNTER_MAX:
         raise CorruptionError("the auth revision is too large", file.path)
-    enabled_bit = 1 if auth.get(b"authEnabled") == b"\1" else 0
-    return revision << 1 | enabled_bit
+    return epoch_of(revision, enabled=auth.get(b"authEnabled") == b"\1")

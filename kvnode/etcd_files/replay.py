@@ -15,13 +15,15 @@ from kvnode._core.auth.records import ROLE, USER
 from kvnode._core.auth.users import StoredUser
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import decode_fields
+from kvnode._core.mvcc.meta_values import stored_auth_epoch
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode._core.storage.store_txn import ReadTxn
+from kvnode.base.auth_epoch import auth_revision_of, is_enabled_in
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
-from kvnode.base.trees import TREE_AUTH, TREE_LEASE_KEYS, TREE_META
+from kvnode.base.trees import TREE_AUTH, TREE_LEASE_KEYS
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
@@ -170,13 +172,13 @@ def _groups(store: Store, request: EtcdRequest, index: int) -> list[dict[str, An
     user = 0
     if name:
         with ReadTxn(store) as txn:
-            epoch = int.from_bytes((txn.get(TREE_META, b"rev") or b"")[8:16], "little")
+            epoch = stored_auth_epoch(txn)
             user = int.from_bytes((txn.get(TREE_AUTH, USER + name) or b"")[:4], "little")
-        auth_enabled = epoch & 1
+        auth_revision = auth_revision_of(epoch)
         has_old_revision = (
-            request.kind not in AUTH_KINDS and fields.integer("auth_revision") < epoch >> 1
+            request.kind not in AUTH_KINDS and fields.integer("auth_revision") < auth_revision
         )
-        if auth_enabled and (not user or has_old_revision):
+        if is_enabled_in(epoch) and (not user or has_old_revision):
             return []  # etcd refuses a deleted user or an old auth revision
     return [
         {

@@ -9,14 +9,13 @@ QUOTA_CLEAR_PART of the quota. This keeps it from flapping when the store is nea
 
 from __future__ import annotations
 
-import struct
 from typing import NamedTuple
 
+from kvnode._core.mvcc.meta_values import alarm_rows
 from kvnode.base.limits import QUOTA_CLEAR_PART
 
 ALARM_NOSPACE = 1
 ALARM_CORRUPT = 2
-ALARM = struct.Struct("<QiI")
 
 
 class Alarm(NamedTuple):
@@ -30,7 +29,7 @@ class Alarm(NamedTuple):
 
 def decode_alarms(stored: bytes | None) -> list[Alarm]:
     """Decodes the value of "alarms" in TREE_META."""
-    return [Alarm(*row) for row in ALARM.iter_unpack(stored or b"")]
+    return [Alarm(*row) for row in alarm_rows(stored or b"")]
 
 
 def reaches_quota(used_bytes: int, quota_bytes: int) -> bool:

@@ -29,10 +29,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode._core.bytes.crc32c import crc32c
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import CorruptionError, require_format
-from kvnode.base.trees import TREE_META
 from kvnode.storage.disk.files import write_durably
 
 FLUSHED = "flushed"
@@ -41,7 +40,6 @@ VERSION = 5
 BODY = struct.Struct("<8sIQQQ")
 VERSION_END = 12  # every version has the magic and its number before this offset
 CRC_BYTES = 4
-APPLIED = struct.Struct("<QQ")
 
 
 class FlushPosition(NamedTuple):
@@ -67,11 +65,6 @@ class FlushPosition(NamedTuple):
             raise CorruptionError("the position of the last flush has a wrong header", path)
         _magic, _version, index, term, file_bytes = BODY.unpack(body)
         return FlushPosition(index, term, file_bytes)
-
-
-def applied_position(txn: ReadTxn) -> tuple[int, int]:
-    """Returns the index and term of the last entry applied to the store."""
-    return APPLIED.unpack(txn.get(TREE_META, b"applied") or bytes(APPLIED.size))
 
 
 def read_flushed(folder: Path) -> FlushPosition | None:

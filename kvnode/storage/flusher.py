@@ -41,6 +41,7 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
+from kvnode._core.mvcc.meta_values import applied_position, put_applied
 from kvnode._core.shared import metrics
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -52,7 +53,6 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
 from kvnode.base.system.thread_activity import ActivityMonitor
-from kvnode.base.trees import TREE_META
 from kvnode.state.debt import WorkDebt
 from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space
@@ -183,11 +183,7 @@ class LmdbFlushTarget:
     def _release_free_pages(self) -> None:
         """Lets the next flush reuse what the last one has freed. LMDB waits one more commit."""
         with self.store.begin_write() as txn:
-            txn.put(
-                TREE_META,
-                b"applied",
-                flush_position.APPLIED.pack(*flush_position.applied_position(txn)),
-            )
+            put_applied(txn, *applied_position(txn))
             txn.commit()
 
     def page_bytes(self) -> int:

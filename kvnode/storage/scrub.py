@@ -29,6 +29,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.fsck import CheckedSlice, StoreChecker
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -48,7 +49,6 @@ from kvnode.base.trees import (
 from kvnode.storage import layout
 from kvnode.storage.auth_check import AuthRecordCheck
 from kvnode.storage.disk.files import lock_file
-from kvnode.storage.flush_position import applied_position
 from kvnode.storage.store import open_lmdb
 
 SLICE_KEYS = 250

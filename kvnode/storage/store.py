@@ -24,6 +24,7 @@ from dataclasses import dataclass, field, replace
 from io import FileIO
 from pathlib import Path
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import ReadTxn
@@ -37,7 +38,7 @@ from kvnode.storage import layout
 from kvnode.storage.disk import files
 from kvnode.storage.disk.disk_space import DiskSpace, index_bytes
 from kvnode.storage.disk.worker import Worker
-from kvnode.storage.flush_position import FlushPosition, applied_position, read_flushed, seal
+from kvnode.storage.flush_position import FlushPosition, read_flushed, seal
 from kvnode.storage.flusher import Flusher, FlushPolicy, LmdbFlushTarget
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
 from kvnode.storage.memtable_registry import MemtableRegistry

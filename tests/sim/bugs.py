@@ -21,6 +21,7 @@ import pytest
 
 from kvnode._core.admission.admission import Admission
 from kvnode._core.auth import users as auth
+from kvnode._core.mvcc.meta_values import put_applied
 from kvnode._core.shared.counters import COMMIT, SOLE
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import StoreError
@@ -56,7 +57,6 @@ from kvnode.server.consensus.safeguards import old_copy_guard
 from kvnode.server.gateway.requests import paths
 from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.state.members import MemberTable
-from kvnode.storage.flush_position import APPLIED
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.log.log import Log
 from kvnode.storage.memtable_registry import MemtableRegistry
@@ -360,7 +360,7 @@ def index_published_before_its_changes(patch: Patch) -> None:
 
     def apply(state: StateWriter, batch: list[EncodedEntry], respond: bool) -> object:
         with suppress(StoreError), state.database.store.begin_write() as txn:
-            txn.put(TREE_META, b"applied", APPLIED.pack(*batch[-1][:2]))
+            put_applied(txn, *batch[-1][:2])
             txn.commit()
             readers.observe(state.machine.process.member)  # type: ignore[attr-defined]
         return original(state, batch, respond)

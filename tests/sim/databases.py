@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import StoreError
@@ -18,7 +19,6 @@ from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.storage import scrub
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flush_position import applied_position
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.snapshot.file_format import SnapshotID
 from tests.ext.memory_store import MemStore

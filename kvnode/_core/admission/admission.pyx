@@ -32,7 +32,7 @@ from kvnode._core.auth.grants cimport (
     grants_request,
     grants_set_epoch,
 )
-from kvnode._core.auth.users cimport EPOCH_FIRST
+from kvnode._core.mvcc.meta_values cimport EPOCH_FIRST
 from kvnode._core.shared.codes cimport (
     CODE_INVALID_AUTH_TOKEN,
     CODE_OK,

@@ -70,7 +70,7 @@ from kvnode._core.codec.publish_request cimport (
 )
 from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
-from kvnode._core.mvcc.meta_values cimport read_numbers
+from kvnode._core.mvcc.meta_values cimport read_revision
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.work cimport work_clock_after, work_clock_reached, work_done
@@ -324,7 +324,7 @@ cdef int check_lease(PermissionCheck *check, int64_t lease, bint write) noexcept
     cdef LeaseCheck lease_check = LeaseCheck(check.rights, write, CODE_OK, check.until)
     cdef Attachment at = Attachment(main=0, sub=0)
     cdef uint64_t before = work_done()
-    cdef uint64_t[2] stored = [0, 0]  # the revision of the last commit, and the epoch
+    cdef uint64_t revision = 0  # of the last commit
     if known.count(access):
         at = dereference(known)[access]
     if visit_lease_keys(check.ops, check.txn, lease, &at, permits_attached, &lease_check) != REC_OK:
@@ -335,9 +335,9 @@ cdef int check_lease(PermissionCheck *check, int64_t lease, bint write) noexcept
             at.sub += 1  # the check paused at a key that is permitted
         if lease_check.code == CODE_OK:
             # A memtable may remember many detached keys after the last attached one.
-            read_numbers(check.ops, check.txn, "rev", stored, n_min=1, n_max=2)
-            if stored[0] >= at.main:
-                at = Attachment(main=stored[0] + 1, sub=0)
+            read_revision(check.ops, check.txn, &revision)
+            if revision >= at.main:
+                at = Attachment(main=revision + 1, sub=0)
         if known.size() >= KNOWN_LEASES_MAX:
             known.clear()
         dereference(known)[access] = at

@@ -5,9 +5,6 @@ from libc.stdint cimport int64_t, uint32_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport kv_store
 
-cdef enum:
-    EPOCH_FIRST = 2  # the epoch of a new store: auth revision 1, authentication off
-
 # Executes one request of the log. *epoch: auth revision << 1 | whether authentication is on.
 # Returns a REC_* from mvcc/records.pxd. A refused request sets *code and writes nothing.
 cdef int auth_execute(

@@ -61,6 +61,7 @@ from kvnode._core.shared.codes cimport *
 
 from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
 from kvnode._core.codec.messages import decode_fields
+from kvnode.base.auth_epoch import auth_revision_of, epoch_of, is_enabled_in
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode._core.shared.refusals import report_limit
 from kvnode.base.limits import NAME_BYTES_MAX, TOKENS_PER_USER_MAX
@@ -147,8 +148,8 @@ class AuthChange:
 
     def __init__(self, tree: AuthTree, epoch: int, index: int, format: int) -> None:
         self.tree = tree
-        self.revision = epoch >> 1
-        self.enabled = bool(epoch & 1)
+        self.revision = auth_revision_of(epoch)
+        self.enabled = is_enabled_in(epoch)
         self.index = index
         self.format = format
 
@@ -445,7 +446,7 @@ cdef int auth_execute(
         try:
             change = AuthChange(auth_tree(ops, txn), epoch[0], index, format)
             RULES[kind](change, parse(body.p[:body.n] if body.n else b""))
-            epoch[0] = change.revision << 1 | change.enabled
+            epoch[0] = epoch_of(change.revision, change.enabled)
         except AuthRefusal as refusal:
             code[0] = refusal.args[0]
         except CorruptionError:

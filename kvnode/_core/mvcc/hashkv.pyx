@@ -36,7 +36,6 @@ etcd also caches the hash of each compaction in memory. This module responds lik
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcmp
 
 from kvnode._core.bytes.buf cimport (
     kv_buf,
@@ -51,7 +50,12 @@ from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport IndexEntry, index_at, index_get
-from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
+from kvnode._core.mvcc.meta_values cimport (
+    NEVER_COMPACTED,
+    StoredCompaction,
+    is_local,
+    read_compaction,
+)
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -260,11 +264,6 @@ cdef class HistoryHash:
         )
         is_visible[0] = rc == REC_OK and main == record.main and sub == record.sub
         return REC_OK if rc == REC_NONE else rc
-
-
-cdef bint is_local(kv_slice key) noexcept nogil:
-    """Returns whether this key of TREE_META may differ between members with the same state."""
-    return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
 
 
 cdef uint32_t sum_record(uint32_t crc, const Record *record) noexcept nogil:

@@ -1,18 +1,28 @@
 """Declarations of meta_values.pyx. Functions return REC_* (records.pxd)."""
 
-from libc.stdint cimport int64_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
 
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
     NEVER_COMPACTED = -1  # as a compact revision, like etcd's
-    AT_LIMIT_BIT = 63  # a flag in cursor_sub: the cursor is in the last revision of its pass
+    EPOCH_FIRST = 2  # the auth epoch of a new store: auth revision 1, authentication off
+    ALARM_AUTOMATIC = 1  # flag: a node raised it, and clears it again
 
-# The value "compact", exactly as stored. The last three fields are the progress of freeing.
+# One row of the value "alarms", exactly as stored.
+ctypedef struct StoredAlarm:
+    uint64_t member
+    int32_t alarm
+    uint32_t flags
+
+# The value "compact". All fields but the first are the progress of freeing.
 ctypedef struct StoredCompaction:
     int64_t revision
     uint64_t cursor_main
     uint64_t cursor_sub
+    # The cursor is in the last revision of its pass, whose tombstones are examined but kept.
+    bint at_limit
     uint64_t freed
 
 # A snapshot's "rev", "compact" and "applied" values from TREE_META.
@@ -25,13 +35,34 @@ ctypedef struct StoreHeads:
     uint64_t applied_term
     uint64_t auth_epoch  # auth revision << 1 | whether authentication is on
 
-# Reads a value of n_min to n_max numbers from TREE_META. Numbers that are not stored keep their
-# previous value, so a missing key is no error.
-cdef int read_numbers(
-    const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
+# These three return REC_NONE, and leave their result unchanged, if the value is missing.
+cdef int read_number(
+    const kv_store *ops, void *txn, const char *name, uint64_t *number
 ) noexcept nogil
+cdef int read_revision(const kv_store *ops, void *txn, uint64_t *revision) noexcept nogil
+cdef int read_alarms(const kv_store *ops, void *txn, kv_slice *rows) noexcept nogil
+
 # Before the first compaction, the revision is `if_never` and the other fields are 0.
 cdef int read_compaction(
     const kv_store *ops, void *txn, StoredCompaction *compaction, int64_t if_never
 ) noexcept nogil
 cdef int read_heads(const kv_store *ops, void *txn, StoreHeads *heads) noexcept nogil
+
+cdef int write_value(
+    const kv_store *ops, void *txn, const char *name, const void *p, size_t n
+) noexcept nogil
+cdef int write_number(
+    const kv_store *ops, void *txn, const char *name, uint64_t number
+) noexcept nogil
+cdef int write_applied(
+    const kv_store *ops, void *txn, uint64_t index, uint64_t term
+) noexcept nogil
+cdef int write_revision(
+    const kv_store *ops, void *txn, uint64_t revision, uint64_t auth_epoch
+) noexcept nogil
+cdef int write_compaction(
+    const kv_store *ops, void *txn, const StoredCompaction *compaction
+) noexcept nogil
+
+# Returns whether the value of this key may differ between members with the same state.
+cdef bint is_local(kv_slice key) noexcept nogil

@@ -1,51 +1,115 @@
-"""Reads the numbers in TREE_META that tell which state a snapshot has.
+"""Reads and writes the named values in TREE_META, which tell what state a snapshot has.
 
-state/machine.pyx writes these values, and documents their layouts.
+Numbers are little-endian u64:
+
+    "applied"  index, term
+    "rev"      current revision (1 if the key is missing). After the first auth change also the
+               auth epoch (base/auth_epoch)
+    "hash"     state hash
+    "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
+               the first compaction. The last three are this member's progress of freeing
+    "stored"   logical bytes put since the last compaction (txn/work_budget); 0 if missing
+    "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: automatic);
+               sorted by alarm, member
+    "members"  the member table (net/members)
+    "cluster"  cluster id
+    "eras"     the times of the revisions (mvcc/revision_times); missing before the first one
+    "backup"   the Unix time of the last backup in ms; missing before the first one
+    "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
+
+The functions for Python raise CorruptionError for a damaged value, and StoreError.
 """
 
 from libc.stdint cimport uint8_t
-from libc.string cimport memcpy, strlen
+from libc.string cimport memcmp, memcpy, strlen
 
-from kvnode._core.bytes.buf cimport kv_slice
-from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK
+from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, exists, must
 from kvnode._core.storage.store cimport TREE_META
+from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
+
+cdef uint64_t AT_LIMIT = <uint64_t>1 << 63
+
+
+cdef inline kv_slice key_of(const char *name) noexcept nogil:
+    return kv_slice(<const uint8_t *>name, strlen(name))
+
+
+cdef bint is_local(kv_slice key) noexcept nogil:
+    return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
+
+
+# --- read -----------------------------------------------------------------------------------------
+
+cdef inline int optional(int rc) noexcept nogil:
+    return REC_OK if rc == REC_NONE else rc
 
 
 cdef int read_numbers(
     const kv_store *ops, void *txn, const char *name, uint64_t *numbers, size_t n_min, size_t n_max
 ) noexcept nogil:
+    """Reads a value of n_min to n_max numbers. Those that are not stored stay unchanged."""
     cdef kv_slice value
-    cdef int rc = ops.get(txn, TREE_META, kv_slice(<const uint8_t *>name, strlen(name)), &value)
+    cdef int rc = ops.get(txn, TREE_META, key_of(name), &value)
     if rc != REC_OK:
-        return REC_OK if rc == REC_NONE else rc
+        return rc
     if value.n % 8 or not n_min <= value.n // 8 <= n_max:
         return REC_CORRUPT
     memcpy(numbers, value.p, value.n)
     return REC_OK
 
 
+cdef int read_number(
+    const kv_store *ops, void *txn, const char *name, uint64_t *number
+) noexcept nogil:
+    return read_numbers(ops, txn, name, number, n_min=1, n_max=1)
+
+
+cdef int read_revision(const kv_store *ops, void *txn, uint64_t *revision) noexcept nogil:
+    cdef uint64_t[2] numbers = [revision[0], 0]
+    cdef int rc = read_numbers(ops, txn, "rev", numbers, n_min=1, n_max=2)
+    revision[0] = numbers[0]
+    return rc
+
+
+cdef int read_alarms(const kv_store *ops, void *txn, kv_slice *rows) noexcept nogil:
+    cdef int rc = ops.get(txn, TREE_META, key_of("alarms"), rows)
+    return REC_CORRUPT if rc == REC_OK and rows.n % sizeof(StoredAlarm) else rc
+
+
 cdef int read_compaction(
     const kv_store *ops, void *txn, StoredCompaction *compaction, int64_t if_never
 ) noexcept nogil:
-    compaction[0] = StoredCompaction(revision=if_never, cursor_main=0, cursor_sub=0, freed=0)
-    return read_numbers(ops, txn, "compact", <uint64_t *>compaction, n_min=4, n_max=4)
+    cdef uint64_t[4] numbers = [<uint64_t>if_never, 0, 0, 0]
+    cdef int rc = read_numbers(ops, txn, "compact", numbers, n_min=4, n_max=4)
+    compaction[0] = StoredCompaction(
+        revision=<int64_t>numbers[0],
+        cursor_main=numbers[1],
+        cursor_sub=numbers[2] & ~AT_LIMIT,
+        at_limit=(numbers[2] & AT_LIMIT) != 0,
+        freed=numbers[3],
+    )
+    return optional(rc)
+
+
+cdef inline bint has_pass_ended(const StoredCompaction *compaction) noexcept nogil:
+    return compaction.at_limit and compaction.cursor_sub == 0
 
 
 cdef int read_heads(const kv_store *ops, void *txn, StoreHeads *heads) noexcept nogil:
     # The initial values describe an empty store.
-    cdef uint64_t[2] rev = [1, 2]  # the revision, and the auth epoch
+    cdef uint64_t[2] rev = [1, EPOCH_FIRST]
     cdef StoredCompaction compaction = StoredCompaction(
-        revision=0, cursor_main=0, cursor_sub=0, freed=0
+        revision=0, cursor_main=0, cursor_sub=0, at_limit=False, freed=0
     )
     cdef uint64_t[2] applied = [0, 0]
     cdef int rc = (
-        read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2)
+        optional(read_numbers(ops, txn, "rev", rev, n_min=1, n_max=2))
         or read_compaction(ops, txn, &compaction, if_never=0)
-        or read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2)
+        or optional(read_numbers(ops, txn, "applied", applied, n_min=2, n_max=2))
     )
-    cdef bint pass_ended = compaction.cursor_sub == <uint64_t>1 << AT_LIMIT_BIT
     cdef uint64_t freed_wholly = compaction.cursor_main
-    if freed_wholly and not pass_ended:
+    if freed_wholly and not has_pass_ended(&compaction):
         freed_wholly -= 1
     heads[0] = StoreHeads(
         revision=rev[0],
@@ -57,3 +121,129 @@ cdef int read_heads(const kv_store *ops, void *txn, StoreHeads *heads) noexcept 
         auth_epoch=rev[1],
     )
     return rc
+
+
+# --- write ----------------------------------------------------------------------------------------
+
+cdef int write_value(
+    const kv_store *ops, void *txn, const char *name, const void *p, size_t n
+) noexcept nogil:
+    return ops.put(txn, TREE_META, key_of(name), kv_slice(<const uint8_t *>p, n))
+
+
+cdef int write_number(
+    const kv_store *ops, void *txn, const char *name, uint64_t number
+) noexcept nogil:
+    return write_value(ops, txn, name, &number, sizeof(number))
+
+
+cdef int write_applied(
+    const kv_store *ops, void *txn, uint64_t index, uint64_t term
+) noexcept nogil:
+    cdef uint64_t[2] numbers = [index, term]
+    return write_value(ops, txn, "applied", numbers, sizeof(numbers))
+
+
+cdef int write_revision(
+    const kv_store *ops, void *txn, uint64_t revision, uint64_t auth_epoch
+) noexcept nogil:
+    cdef uint64_t[2] numbers = [revision, auth_epoch]
+    if auth_epoch == EPOCH_FIRST:
+        return write_number(ops, txn, "rev", revision)
+    return write_value(ops, txn, "rev", numbers, sizeof(numbers))
+
+
+cdef int write_compaction(
+    const kv_store *ops, void *txn, const StoredCompaction *compaction
+) noexcept nogil:
+    cdef uint64_t sub = compaction.cursor_sub | (AT_LIMIT if compaction.at_limit else 0)
+    cdef uint64_t[4] numbers = [compaction.revision, compaction.cursor_main, sub, compaction.freed]
+    return write_value(ops, txn, "compact", numbers, sizeof(numbers))
+
+
+# --- for Python -----------------------------------------------------------------------------------
+
+cdef bint check_read(ReadTxn txn, int rc) except -1:
+    """Raises if a read has failed. Otherwise returns whether it has found its value."""
+    return exists(txn.raise_if_failed(rc))
+
+
+def applied_position(ReadTxn txn not None):
+    """Returns the index and term of the last entry applied to the store."""
+    cdef uint64_t[2] applied = [0, 0]
+    txn.require_open()
+    check_read(txn, read_numbers(txn.ops, txn.txn, "applied", applied, n_min=2, n_max=2))
+    return applied[0], applied[1]
+
+
+def stored_auth_epoch(ReadTxn txn not None):
+    cdef StoreHeads heads
+    txn.require_open()
+    check_read(txn, read_heads(txn.ops, txn.txn, &heads))
+    return heads.auth_epoch
+
+
+def last_compaction(ReadTxn txn not None):
+    """Returns the compact revision or 0, and whether all that it discards has been freed."""
+    cdef StoredCompaction compaction
+    txn.require_open()
+    check_read(txn, read_compaction(txn.ops, txn.txn, &compaction, if_never=0))
+    cdef uint64_t revision = compaction.revision
+    return revision, compaction.cursor_main == revision and has_pass_ended(&compaction)
+
+
+def last_backup_ms(ReadTxn txn not None):
+    """Returns the Unix time of the last backup, or None before the first one."""
+    cdef uint64_t taken_ms = 0
+    txn.require_open()
+    if not check_read(txn, read_number(txn.ops, txn.txn, "backup", &taken_ms)):
+        return None
+    return taken_ms
+
+
+def alarm_rows(bytes value not None):
+    """Decodes the value "alarms" to [(member, kind, whether it is automatic)]."""
+    cdef kv_slice stored = slice_of(value)
+    cdef StoredAlarm row
+    cdef size_t i
+    must(REC_CORRUPT if stored.n % sizeof(row) else REC_OK)
+    rows = []
+    for i in range(stored.n // sizeof(row)):
+        memcpy(&row, stored.p + i * sizeof(row), sizeof(row))
+        rows.append((row.member, row.alarm, row.flags & ALARM_AUTOMATIC))
+    return rows
+
+
+def put_applied(WriteTxn txn not None, uint64_t index, uint64_t term):
+    txn.require_open()
+    txn.raise_if_failed(write_applied(txn.ops, txn.txn, index, term))
+
+
+def put_revision(WriteTxn txn not None, uint64_t revision, uint64_t auth_epoch):
+    txn.require_open()
+    txn.raise_if_failed(write_revision(txn.ops, txn.txn, revision, auth_epoch))
+
+
+def put_state_hash(WriteTxn txn not None, uint64_t state_hash):
+    txn.require_open()
+    txn.raise_if_failed(write_number(txn.ops, txn.txn, "hash", state_hash))
+
+
+def put_compaction(WriteTxn txn not None, int64_t revision, bint is_freed):
+    """Stores the compact revision. Unless `is_freed`, the node scans all records again."""
+    cdef uint64_t freed = revision if is_freed else 0
+    cdef StoredCompaction compaction = StoredCompaction(
+        revision=revision, cursor_main=freed, cursor_sub=0, at_limit=is_freed, freed=freed
+    )
+    txn.require_open()
+    txn.raise_if_failed(write_compaction(txn.ops, txn.txn, &compaction))
+
+
+def put_alarms(WriteTxn txn not None, alarms):
+    """Replaces the alarms with these sorted pairs (kind, member). None of them is automatic."""
+    cdef StoredAlarm row
+    rows = []
+    for kind, member in alarms:
+        row = StoredAlarm(member=member, alarm=kind, flags=0)
+        rows.append(bytes_of(kv_slice(<const uint8_t *>&row, sizeof(row))))
+    txn.put(TREE_META, b"alarms", b"".join(rows))

@@ -38,7 +38,6 @@ from kvnode._core.bytes.buf cimport (
     kv_buf_free,
     kv_load_be32,
     kv_load_be64,
-    kv_load_u64,
     kv_slice,
     kv_slice_cmp,
     kv_store_be32,
@@ -73,6 +72,7 @@ from kvnode._core.mvcc.key_index cimport (
     size_code,
 )
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.meta_values cimport StoredCompaction, read_compaction
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,
@@ -100,7 +100,6 @@ from kvnode._core.storage.store cimport (
     TREE_LEASES,
     TREE_LEASE_KEYS,
     TREE_LEASE_OWNERS,
-    TREE_META,
     TREE_REVS,
     TREE_STAMPS,
     Store,
@@ -150,15 +149,14 @@ cdef class CheckedSlice:
     cdef kv_buf buf
 
     cdef start(self, ReadTxn txn, int tree, uint64_t work_max):
-        cdef kv_slice value
+        cdef StoredCompaction compaction
         self.until = work_clock_after(work_max)
         self.findings = []
         self.ops = txn.ops
         self.txn = txn.txn
         self.tree = tree
-        cdef int status = self.ops.get(self.txn, TREE_META, slice_of(b"compact"), &value)
-        if status == ST_OK and value.n >= sizeof(uint64_t):
-            self.compact = kv_load_u64(value.p)
+        if read_compaction(self.ops, self.txn, &compaction, if_never=0) == REC_OK:
+            self.compact = compaction.revision
 
 
 cdef int report(CheckedSlice slice, kv_slice key, const char *text) except -1 with gil:

@@ -8,22 +8,7 @@ The input is a sequence of entries, each u64 index, u64 term, u32 type, u32 leng
 of type 0 with data is a batch (see envelope.pyx). The entry with which a recovery replaces the
 members raises the revision and compacts up to it. Any other entry only advances the applied index.
 
-The state machine keeps these values in TREE_META. Numbers are little-endian u64:
-
-    "applied"  index, term
-    "rev"      current revision (1 if the key is missing). After the first auth change also:
-               auth revision << 1 | whether authentication is on
-    "hash"     state hash
-    "compact"  compact revision, cursor main, cursor sub (bit 63: AT_LIMIT), freed. Missing before
-               the first compaction. The last three are this member's progress of freeing
-    "stored"   logical bytes put since the last compaction (txn/work_budget); 0 if missing
-    "alarms"   16 bytes each: u64 member, i32 alarm, u32 flags (bit 0: automatic);
-               sorted by alarm, member
-    "members"  the member table that the caller passes with an entry (net/members)
-    "cluster"  cluster id
-    "eras"     the times of the revisions (mvcc/revision_times); missing before the first one
-    "backup"   the Unix time of the last backup in ms; missing before the first one
-    "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
+mvcc/meta_values lists the values that the state machine keeps in TREE_META.
 
 Each group is first looked up in its session's window. If it was executed before, the stored outcome
 answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
@@ -47,13 +32,11 @@ from libc.stdint cimport int64_t, uint32_t
 
 from kvnode._core.auth.grants cimport grants_need, grants_on, grants_set_epoch
 from kvnode._core.auth.records cimport auth_tree
-from kvnode._core.auth.users cimport EPOCH_FIRST
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
     kv_buf_free,
     kv_buf_trim,
     kv_get_bytes,
-    kv_load_u64,
     kv_put_bytes,
     kv_rd,
     kv_rd_init,
@@ -84,13 +67,20 @@ from kvnode._core.codec.envelope cimport (
 from kvnode._core.codec.kv_messages cimport RespHeader
 from kvnode._core.lease.leases cimport LeaseEvent
 from kvnode._core.mvcc.meta_values cimport (
-    AT_LIMIT_BIT,
+    ALARM_AUTOMATIC,
     NEVER_COMPACTED,
     StoreHeads,
+    StoredAlarm,
     StoredCompaction,
+    read_alarms,
     read_compaction,
     read_heads,
-    read_numbers,
+    read_number,
+    write_applied,
+    write_compaction,
+    write_number,
+    write_revision,
+    write_value,
 )
 from kvnode._core.mvcc.records cimport REC_CORRUPT, check_memory, exists, must, raise_for
 from kvnode._core.mvcc.revision_times cimport eras_add, eras_load
@@ -125,15 +115,12 @@ from kvnode._core.state.outboxes cimport (
 )
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
-    ALARM_AUTOMATIC,
     ALARM_CORRUPT,
-    StoredAlarm,
     alarms_changed,
     compact_to,
     exec_free,
     exec_init,
     exec_request,
-    put_meta,
 )
 from kvnode._core.state.sessions cimport (
     SESSION_CLIENT,
@@ -150,7 +137,7 @@ from kvnode._core.state.sessions cimport (
     sessions_flush,
     sessions_load,
 )
-from kvnode._core.storage.store cimport TREE_LEASES, TREE_META
+from kvnode._core.storage.store cimport TREE_LEASES
 from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
 from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compacted
@@ -187,11 +174,6 @@ cdef packed struct EntryHeader:
     uint64_t term
     uint32_t type
     uint32_t size  # of the data that follows
-
-
-# A flag in the stored cursor sub. The cursor is in the last revision of its pass, whose tombstones
-# are examined but kept.
-cdef uint64_t AT_LIMIT = <uint64_t>1 << AT_LIMIT_BIT
 
 
 # --- one group ------------------------------------------------------------------------------------
@@ -434,37 +416,31 @@ cdef int store_compact(MachineState *machine) except -1 nogil:
         revision=executor.writer.compacted,
         cursor_main=machine.freeing.cursor_main,
         cursor_sub=machine.freeing.cursor_sub,
+        at_limit=machine.freeing.cursor_main == machine.freeing.pass_limit,
         freed=machine.freeing.freed,
     )
-    if machine.freeing.cursor_main == machine.freeing.pass_limit:
-        compaction.cursor_sub |= AT_LIMIT
     executor.compact_dirty = False
-    put_meta(executor, "compact", &compaction, sizeof(compaction))
+    must(write_compaction(executor.writer.ops, executor.writer.txn, &compaction))
 
 
 cdef int store_state(MachineState *machine) except -1 nogil:
     """Writes the state that is held in memory. Every transaction of `apply` ends with this."""
     cdef RequestExecutor *executor = &machine.executor
     cdef KeyWriter *writer = &executor.writer
-    cdef uint64_t[2] applied = [machine.applied_index, machine.applied_term]
-    cdef uint64_t[2] rev = [writer.revision, executor.grants.epoch]
-    put_meta(executor, "applied", applied, sizeof(applied))
-    if executor.grants.epoch == EPOCH_FIRST:
-        put_meta(executor, "rev", &writer.revision, sizeof(writer.revision))
-    else:
-        put_meta(executor, "rev", rev, sizeof(rev))
-    put_meta(executor, "hash", &writer.hash, sizeof(writer.hash))
+    must(write_applied(writer.ops, writer.txn, machine.applied_index, machine.applied_term))
+    must(write_revision(writer.ops, writer.txn, writer.revision, executor.grants.epoch))
+    must(write_number(writer.ops, writer.txn, "hash", writer.hash))
     if machine.saved_stored != executor.budget.stored:
         machine.saved_stored = executor.budget.stored
-        put_meta(executor, "stored", &machine.saved_stored, sizeof(machine.saved_stored))
+        must(write_number(writer.ops, writer.txn, "stored", machine.saved_stored))
     if executor.compact_dirty:
         store_compact(machine)
     if machine.members.n:
-        put_meta(executor, "members", machine.members.p, machine.members.n)
+        must(write_value(writer.ops, writer.txn, "members", machine.members.p, machine.members.n))
         machine.members.n = 0
     if executor.alarms_dirty:
         executor.alarms_dirty = False
-        put_meta(executor, "alarms", executor.alarms.p, executor.alarms.n)
+        must(write_value(writer.ops, writer.txn, "alarms", executor.alarms.p, executor.alarms.n))
     writer_flush(writer)
     sessions_flush(&executor.sessions, writer.ops, writer.txn)
 
@@ -480,19 +456,18 @@ cdef int load_state(MachineState *machine) except -1:
     machine.applied_term = heads.applied_term
     writer.revision = heads.revision
     grants_set_epoch(&executor.grants, heads.auth_epoch)
-    must(read_numbers(writer.ops, writer.txn, "hash", &writer.hash, n_min=1, n_max=1))
-    must(read_numbers(writer.ops, writer.txn, "stored", &machine.saved_stored, n_min=1, n_max=1))
+    # A new store has neither of these two, so they keep their initial values.
+    exists(read_number(writer.ops, writer.txn, "hash", &writer.hash))
+    exists(read_number(writer.ops, writer.txn, "stored", &machine.saved_stored))
     executor.budget.stored = machine.saved_stored
     must(read_compaction(writer.ops, writer.txn, &compaction, if_never=NEVER_COMPACTED))
     writer_set_compacted(writer, compaction.revision)
     machine.freeing.cursor_main = compaction.cursor_main
     machine.freeing.cursor_sub = <uint32_t>compaction.cursor_sub
-    if compaction.cursor_sub & AT_LIMIT:
+    if compaction.at_limit:
         machine.freeing.pass_limit = compaction.cursor_main
     machine.freeing.freed = compaction.freed
-    if exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"alarms"), &alarms)):
-        if alarms.n % sizeof(StoredAlarm):
-            raise_for(REC_CORRUPT)
+    if exists(read_alarms(writer.ops, writer.txn, &alarms)):
         kv_put_bytes(&executor.alarms, alarms.p, alarms.n)
         check_memory(executor.alarms.err)
         alarms_changed(executor)
@@ -503,13 +478,10 @@ cdef int load_state(MachineState *machine) except -1:
 cdef int bind_to_cluster(MachineState *machine, uint64_t cluster_id) except -1:
     """Checks the stored cluster id, or commits it if the store is new."""
     cdef KeyWriter *writer = &machine.executor.writer
-    cdef kv_slice value
-    if not exists(writer.ops.get(writer.txn, TREE_META, slice_of(b"cluster"), &value)):
-        put_meta(&machine.executor, "cluster", &cluster_id, sizeof(cluster_id))
+    cdef uint64_t stored = 0
+    if not exists(read_number(writer.ops, writer.txn, "cluster", &stored)):
+        must(write_number(writer.ops, writer.txn, "cluster", cluster_id))
         return must(commit(machine))
-    if value.n != sizeof(cluster_id):
-        raise_for(REC_CORRUPT)
-    cdef uint64_t stored = kv_load_u64(value.p)
     if stored != cluster_id:
         raise ConfigError(f"this state belongs to cluster {stored:x}, not to {cluster_id:x}")
 

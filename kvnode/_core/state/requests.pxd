@@ -1,6 +1,6 @@
 """Declarations of requests.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_arena, kv_buf
@@ -19,12 +19,6 @@ cdef enum:
     ALARM_NONE = 0
     ALARM_NOSPACE = 1
     ALARM_CORRUPT = 2
-    ALARM_AUTOMATIC = 1  # flag: a node raised it, and clears it again
-
-ctypedef struct StoredAlarm:  # as stored, TREE_META "alarms"
-    uint64_t member
-    int32_t alarm
-    uint32_t flags
 
 # The state that requests act on. It points into itself, so it must not be copied.
 ctypedef struct RequestExecutor:
@@ -50,10 +44,6 @@ ctypedef struct RequestExecutor:
 
 cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil
 cdef void exec_free(RequestExecutor *executor) noexcept nogil
-# Stores `n` bytes under a name in TREE_META. machine.pyx lists the names.
-cdef int put_meta(
-    RequestExecutor *executor, const char *name, const void *p, size_t n
-) except -1 nogil
 # Makes `revision` the compact revision. The caller has checked it.
 cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil
 # Sets no_space and corrupt from executor.alarms.

@@ -34,8 +34,8 @@ If a client raises the same alarm, it applies to the whole cluster.
 
 import re
 
-from libc.stdint cimport int64_t, uint8_t
-from libc.string cimport memcpy, memset, strlen
+from libc.stdint cimport int32_t, int64_t, uint8_t
+from libc.string cimport memcpy, memset
 
 from kvnode._core.auth.grants cimport (
     grants_free,
@@ -44,7 +44,7 @@ from kvnode._core.auth.grants cimport (
     grants_request,
     grants_set_epoch,
 )
-from kvnode._core.auth.users cimport EPOCH_FIRST, auth_execute, user_exists, user_number
+from kvnode._core.auth.users cimport auth_execute, user_exists, user_number
 from kvnode._core.bytes.buf cimport (
     kv_arena_free,
     kv_arena_reset,
@@ -115,6 +115,13 @@ from kvnode._core.codec.request_checks cimport (
 )
 from kvnode._core.lease.leases cimport lease_checkpoint, lease_grant, lease_revoke
 from kvnode._core.lease.owners cimport Owner, has_keys, is_owned_by, record_grantor
+from kvnode._core.mvcc.meta_values cimport (
+    ALARM_AUTOMATIC,
+    EPOCH_FIRST,
+    StoredAlarm,
+    write_number,
+    write_value,
+)
 from kvnode._core.mvcc.records cimport SCRATCH_KEEP, check_memory, must
 from kvnode._core.mvcc.stamps cimport replace_new_author
 from kvnode._core.shared.codes cimport *
@@ -127,7 +134,6 @@ from kvnode._core.state.sessions cimport (
     sessions_free,
     splice,
 )
-from kvnode._core.storage.store cimport TREE_META
 from kvnode._core.txn.passes cimport passes_clear
 from kvnode._core.txn.publication_executor cimport publish
 from kvnode._core.txn.state_hash cimport (
@@ -192,14 +198,6 @@ cdef void exec_free(RequestExecutor *executor) noexcept nogil:
     kv_buf_free(&executor.refused)
     kv_buf_free(&executor.leases)
     kv_buf_free(&executor.alarms)
-
-
-cdef int put_meta(
-    RequestExecutor *executor, const char *name, const void *p, size_t n
-) except -1 nogil:
-    cdef KeyWriter *writer = &executor.writer
-    cdef kv_slice key = kv_slice(<const uint8_t *>name, strlen(name))
-    must(writer.ops.put(writer.txn, TREE_META, key, kv_slice(<const uint8_t *>p, n)))
 
 
 cdef inline const RespHeader *update_header(RequestExecutor *executor) noexcept nogil:
@@ -593,7 +591,7 @@ cdef int do_downgrade(RequestExecutor *executor, kv_slice body) except -1 nogil:
     cdef bint cancels = action == DOWNGRADE_CANCEL and version.n == 0
     if decode_status(&fields) or not (enables or cancels):
         return CODE_MALFORMED
-    put_meta(executor, "downgrade", version.p, version.n)
+    must(write_value(executor.writer.ops, executor.writer.txn, "downgrade", version.p, version.n))
     fold_event_with_data(&executor.writer.hash, EVENT_DOWNGRADE, version)
     return CODE_OK
 
@@ -609,7 +607,7 @@ cdef int do_record_backup(RequestExecutor *executor, kv_slice body) except -1 no
         return CODE_MALFORMED
     if age_seconds <= executor.clock_ms // 1000:
         taken_ms = executor.clock_ms - age_seconds * 1000
-    put_meta(executor, "backup", &taken_ms, sizeof(taken_ms))
+    must(write_number(executor.writer.ops, executor.writer.txn, "backup", taken_ms))
     fold_event(&executor.writer.hash, EVENT_BACKUP, taken_ms)
     return CODE_OK
 

@@ -11,6 +11,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from kvnode._core.mvcc.meta_values import applied_position, put_applied
 from kvnode._core.shared import metrics
 from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.machine import Machine
@@ -28,7 +29,6 @@ from kvnode.server.applier.pending_entries import EncodedEntry
 from kvnode.state.debt import WorkDebt
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flush_position import APPLIED, applied_position
 from kvnode.storage.store import WritableDatabase
 
 log = logging.getLogger("applier")
@@ -174,7 +174,7 @@ class StateWriter:
         metrics.MEMTABLE_BYPASSES.add()
         # Only a flush lets the log be cut, and an empty table is never flushed.
         with store.begin_write() as txn:
-            txn.put(TREE_META, b"applied", APPLIED.pack(*applied_position(txn)))
+            put_applied(txn, *applied_position(txn))
             txn.commit()
         return result
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from kvnode._core.lease.owners import lease_counts
+from kvnode._core.mvcc.meta_values import last_backup_ms
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.mvcc.revision_times import oldest_time_ms
 from kvnode._core.shared.counters import (
@@ -169,14 +170,13 @@ class LocalMember:
         with view.begin_read() as txn:
             used_bytes = txn.used_bytes()  # this includes the memtables
             pages = view.store.base.info()["last_page"] + 1
-            backup = txn.get(TREE_META, b"backup")
             return _DatabaseFacts(
                 file_bytes=max(used_bytes, pages * view.store.base.page_bytes),
                 used_bytes=used_bytes,
                 alarms=tuple(decode_alarms(txn.get(TREE_META, b"alarms"))),
                 member_table=txn.get(TREE_META, b"members") or b"",
                 downgrade=(txn.get(TREE_META, b"downgrade") or b"").decode(),
-                backup_ms=int.from_bytes(backup, "little") if backup else None,
+                backup_ms=last_backup_ms(txn),
             )
 
     def _storage_warnings(self) -> list[str]:

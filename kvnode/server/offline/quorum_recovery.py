@@ -24,6 +24,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode.base.errors import CallerError
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.integer_types import MemberID
@@ -50,7 +51,6 @@ from kvnode.server.offline.stopped_member import stopped_member
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.real_disk import RealDisk
-from kvnode.storage.flush_position import applied_position
 from kvnode.storage.layout import restore_current
 from kvnode.storage.log.log import Log
 from kvnode.storage.quarantine import QUARANTINE_FILE, read_quarantine

@@ -21,6 +21,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from threading import Thread
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import DiskError
 from kvnode.base.files.atomic_file import private
@@ -29,7 +30,6 @@ from kvnode.storage.database_copy import DatabaseCopy
 from kvnode.storage.disk.disk_space import require_space
 from kvnode.storage.disk.files import write_at
 from kvnode.storage.disk.worker import Worker
-from kvnode.storage.flush_position import applied_position
 from kvnode.storage.layout import DATA
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail
 from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase

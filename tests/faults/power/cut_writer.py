@@ -23,9 +23,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.store_txn import ReadTxn, WriteTxn
 from kvnode.base.trees import TREE_KEYS, TREE_META, TREE_REVS
-from kvnode.storage.flush_position import applied_position
 from kvnode.storage.flusher import FlushPolicy
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_for_write

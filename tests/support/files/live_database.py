@@ -16,12 +16,12 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, TypeVar
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.storage.memtable import Memtable
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import DiskError
 from kvnode.base.trees import TREE_META
 from kvnode.server.process import run_folder, short_path
-from kvnode.storage.flush_position import applied_position
 from kvnode.storage.layout import current_generation
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_database, open_for_read

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.codec.messages import encode_put
+from kvnode._core.mvcc.meta_values import put_applied
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.limits import MIB
-from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_META
+from kvnode.base.trees import TREE_LEASE_OWNERS
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.etcd_files.replay import replay
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry
-from kvnode.storage.flush_position import APPLIED
 
 
 def test_the_session_of_an_earlier_move_drops_no_write(tmp_path: Path) -> None:
@@ -26,7 +26,7 @@ def test_the_session_of_an_earlier_move_drops_no_write(tmp_path: Path) -> None:
     with closing(LmdbStore(tmp_path, 16 * MIB)) as store:
         for index in (1000, 3):
             with store.begin_write() as txn:
-                txn.put(TREE_META, b"applied", APPLIED.pack(index, 1))
+                put_applied(txn, index, 1)
                 txn.commit()
             machine = Machine(store, 1, 1, work_max=0)
             before = machine.revision

@@ -11,6 +11,7 @@ from threading import Event
 
 import pytest
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.shared.work import work_done
 from kvnode._core.state.machine import Machine
 from kvnode.base import failpoint
@@ -22,7 +23,7 @@ from kvnode.server.applier.pending_entries import EncodedEntry
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.storage import flush_position, store
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flush_position import applied_position, read_flushed
+from kvnode.storage.flush_position import read_flushed
 from kvnode.storage.flusher import HANG_SECONDS, RETRY_SECONDS, FlushPolicy
 from kvnode.storage.store import WritableDatabase, open_for_write
 from tests.oracle.requests import Delete, Group, Put, PutBatch, Request

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
+from kvnode._core.mvcc.meta_values import put_applied
 from kvnode._core.shared.counters import GENERATION, QUARANTINE, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.system.system_calls import memfd_create
-from kvnode.base.trees import TREE_META
 from kvnode.config.node_config import Config
 from kvnode.net import frames
 from kvnode.net.peers import peer_frames
@@ -27,7 +27,7 @@ from kvnode.server.applier.quarantine import resume_or_end
 from kvnode.server.process import EXIT_AGAIN, NodeLayout, ProcessContext
 from kvnode.server.supervisor.supervisor import Supervisor
 from kvnode.storage.disk.files import DiskFullError
-from kvnode.storage.flush_position import APPLIED, read_flushed, seal
+from kvnode.storage.flush_position import read_flushed, seal
 from kvnode.storage.layout import INCOMING, RECEIVED, current_generation, folder_of, generations
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.quarantine import (
@@ -59,7 +59,7 @@ def receive(root: Path, index: int, term: int) -> Path:
     folder.mkdir()
     store = LmdbStore(folder, map_bytes(QUOTA))
     with store.begin_write() as txn:
-        txn.put(TREE_META, b"applied", APPLIED.pack(index, term))
+        put_applied(txn, index, term)
         txn.commit()
     seal(store, folder)
     store.close()

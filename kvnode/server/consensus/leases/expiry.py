@@ -34,6 +34,7 @@ from contextlib import closing
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
+from kvnode._core.mvcc.meta_values import applied_position
 from kvnode._core.shared.counters import (
     APPLIED,
     GATEWAY_LIVENESS,
@@ -53,7 +54,6 @@ from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.loop import Loop
 from kvnode.server.process import ProcessContext
 from kvnode.state.lessor import CHECKPOINT_SECONDS, LeaseProposal, Lessor, count_fitting
-from kvnode.storage.flush_position import applied_position
 
 if TYPE_CHECKING:
     from kvnode._core.storage.layered_store import LayeredStore

@@ -15,6 +15,7 @@ from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import guarded
 from kvnode._core.shared.counters import QUARANTINE
 from kvnode.api.node import Caller
+from kvnode.base.auth_epoch import auth_revision_of
 from kvnode.base.codes import USER_NOBODY, USER_UNKNOWN, USER_UNRESOLVED, Code
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.config.node_config import Config
@@ -85,7 +86,7 @@ class Authenticator(StoredUsers):
         reader = self.newest()
         if isinstance(reader, RangeReader):
             self.admission.use_snapshot(reader)
-        return self.admission.auth_enabled, self.admission.epoch >> 1
+        return self.admission.auth_enabled, auth_revision_of(self.admission.epoch)
 
     def user_of(self, token: bytes, name: bytes) -> int:
         """Return the user of a call's token or, without one, of its certificate's common name."""

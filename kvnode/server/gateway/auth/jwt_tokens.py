@@ -26,6 +26,7 @@ from cryptography.hazmat.primitives import serialization
 from jwt.algorithms import HMACAlgorithm
 
 from kvnode._core.admission.admission import Admission, Login
+from kvnode.base.auth_epoch import auth_revision_of
 from kvnode.base.codes import USER_INVALID, USER_OLD, USER_UNKNOWN, Code
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.file_state import file_state
@@ -157,7 +158,7 @@ class SignedTokens:
         return [file_state(self.options.get(name, "")) for name in ("priv-key", "pub-key")]
 
     def auth_revision(self) -> int:
-        return self.admission.epoch >> 1  # the lowest bit says whether authentication is enabled
+        return auth_revision_of(self.admission.epoch)
 
     def login_of(self, token: bytes) -> Login:
         """Return the token's user, or USER_INVALID if the token is forged or has expired."""
