@@ -28,7 +28,18 @@ from tempfile import TemporaryFile
 
 from google.protobuf.message import DecodeError
 
-from kvnode._core.auth.records import NEXT, NUMBER, ROLE, USER
+from kvnode._core.auth.records import (
+    NEXT,
+    ROLE,
+    USER,
+    decode_next,
+    decode_user,
+    encode_next,
+    encode_number,
+    encode_user,
+    number_key,
+    split_key,
+)
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode._core.etcd_files.history_filter import HistoryFilter
 from kvnode._core.etcd_files.importer import Importer
@@ -129,17 +140,17 @@ def _member(member: Member) -> bytes:
 def auth_buckets(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
     """Returns the buckets with the users, the roles and the state of authentication."""
     epoch = stored_auth_epoch(txn)
-    users = {}
+    users: dict[bytes, bytes] = {}
     roles = {}
     numbers = {}
     for key, value in txn.items(TREE_AUTH):
-        if key == NEXT:
-            numbers[key] = value
-        elif key.startswith(USER):
-            users[key[1:]] = value[4:]
-            numbers[key] = value[:4]
-        elif key.startswith(ROLE):
-            roles[key[1:]] = value
+        kind, name = split_key(key)
+        if kind == NEXT:
+            numbers[key] = decode_next(value)
+        elif kind == USER:
+            numbers[key], users[name] = decode_user(value)
+        elif kind == ROLE:
+            roles[name] = value
     return {
         b"auth": {
             b"authEnabled": bytes([is_enabled_in(epoch)]),
@@ -147,7 +158,7 @@ def auth_buckets(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
         },
         b"authUsers": users,
         b"authRoles": roles,
-        b"kvnode_users": numbers,
+        b"kvnode_users": {key: number.to_bytes(4, "little") for key, number in numbers.items()},
     }
 
 
@@ -292,17 +303,18 @@ def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
         raise CorruptionError("the numbers of the users are invalid", file.path)
     for name, record in users.items():
         check_record(authpb.User, name, record)
-        number = numbers.get(USER + name)
-        if number is None:
-            number = next_number.to_bytes(4, "little")
+        if USER + name in numbers:
+            number = int.from_bytes(numbers[USER + name], "little")
+        else:
+            number = next_number
             next_number += 1
-        txn.put(TREE_AUTH, USER + name, number + record)
-        txn.put(TREE_AUTH, NUMBER + number[::-1], bytes(4) + name)
+        txn.put(TREE_AUTH, USER + name, encode_user(number, record))
+        txn.put(TREE_AUTH, number_key(number), encode_number(0, name))
     for name, record in file.entries(b"authRoles").items():
         check_record(authpb.Role, name, record)
         txn.put(TREE_AUTH, ROLE + name, record)
     if users:
-        txn.put(TREE_AUTH, NEXT, next_number.to_bytes(4, "little"))
+        txn.put(TREE_AUTH, NEXT, encode_next(next_number))
     revision = int.from_bytes(auth.get(b"authRevision", b"\1"), "big") or 1
     if revision > RESTORED_COUNTER_MAX:
         raise CorruptionError("the auth revision is too large", file.path)

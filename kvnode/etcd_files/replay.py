@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from kvnode._core.auth.records import ROLE, USER
+from kvnode._core.auth.records import ROLE, USER, decode_user, split_key
 from kvnode._core.auth.users import StoredUser
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import decode_fields
@@ -144,10 +144,12 @@ def check_names(store: Store) -> None:
     """Refuses names from etcd's log that no gateway accepts. Errors: as for `check_record`."""
     with ReadTxn(store) as txn:
         for key, value in txn.items(TREE_AUTH):
-            if key.startswith(USER):
-                check_record(authpb.User, key[1:], value[4:])
-            elif key.startswith(ROLE):
-                check_record(authpb.Role, key[1:], value)
+            kind, name = split_key(key)
+            if kind == USER:
+                _, message = decode_user(value)
+                check_record(authpb.User, name, message)
+            elif kind == ROLE:
+                check_record(authpb.Role, name, value)
 
 
 def _new_session() -> dict[str, Any]:
@@ -173,7 +175,7 @@ def _groups(store: Store, request: EtcdRequest, index: int) -> list[dict[str, An
     if name:
         with ReadTxn(store) as txn:
             epoch = stored_auth_epoch(txn)
-            user = int.from_bytes((txn.get(TREE_AUTH, USER + name) or b"")[:4], "little")
+            user, _ = decode_user(txn.get(TREE_AUTH, USER + name) or b"")
         auth_revision = auth_revision_of(epoch)
         has_old_revision = (
             request.kind not in AUTH_KINDS and fields.integer("auth_revision") < auth_revision

@@ -9,20 +9,28 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
+from kvnode._core.auth.records import (
+    NEXT,
+    NUMBER,
+    OLDEST,
+    ROLE,
+    TOKEN,
+    USER,
+    decode_next,
+    decode_number,
+    decode_token,
+    decode_user,
+    encode_token,
+    number_in_key,
+    number_key,
+    oldest_key,
+    split_key,
+)
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.errors import DecodeError
 from kvnode.base.wire import protos
 
 ROOT = b"root"
-U32_BYTES = 4  # a user's number or a count of tokens, at the start of a record
-LAST_USED = slice(4, 12)  # in a token's record
-TOKEN_BYTES = 16  # the size of a token's record
-
-
-def _number_key(record: bytes) -> bytes:
-    """Returns the user's number that a record starts with, in the big-endian form of the keys."""
-    return bytes(reversed(record[:U32_BYTES]))
 
 
 class AuthRecordCheck:
@@ -35,10 +43,11 @@ class AuthRecordCheck:
         self.next_number = 1
         self.unknown: list[bytes] = []
         for key, value in records:
-            if key == NEXT:
-                self.next_number = int.from_bytes(value, "little")
-            elif key[:1] in self.by_kind:
-                self.by_kind[key[:1]][key[1:]] = value
+            kind, _ = split_key(key)
+            if kind == NEXT:
+                self.next_number = decode_next(value)
+            elif kind in self.by_kind:
+                self.by_kind[kind][key] = value
             else:
                 self.unknown.append(key)
 
@@ -47,22 +56,25 @@ class AuthRecordCheck:
         for key in self.unknown:
             yield key, "not a record of a user, role or token"
         for kind, check in ((USER, self._user), (ROLE, self._role)):
-            for name, value in self.by_kind[kind].items():
+            for key, value in self.by_kind[kind].items():
+                _, name = split_key(key)
                 try:
-                    yield from ((kind + name, text) for text in check(name, value))
+                    yield from ((key, text) for text in check(name, value))
                 except DecodeError as error:
-                    yield kind + name, str(error)
+                    yield key, str(error)
         yield from self._numbers()
         yield from self._tokens()
 
     def _user(self, name: bytes, value: bytes) -> Iterator[str]:
-        user = protos.User.read(decode_fields(value[U32_BYTES:]))
+        number, message = decode_user(value)
+        user = protos.User.read(decode_fields(message))
         if name not in user.strings("name"):
             yield "the record belongs to another user"
-        if self.by_kind[NUMBER].get(_number_key(value), b"")[U32_BYTES:] != name:
+        _, name_of_number = decode_number(self.by_kind[NUMBER].get(number_key(number), b""))
+        if name_of_number != name:
             yield "the user's number does not refer back to this user"
         for role in user.strings("roles"):
-            if role != ROOT and role not in self.by_kind[ROLE]:
+            if role != ROOT and ROLE + role not in self.by_kind[ROLE]:
                 yield f"the user has the role {role!r}, which is missing"
 
     def _role(self, name: bytes, value: bytes) -> Iterator[str]:
@@ -74,27 +86,29 @@ class AuthRecordCheck:
                 yield "a permission has no key"
 
     def _numbers(self) -> Iterator[tuple[bytes, str]]:
-        tokens = Counter(key[:U32_BYTES] for key in self.by_kind[OLDEST])
-        for number, value in self.by_kind[NUMBER].items():
-            token_count = int.from_bytes(value[:U32_BYTES], "little")
-            name = value[U32_BYTES:]
-            if _number_key(self.by_kind[USER].get(name, b"")) != number:
-                yield NUMBER + number, "a number without its user"
+        tokens = Counter(map(number_in_key, self.by_kind[OLDEST]))
+        for key, value in self.by_kind[NUMBER].items():
+            number = number_in_key(key)
+            token_count, name = decode_number(value)
+            number_of_user, message = decode_user(self.by_kind[USER].get(USER + name, b""))
+            if not message or number_key(number_of_user) != key:
+                yield key, "a number without its user"
             if token_count != tokens[number]:
-                yield NUMBER + number, f"the token count is wrong: {tokens[number]} tokens exist"
-            if int.from_bytes(number, "big") >= self.next_number:
-                yield NUMBER + number, "a number that was not assigned yet"
+                yield key, f"the token count is wrong: {tokens[number]} tokens exist"
+            if number >= self.next_number:
+                yield key, "a number that was not assigned yet"
 
     def _tokens(self) -> Iterator[tuple[bytes, str]]:
         placed = set()
-        for token, value in self.by_kind[TOKEN].items():
-            number = _number_key(value)
-            last_used = bytes(reversed(value[LAST_USED]))
-            place = number + last_used + token
+        for key, value in self.by_kind[TOKEN].items():
+            _, token = split_key(key)
+            number, stamp, idle_ms = decode_token(value)
+            place = oldest_key(number, stamp, token)
             placed.add(place)
-            if len(value) != TOKEN_BYTES or place not in self.by_kind[OLDEST]:
-                yield TOKEN + token, "the token is not in its user's token list"
-            if number not in self.by_kind[NUMBER]:
-                yield TOKEN + token, "the token belongs to no user"
+            is_well_formed = value == encode_token(number, stamp, idle_ms)
+            if not is_well_formed or place not in self.by_kind[OLDEST]:
+                yield key, "the token is not in its user's token list"
+            if number_key(number) not in self.by_kind[NUMBER]:
+                yield key, "the token belongs to no user"
         for place in self.by_kind[OLDEST].keys() - placed:
-            yield OLDEST + place, "a token in a user's list is missing"
+            yield place, "a token in a user's list is missing"

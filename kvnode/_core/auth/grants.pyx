@@ -75,7 +75,7 @@ from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.work cimport work_clock_after, work_clock_reached, work_done
 
-from kvnode._core.auth.records import NUMBER, ROLE, USER
+from kvnode._core.auth.records import ROLE, USER, decode_number, decode_user, number_key
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.codes import NEEDS, REQUESTS
 from kvnode.base.errors import CorruptionError
@@ -211,7 +211,8 @@ cdef Rights *new_rights(bint root, list permissions) except NULL:
 
 
 cdef Rights *read_rights(AuthTree tree, bytes name) except NULL:
-    user = decode_fields(tree.get(USER + name)[4:], CorruptionError)
+    _, message = decode_user(tree.get(USER + name))
+    user = decode_fields(message, CorruptionError)
     roles = [role for field, role in user if field == FIELD_USER_ROLES]
     permissions = []
     for role in roles:
@@ -231,7 +232,7 @@ cdef Rights *load(PermissionCheck *check, uint32_t user) noexcept with gil:
     cdef size_t n = 2 * <size_t>user + USERS_MIN
     try:
         tree = auth_tree(check.ops, check.txn)
-        record = tree.get(NUMBER + user.to_bytes(4, "big"))
+        record = tree.get(number_key(user))
         if record is None:
             return &NO_USER  # not cached, because an invented number would enlarge the cache
         if user >= grants.users_n:
@@ -241,7 +242,8 @@ cdef Rights *load(PermissionCheck *check, uint32_t user) noexcept with gil:
             memset(grown + grants.users_n, 0, (n - grants.users_n) * sizeof(Rights *))
             grants.users = grown
             grants.users_n = n
-        grants.users[user] = read_rights(tree, record[4:])
+        _, name = decode_number(record)
+        grants.users[user] = read_rights(tree, name)
     except Exception:
         log.exception("cannot read a user's permissions")
         return NULL

@@ -22,8 +22,13 @@ Example: the user `al` without password and roles, number 1:
 This module uses Python objects, because its operations are rare or cached by the caller.
 """
 
+import struct
+
+from libc.stdint cimport uint8_t, uint32_t
+
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.mvcc.user_numbers cimport USER_KEY_BYTES, USER_NAME_AT, user_number_key
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX,
     ST_NOTFOUND,
@@ -43,7 +48,79 @@ NUMBER = b"n"
 TOKEN = b"t"
 OLDEST = b"o"
 NEXT = b"next"
+OLDEST_VALUE = b"\0"  # the key says everything
 
+TOKEN_RECORD = struct.Struct("<IQI")
+
+
+# --- keys and records -----------------------------------------------------------------------------
+# A decoder reads missing bytes as zeros. So `kvnode verify` can go on after a short record.
+
+def split_key(key):
+    """Returns a key's kind, such as USER or NEXT, and the rest of the key."""
+    return (NEXT, b"") if key == NEXT else (key[:1], key[1:])
+
+
+def encode_user(number, message):
+    return number.to_bytes(4, "little") + message
+
+
+def decode_user(record):
+    """Returns the user's number and its encoded authpb.User."""
+    return int.from_bytes(record[:4], "little"), record[4:]
+
+
+def number_key(uint32_t number):
+    cdef uint8_t space[USER_KEY_BYTES]
+    return bytes_of(user_number_key(space, number))
+
+
+def number_in_key(key):
+    """Returns the user's number in a key of the kind NUMBER or OLDEST."""
+    return int.from_bytes(key[1:5], "big")
+
+
+def encode_number(token_count, name):
+    return token_count.to_bytes(USER_NAME_AT, "little") + name
+
+
+def decode_number(record):
+    """Returns the count of tokens and the name of the user who has the number."""
+    return int.from_bytes(record[:USER_NAME_AT], "little"), record[USER_NAME_AT:]
+
+
+def encode_token(number, stamp, idle_ms):
+    return TOKEN_RECORD.pack(number, stamp, idle_ms)
+
+
+def decode_token(record):
+    """Returns (the user's number, stamp, idle_ms)."""
+    return TOKEN_RECORD.unpack_from(record.ljust(TOKEN_RECORD.size, b"\0"))
+
+
+def oldest_prefix(number):
+    """Returns what the keys in a user's list of tokens start with."""
+    return OLDEST + number.to_bytes(4, "big")
+
+
+def oldest_key(number, stamp, token):
+    return oldest_prefix(number) + stamp.to_bytes(8, "big") + token
+
+
+def token_in_key(key):
+    """Returns the token's SHA-256 in a key of the kind OLDEST."""
+    return key[1 + 4 + 8:]
+
+
+def encode_next(number):
+    return number.to_bytes(4, "little")
+
+
+def decode_next(record):
+    return int.from_bytes(record, "little")
+
+
+# --- the tree -------------------------------------------------------------------------------------
 
 cdef bint check_found(int status, str verb) except -1:
     """Returns whether a store operation found its key. Raises DiskError if it failed."""

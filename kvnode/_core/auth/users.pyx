@@ -59,7 +59,25 @@ from kvnode._core.codec.field_numbers cimport (
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_FAILED, REC_OK
 from kvnode._core.shared.codes cimport *
 
-from kvnode._core.auth.records import NEXT, NUMBER, OLDEST, ROLE, TOKEN, USER
+from kvnode._core.auth.records import (
+    NEXT,
+    OLDEST_VALUE,
+    ROLE,
+    TOKEN,
+    USER,
+    decode_next,
+    decode_number,
+    decode_token,
+    decode_user,
+    encode_next,
+    encode_number,
+    encode_token,
+    encode_user,
+    number_key,
+    oldest_key,
+    oldest_prefix,
+    token_in_key,
+)
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.auth_epoch import auth_revision_of, epoch_of, is_enabled_in
 from kvnode.base.errors import CorruptionError, DecodeError
@@ -71,7 +89,6 @@ from kvnode.base.wire.protobuf_wire import encode_fields
 
 ROOT = b"root"
 TOKEN_BYTES = 32
-STAMP_BYTES = 8
 
 log = logging.getLogger("auth")
 
@@ -80,21 +97,9 @@ class AuthRefusal(Exception):
     """Refuses the request. The argument is a code from base/codes."""
 
 
-def little(value, size: int = 4) -> bytes:
-    return int(value).to_bytes(size, "little")
-
-
-def big(value, size: int = 4) -> bytes:
-    return int(value).to_bytes(size, "big")
-
-
-def leading_number(record: bytes) -> int:
-    """Returns the u32 at the start of a record: a user's number, or its count of tokens."""
-    return int.from_bytes(record[:4], "little")
-
-
 def token_stamp(record: bytes) -> int:
-    return int.from_bytes(record[4:12], "little")
+    _, stamp, _ = decode_token(record)
+    return stamp
 
 
 def value_of(message: list, field: int, default=b""):
@@ -123,9 +128,9 @@ class StoredUser:
     """A plain record of a user, decoded from TREE_AUTH."""
 
     def __init__(self, name: bytes, record: bytes = b"") -> None:
-        message = decode_fields(record[4:], CorruptionError)
+        self.number, encoded = decode_user(record)
+        message = decode_fields(encoded, CorruptionError)
         self.name = name
-        self.number = leading_number(record)
         self.password = value_of(message, FIELD_USER_PASSWORD)
         self.roles = [value for field, value in message if field == FIELD_USER_ROLES]
         self.options = value_of(message, FIELD_USER_OPTIONS)
@@ -140,7 +145,7 @@ class StoredUser:
             *roles,
             (FIELD_USER_OPTIONS, self.options),
         ]
-        return little(self.number) + encode_fields(items)
+        return encode_user(self.number, encode_fields(items))
 
 
 class AuthChange:
@@ -195,19 +200,19 @@ class AuthChange:
     def store_renumbered(self, account: StoredUser) -> None:
         """Stores a user under a new number, which invalidates all its logins."""
         self.log_out(account)
-        account.number = int.from_bytes(self.tree.get(NEXT) or little(1), "little")
-        self.tree.put(NEXT, little(account.number + 1))
-        self.tree.put(NUMBER + big(account.number), little(0) + account.name)
+        account.number = decode_next(self.tree.get(NEXT) or encode_next(1))
+        self.tree.put(NEXT, encode_next(account.number + 1))
+        self.tree.put(number_key(account.number), encode_number(0, account.name))
         self.store(account)
 
     def log_out(self, account: StoredUser) -> None:
         """Deletes a user's number and tokens."""
         if account.number:
-            own = OLDEST + big(account.number)
+            own = oldest_prefix(account.number)
             for rest, _ in self.tree.scan(own):
                 self.tree.delete(own + rest)
-                self.tree.delete(TOKEN + rest[STAMP_BYTES:])
-            self.tree.delete(NUMBER + big(account.number))
+                self.tree.delete(TOKEN + token_in_key(own + rest))
+            self.tree.delete(number_key(account.number))
 
     def bump_revision(self) -> None:
         self.revision += 1
@@ -382,33 +387,33 @@ class AuthChange:
 
     def issue_token(self, token: bytes, number: int) -> None:
         """Stores a new token, unless the user has since been deleted or changed its password."""
-        record = self.tree.get(NUMBER + big(number))
+        record = self.tree.get(number_key(number))
         if not self.enabled:
             raise AuthRefusal(CODE_AUTH_NOT_ENABLED)
         if record is None:
             raise AuthRefusal(CODE_AUTH_FAILED)
-        if leading_number(record) >= TOKENS_PER_USER_MAX:
-            stamp_and_token, _ = self.tree.scan(OLDEST + big(number), limit=1)[0]
-            oldest = stamp_and_token[STAMP_BYTES:]
+        token_count, name = decode_number(record)
+        if token_count >= TOKENS_PER_USER_MAX:
+            prefix = oldest_prefix(number)
+            rest, _ = self.tree.scan(prefix, limit=1)[0]
+            oldest = token_in_key(prefix + rest)
             self.revoke_token(oldest, self.tree.get(TOKEN + oldest))
-            report_limit("tokens", user=log_text(record[4:]))
+            report_limit("tokens", user=log_text(name))
         self.count_tokens(number, more=1)
         self.put_token(token, number, idle=0)
 
     def put_token(self, token: bytes, number: int, idle: int) -> None:
-        self.tree.put(
-            TOKEN + token, little(number) + little(self.index, STAMP_BYTES) + little(idle)
-        )
-        self.tree.put(OLDEST + big(number) + big(self.index, STAMP_BYTES) + token, b"\0")
+        self.tree.put(TOKEN + token, encode_token(number, self.index, idle))
+        self.tree.put(oldest_key(number, self.index, token), OLDEST_VALUE)
 
     def count_tokens(self, number: int, more: int) -> None:
-        key = NUMBER + big(number)
-        record = self.tree.get(key)
-        self.tree.put(key, little(leading_number(record) + more) + record[4:])
+        key = number_key(number)
+        token_count, name = decode_number(self.tree.get(key))
+        self.tree.put(key, encode_number(token_count + more, name))
 
     def pop_token(self, token: bytes, record: bytes) -> int:
-        number = leading_number(record)
-        self.tree.delete(OLDEST + big(number) + big(token_stamp(record), STAMP_BYTES) + token)
+        number, stamp, _ = decode_token(record)
+        self.tree.delete(oldest_key(number, stamp, token))
         self.tree.delete(TOKEN + token)
         return number
 
@@ -466,4 +471,4 @@ cdef int64_t user_number(const kv_store *ops, void *txn, kv_slice name) except -
 
 cdef bint user_exists(const kv_store *ops, void *txn, uint32_t number) except -1 nogil:
     with gil:
-        return auth_tree(ops, txn).get(NUMBER + big(number)) is not None
+        return auth_tree(ops, txn).get(number_key(number)) is not None

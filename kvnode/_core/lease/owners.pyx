@@ -23,21 +23,15 @@ from heapq import heappush, heapreplace
 from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t
 from libc.string cimport memchr, memcpy
 
-from kvnode._core.bytes.buf cimport (
-    kv_load_be64,
-    kv_load_u64,
-    kv_slice_cmp,
-    kv_store_be32,
-    kv_store_be64,
-)
+from kvnode._core.bytes.buf cimport kv_load_be64, kv_load_u64, kv_slice_cmp, kv_store_be64
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.stamp_messages cimport AUTHOR_ADDRESS, AUTHOR_CERTIFICATE
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, exists, must, required
+from kvnode._core.mvcc.user_numbers cimport read_user_name
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX,
-    TREE_AUTH,
     TREE_LEASES,
     TREE_LEASE_KEYS,
     TREE_LEASE_OWNERS,
@@ -55,8 +49,6 @@ from kvnode.base import limits
 cdef enum:
     AUTHOR_GRANTOR = 5  # GRANTOR of base/connections/authors
     OWNER_KEY_BYTES = 9
-    USER_KEY_BYTES = 5
-    USER_NAME_AT = 4  # in the record of a user's number
 
 # The first byte of a key.
 cdef uint8_t COUNT_OF_OWNER = c"c"
@@ -160,24 +152,14 @@ cdef Owner owner_of_author(kv_slice author) noexcept nogil:
     return Owner(user=name if author.p[0] == AUTHOR_CERTIFICATE else EMPTY, address=EMPTY)
 
 
-cdef int find_user_name(const KeyWriter *writer, uint32_t user, kv_slice *name) except -1 nogil:
-    """Sets *name if a user has this number."""
-    cdef uint8_t key[USER_KEY_BYTES]
-    cdef kv_slice record
-    key[0] = c"n"  # NUMBER of auth/records
-    kv_store_be32(&key[1], user)
-    if exists(writer.ops.get(writer.txn, TREE_AUTH, kv_slice(&key[0], USER_KEY_BYTES), &record)):
-        must(REC_OK if record.n >= USER_NAME_AT else REC_CORRUPT)
-        name[0] = kv_slice(record.p + <size_t>USER_NAME_AT, record.n - USER_NAME_AT)
-
-
 cdef int record_grantor(
     KeyWriter *writer, int64_t lease, uint32_t user, kv_slice author
 ) except -1 nogil:
     cdef uint8_t space[OWNER_BYTES_MAX]
     cdef Owner owner = owner_of_author(author)
-    if user:
-        find_user_name(writer, user, &owner.user)
+    cdef kv_slice user_name
+    if user and exists(read_user_name(writer.ops, writer.txn, user, &user_name)):
+        owner.user = user_name
     cdef kv_slice encoded = kv_slice(&space[0], owner.address.n + 1 + owner.user.n)
     if not 1 < encoded.n <= OWNER_BYTES_MAX:
         return 0  # nobody is known, or no gateway has written this author

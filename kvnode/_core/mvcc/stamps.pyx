@@ -46,9 +46,9 @@ from kvnode._core.mvcc.records cimport (
     record_key,
     required,
 )
+from kvnode._core.mvcc.user_numbers cimport USER_KEY_BYTES, read_user_name, user_number_key
 from kvnode._core.storage.store cimport (
     ST_KEY_MAX,
-    TREE_AUTH,
     TREE_REVS,
     TREE_STAMPS,
     TreeScan,
@@ -216,16 +216,14 @@ cdef int number_author(
 cdef int number_user(
     Authors *authors, const kv_store *ops, void *txn, uint32_t user, uint32_t *number
 ) noexcept nogil:
-    cdef uint8_t space[NUMBER_KEY_BYTES]
-    cdef kv_slice record
-    cdef kv_slice key = number_key(space, c"n", user)  # NUMBER of auth/records
+    cdef uint8_t space[USER_KEY_BYTES]
+    cdef kv_slice name
+    cdef kv_slice key = user_number_key(space, user)
     cdef RecentAuthor *slot = recent_slot(authors, key)
     if recall(slot, BY_USER_NUMBER, key, number):  # a user's number is never reused
         return REC_OK
-    cdef int rc = ops.get(txn, TREE_AUTH, key, &record)
-    if rc == REC_OK and record.n < 4:
-        return REC_CORRUPT
-    rc = rc or store_author(ops, txn, AUTHOR_USER, kv_slice(record.p + 4, record.n - 4), number)
+    cdef int rc = read_user_name(ops, txn, user, &name)
+    rc = rc or store_author(ops, txn, AUTHOR_USER, name, number)
     if rc == REC_OK:
         remember(slot, BY_USER_NUMBER, key, number[0])
     return rc

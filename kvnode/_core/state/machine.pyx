@@ -142,7 +142,7 @@ from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.txn.state_hash cimport EVENT_MALFORMED, EVENT_REPEATED, fold_event
 from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compacted
 
-from kvnode._core.auth.records import NUMBER
+from kvnode._core.auth.records import decode_number, number_key
 from kvnode._core.shared import metrics
 from kvnode.base import codes, limits
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
@@ -219,10 +219,10 @@ cdef int execute_audited(
     cdef KeyWriter *writer = &machine.executor.writer
     found = None
     if grants_on(&machine.executor.grants):
-        found = auth_tree(writer.ops, writer.txn).get(NUMBER + (<object>user).to_bytes(4, "big"))
+        found = auth_tree(writer.ops, writer.txn).get(number_key(user))
     cdef int code = exec_request(&machine.executor, request, user, internal, out, &machine.outcome)
     if code == CODE_OK:
-        user_name = (found or b"")[4:]  # it follows the user's number of tokens
+        _, user_name = decode_number(found or b"")
         (<list>machine.audited).append(
             (
                 machine.executor.index,

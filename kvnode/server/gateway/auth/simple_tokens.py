@@ -19,11 +19,10 @@ from __future__ import annotations
 import hashlib
 import math
 import secrets
-import struct
 from collections.abc import Callable, Sequence
 
 from kvnode._core.admission.admission import Admission, Login
-from kvnode._core.auth.records import TOKEN
+from kvnode._core.auth.records import TOKEN, decode_token
 from kvnode.base.codes import USER_UNRESOLVED, Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.auth.stored_users import StoredUsers
@@ -35,8 +34,6 @@ TICKS_PER_TTL = 16
 TICK_SECONDS_MAX = 5.0
 TICK_TOKENS_MAX = 8
 ENTRY_TOKENS_MAX = 10_000
-_RECORD = struct.Struct("<IQI")
-"""A token's user, stamp and idle time in milliseconds (`_core/auth/records`)."""
 
 OnIssued = Callable[[int, str], None]
 
@@ -81,7 +78,7 @@ class SimpleTokens:
         found = self.stored.get(TOKEN + digest(token))
         if not found:
             return Login(USER_UNRESOLVED)
-        user, _, _ = _RECORD.unpack_from(found)
+        user, _, _ = decode_token(found)
         return Login(user)
 
     def issue(self, user: int, name: str, done: OnIssued) -> None:
@@ -156,14 +153,14 @@ class SimpleTokens:
         tokens = []
         deadlines = {}
         for key, value in self.stored.scan(TOKEN):
-            _, stamp, idle_ms = _RECORD.unpack_from(value)
+            _, stamp, idle_ms = decode_token(value)
             known_stamp, deadline = self.deadlines.get(key, (0, 0.0))
             if stamp != known_stamp:
                 # Another gateway may have reported a later use already.
                 deadline = max(deadline, now + self.ttl - idle_ms / 1000)
             deadlines[key] = stamp, deadline
             if deadline < now:
-                tokens.append(kvnodepb.Token(sha256=key[len(TOKEN) :], stamp=stamp))
+                tokens.append(kvnodepb.Token(sha256=key.removeprefix(TOKEN), stamp=stamp))
         self.deadlines = deadlines
         self.propose(tokens, expired=True)
 

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from kvnode._core.auth.records import NUMBER, ROLE, USER, records_end
+from kvnode._core.auth.records import (
+    ROLE,
+    USER,
+    decode_number,
+    decode_user,
+    number_key,
+    records_end,
+)
 from kvnode.api.node import NumberedUser
 from kvnode.base.limits import NAME_BYTES_MAX
 from kvnode.base.trees import TREE_AUTH
@@ -30,12 +37,13 @@ class StoredUsers:
         found = self.get(USER + name.encode())
         if found is None:
             return None
-        return NumberedUser(int.from_bytes(found[:4], "little"), authpb.User.FromString(found[4:]))
+        number, message = decode_user(found)
+        return NumberedUser(number, authpb.User.FromString(message))
 
     def name_of(self, number: int) -> str:
         """Return the name of the user with this number, or an empty string."""
-        found = self.get(NUMBER + number.to_bytes(4, "big"))
-        return found[4:].decode() if found else ""
+        _, name = decode_number(self.get(number_key(number)) or b"")
+        return name.decode()
 
     def role(self, name: str) -> authpb.Role | None:
         found = self.get(ROLE + name.encode())
