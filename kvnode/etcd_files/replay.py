@@ -15,6 +15,7 @@ from kvnode._core.auth.records import ROLE, USER, decode_user, split_key
 from kvnode._core.auth.users import StoredUser
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import decode_fields
+from kvnode._core.lease.leases import count_attached
 from kvnode._core.mvcc.meta_values import stored_auth_epoch
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
@@ -23,7 +24,7 @@ from kvnode.base.auth_epoch import auth_revision_of, is_enabled_in
 from kvnode.base.codes import Kind
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
-from kvnode.base.trees import TREE_AUTH, TREE_LEASE_KEYS
+from kvnode.base.trees import TREE_AUTH
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import MessageType
@@ -195,8 +196,8 @@ def _groups(store: Store, request: EtcdRequest, index: int) -> list[dict[str, An
 
 def _is_unchecked_revoke(store: Store, body: bytes, user: bytes) -> bool:
     """etcd checks the login only for each key of the lease, and never for the role root."""
-    lease = read_message(body, protos.LeaseRevokeRequest).integer("ID").to_bytes(8, "big")
+    lease = read_message(body, protos.LeaseRevokeRequest).integer("ID")
     with ReadTxn(store) as txn:
-        has_keys = any(txn.items(TREE_LEASE_KEYS, lease, lease + b"\xff"))
+        has_keys = count_attached(txn, lease, count_max=1) > 0
         record = txn.get(TREE_AUTH, USER + user) or b""
     return not has_keys or b"root" in StoredUser(user, record).roles

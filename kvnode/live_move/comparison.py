@@ -23,13 +23,13 @@ from queue import SimpleQueue
 from threading import Event, Thread
 from typing import NamedTuple
 
+from kvnode._core.lease.leases import granted_seconds, lease_ids
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Code
 from kvnode.base.errors import KvnodeError, RequestError, reason_of
 from kvnode.base.limits import MIB, MISSING_LEASE_SECONDS
-from kvnode.base.trees import TREE_LEASES
 from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import RangeResult, StatusResult
@@ -50,7 +50,6 @@ _SLICE_WORK = 100_000  # 10 ms
 _PAUSE_SECONDS = 0.002  # lets the migrator take the replica's lock
 _WAIT_SECONDS = 0.02
 _ALL = b"\0"  # as a range's start, the first key; as its end, no limit
-_LEASE_TTL = slice(8, 16)  # in a record of _core/lease/leases
 
 Fact = int | str
 """The ID of a lease, or a sentence about users or members."""
@@ -247,7 +246,7 @@ class Comparer:
 
 
 def _stored_facts(txn: ReadTxn) -> Iterator[Fact]:
-    yield from (int.from_bytes(key, "big", signed=True) for key, _ in txn.items(TREE_LEASES))
+    yield from lease_ids(txn)
     yield from users_of_store(txn)
 
 
@@ -255,8 +254,7 @@ def _is_added_lease(txn: ReadTxn, fact: Fact) -> bool:
     """An old etcd can have keys whose lease is gone. The import adds one that never expires."""
     if not isinstance(fact, int):
         return False
-    record = txn.get(TREE_LEASES, fact.to_bytes(8, "big", signed=True)) or b""
-    return int.from_bytes(record[_LEASE_TTL], "little") == MISSING_LEASE_SECONDS
+    return granted_seconds(txn, fact) == MISSING_LEASE_SECONDS
 
 
 def _member_fact(member: Member) -> str:

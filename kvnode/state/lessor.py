@@ -34,16 +34,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from itertools import islice
 from typing import NamedTuple
 
 from kvnode._core.codec.envelope import build_batch
 from kvnode._core.codec.messages import encode_checkpoints, encode_lease
 from kvnode._core.lease.lease_clock import LeaseClock
+from kvnode._core.lease.leases import count_attached
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.codes import Kind
 from kvnode.base.connections.authors import EXPIRY
-from kvnode.base.trees import TREE_LEASE_KEYS
 from kvnode.state.debt import WorkDebt
 
 CHECKPOINT_SECONDS = 300  # etcd's interval: longer leases are checkpointed this often
@@ -88,9 +87,7 @@ def count_fitting(txn: ReadTxn, leases: list[int], keys_max: int) -> int:
     """Returns how many of the first `leases` have at most `keys_max` keys together."""
     keys_left = keys_max
     for count, lease in enumerate(leases):
-        prefix = lease.to_bytes(8, "big", signed=True)
-        attached = txn.items(TREE_LEASE_KEYS, prefix, prefix + b"\xff")
-        keys_left -= len(list(islice(attached, keys_left + 1)))
+        keys_left -= count_attached(txn, lease, count_max=keys_left + 1)
         if keys_left < 0:
             return count
     return len(leases)

@@ -54,7 +54,13 @@ from kvnode._core.mvcc.key_index cimport (
     index_write,
     size_code,
 )
-from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_attach, lease_detach, lease_entry
+from kvnode._core.mvcc.lease_keys cimport (
+    LEASE_KEY_BYTES,
+    decode_lease_entry,
+    lease_attach,
+    lease_detach,
+    lease_entry,
+)
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,
@@ -409,14 +415,14 @@ cdef class Importer:
         cdef uint8_t space[LEASE_KEY_BYTES]
         cdef kv_slice key, value, next_lease
         cdef kv_slice no_key = kv_slice(NULL, 0)
-        cdef uint64_t id
+        cdef uint64_t id, main
+        cdef uint32_t sub
         cdef void *cursor
         cdef int rc = REC_OK
         if ops.cursor_open(self.writer.txn, TREE_LEASE_KEYS, &cursor) != ST_OK:
             return False
         cdef int status = ops.cursor_seek(cursor, no_key, no_key, &key, &value)
-        while status == ST_OK and rc == REC_OK:
-            id = kv_load_be64(key.p)
+        while status == ST_OK and rc == REC_OK and decode_lease_entry(key, &id, &main, &sub):
             rc = self.ensure_lease(<int64_t>id)
             if id == UINT64_MAX:
                 status = ST_NOTFOUND

@@ -19,6 +19,8 @@ owners.pyx stores who granted a lease.
 state/lessor.py handles expiry. lease_messages.pyx fills in generated ids and the minimum TTL.
 """
 
+from itertools import islice
+
 from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint8_t, uint32_t
 from libc.stdlib cimport qsort
 from libc.string cimport memset
@@ -26,7 +28,6 @@ from libc.string cimport memset
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
     kv_buf_grow,
-    kv_load_be32,
     kv_load_be64,
     kv_load_u32,
     kv_load_u64,
@@ -38,9 +39,10 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u64,
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
+from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.codec.lease_messages cimport LeaseCheckpoint, next_checkpoint
 from kvnode._core.lease.owners cimport owner_delete
-from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, decode_lease_entry, lease_entry
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NOMEM,
@@ -69,6 +71,7 @@ from kvnode._core.storage.store cimport (
     scan_next,
     scan_range,
 )
+from kvnode._core.storage.store_txn cimport ReadTxn
 from kvnode._core.txn.state_hash cimport (
     EVENT_LEASE_CHECKPOINT,
     EVENT_LEASE_GRANT,
@@ -127,11 +130,9 @@ cdef int compare_slices(const void *a, const void *b) noexcept nogil:
     return kv_slice_cmp((<const kv_slice *>a)[0], (<const kv_slice *>b)[0])
 
 
-cdef int key_of_entry(const kv_store *ops, void *txn, kv_slice entry, kv_slice *key) noexcept nogil:
+cdef int attached_key(const kv_store *ops, void *txn, Attachment at, kv_slice *key) noexcept nogil:
     cdef Record record
-    cdef int rc = read_head(
-        ops, txn, kv_load_be64(entry.p + 8), kv_load_be32(entry.p + 16), &record
-    )
+    cdef int rc = read_head(ops, txn, at.main, at.sub, &record)
     rc = rc or key_of_kv(record.kv, key)
     return REC_CORRUPT if rc == REC_OK and record.flags & REC_TOMBSTONE else required(rc)
 
@@ -149,13 +150,13 @@ cdef int visit_lease_keys(
         lease_entry(end, id, UINT64_MAX, UINT32_MAX),
     )
     cdef kv_slice key
+    cdef uint64_t lease
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
-        if scan.key.n != LEASE_KEY_BYTES:
+        if not decode_lease_entry(scan.key, &lease, &at.main, &at.sub):
             rc = REC_CORRUPT
         else:
-            at[0] = Attachment(kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16))
-            rc = key_of_entry(ops, txn, scan.key, &key)
+            rc = attached_key(ops, txn, at[0], &key)
             if rc == REC_OK and not visit(context, key):
                 break
     return scan_close(&scan) or rc
@@ -248,3 +249,28 @@ cdef int lease_checkpoint(
         fold_event(&writer.hash, EVENT_LEASE_CHECKPOINT, checkpoint.id, lease.remaining)
         add_event(events, LEASE_CHECKPOINTED, index, checkpoint.id, &lease)
     return CODE_OK
+
+
+# --- for Python -----------------------------------------------------------------------------------
+# These raise CorruptionError or StoreError if the store can't be read.
+
+def lease_ids(ReadTxn txn not None):
+    """Yields the ID of each lease."""
+    for key, _ in txn.items(TREE_LEASES):
+        yield int.from_bytes(key, "big", signed=True)
+
+
+def granted_seconds(ReadTxn txn not None, int64_t id):
+    """Returns a lease's TTL, or 0 if there is no such lease."""
+    cdef Lease lease
+    txn.require_open()
+    return lease.ttl if exists(txn.raise_if_failed(lease_get(txn.ops, txn.txn, id, &lease))) else 0
+
+
+def count_attached(ReadTxn txn not None, id, count_max):
+    """Counts a lease's keys, up to `count_max`. `id` may be signed or unsigned."""
+    cdef uint8_t space[LEASE_KEY_BYTES]
+    cdef uint64_t lease = id & UINT64_MAX
+    start = bytes_of(lease_entry(space, lease, main=0, sub=0))
+    end = bytes_of(lease_entry(space, lease, UINT64_MAX, UINT32_MAX))
+    return len(list(islice(txn.items(TREE_LEASE_KEYS, start, end), count_max)))

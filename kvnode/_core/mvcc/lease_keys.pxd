@@ -8,7 +8,13 @@ Example: lease 7, revision (5, 0): `0000000000000007 0000000000000005 00000000`.
 
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice, kv_store_be32, kv_store_be64
+from kvnode._core.bytes.buf cimport (
+    kv_load_be32,
+    kv_load_be64,
+    kv_slice,
+    kv_store_be32,
+    kv_store_be64,
+)
 from kvnode._core.mvcc.records cimport REC_FAILED, REC_OK
 from kvnode._core.storage.store cimport ST_FAILED, TREE_LEASE_KEYS, kv_store
 
@@ -24,6 +30,18 @@ cdef inline kv_slice lease_entry(
     kv_store_be64(space + 8, main)
     kv_store_be32(space + 16, sub)
     return kv_slice(space, LEASE_KEY_BYTES)
+
+
+cdef inline bint decode_lease_entry(
+    kv_slice entry, uint64_t *lease, uint64_t *main, uint32_t *sub
+) noexcept nogil:
+    """The inverse of `lease_entry`. Returns False, and sets nothing, if the key is malformed."""
+    if entry.n != LEASE_KEY_BYTES:
+        return False
+    lease[0] = kv_load_be64(entry.p)
+    main[0] = kv_load_be64(entry.p + 8)
+    sub[0] = kv_load_be32(entry.p + 16)
+    return True
 
 
 cdef inline int lease_attach(

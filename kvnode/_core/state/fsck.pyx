@@ -71,7 +71,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_next,
     size_code,
 )
-from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
+from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, decode_lease_entry, lease_entry
 from kvnode._core.mvcc.meta_values cimport StoredCompaction, read_compaction
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
@@ -501,13 +501,12 @@ cdef int check_attached(CheckedSlice slice, kv_slice name, kv_slice value) excep
     cdef Lease lease
     cdef IndexEntry entry
     cdef kv_slice key
+    cdef uint64_t id, main
+    cdef uint32_t sub
     if value.n:
         return report(slice, name, b"the entry has a value")
-    if name.n != LEASE_KEY_BYTES:
+    if not decode_lease_entry(name, &id, &main, &sub):
         return report(slice, name, b"key is not (lease, revision)")
-    cdef uint64_t id = kv_load_be64(name.p)
-    cdef uint64_t main = kv_load_be64(name.p + 8)
-    cdef uint32_t sub = kv_load_be32(name.p + 16)
     if lease_get(slice.ops, slice.txn, <int64_t>id, &lease) == REC_NONE:
         report(slice, name, b"points to a lease that does not exist")
     if (

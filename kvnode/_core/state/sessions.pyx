@@ -61,6 +61,7 @@ from kvnode._core.bytes.buf cimport (
     kv_store_u32,
     kv_store_u64,
 )
+from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     SCRATCH_KEEP,
@@ -90,6 +91,7 @@ from kvnode._core.txn.state_hash cimport (
 
 cdef enum:
     RECORD_VERSION = 1
+    RECORD_USER_AT = 4
     ITEM_HEAD_BYTES = 12  # an outcome's sequence and length
 
 cdef uint64_t GATEWAYS = <uint64_t>1 << 32  # an owner, above all users
@@ -507,6 +509,17 @@ cdef int sessions_load(SessionTable *table, const kv_store *ops, void *txn) exce
             raise_for(REC_CORRUPT)
         account(table, session, sessions=1, size=held_bytes(session))
     must(scan_close(&scan))
+
+
+def session_key(uint64_t id):
+    """Returns a session's key in TREE_SESSIONS."""
+    cdef uint8_t space[8]
+    return bytes_of(id_key(space, id))
+
+
+def user_of_session(record):
+    """Returns the user's number in a stored session."""
+    return int.from_bytes(record[RECORD_USER_AT:RECORD_USER_AT + 4], "little")
 
 
 # --- checking -------------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ from kvnode._core.shared.counters import (
     SOLE,
     TERM,
 )
+from kvnode._core.state.sessions import session_key, user_of_session
 from kvnode.api.node import Caller, ChangeDone, Done, HashDone, MemberFacts, describe_stalls
 from kvnode.base.codes import Code
 from kvnode.base.limits import LOAD_PERIOD_SECONDS, STALLED_SECONDS
@@ -127,8 +128,8 @@ class LocalMember:
 
     def has_session(self, session: int, user: int) -> bool:
         """Return whether the database has this user's session. A lagging member may lack it."""
-        found = self.view.get(TREE_SESSIONS, session.to_bytes(8, "big"))
-        return found is not None and int.from_bytes(found[4:8], "little") == user
+        found = self.view.get(TREE_SESSIONS, session_key(session))
+        return found is not None and user_of_session(found) == user
 
     def header(self) -> rpcpb.ResponseHeader:
         view = self.view
