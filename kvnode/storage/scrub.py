@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kvnode._core.mvcc.meta_values import applied_position
+from kvnode._core.mvcc.records import split_record_key
 from kvnode._core.shared.work import SLICE_SHARE
 from kvnode._core.state.fsck import CheckedSlice, StoreChecker
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -71,9 +72,8 @@ class Finding(NamedTuple):
     text: str
 
     def __str__(self) -> str:
-        if self.tree == "revs" and len(self.key) == 16:
-            parts = (self.key[:8], self.key[8:12], self.key[12:])
-            main, sub, chunk = (int.from_bytes(part, "big") for part in parts)
+        if self.tree == "revs" and (parts := split_record_key(self.key)):
+            main, sub, chunk = parts
             return f"tree revs, revision {main}.{sub}, chunk {chunk}: {self.text}"
         shown = self.key
         if len(shown) > SHOWN_KEY_BYTES:

@@ -31,7 +31,6 @@ from kvnode._core.bytes.buf cimport (
     kv_buf,
     kv_buf_clear,
     kv_buf_free,
-    kv_load_u32,
     kv_slice,
     kv_store_be64,
     kv_varint_size,
@@ -52,19 +51,18 @@ from kvnode._core.lease.owners cimport OWNER_BYTES_MAX, owner_get
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_FAILED,
-    REC_FLAGS_AT,
     REC_HEAD_BYTES,
-    REC_KV_BYTES_AT,
     REC_NOMEM,
     REC_NONE,
     REC_OK,
-    REC_TOMBSTONE,
     Record,
     Stamp,
     decode_record,
     decode_record_key,
     finish_record,
+    is_tombstone_head,
     key_of_kv,
+    kv_bytes_of_head,
     stamp_of_head,
 )
 from kvnode._core.mvcc.stamps cimport read_stamp
@@ -218,9 +216,9 @@ cdef class Exporter:
             return 0
         if value.n < REC_HEAD_BYTES:
             self.fail(REC_CORRUPT)
-        cdef bint tombstone = (value.p[REC_FLAGS_AT] & REC_TOMBSTONE) != 0
+        cdef bint tombstone = is_tombstone_head(value.p)
         if self.pages.counting:
-            message = kv_slice(NULL, kv_load_u32(value.p + REC_KV_BYTES_AT))
+            message = kv_slice(NULL, kv_bytes_of_head(value.p))
             if tombstone:  # etcd's tombstones have no mod_revision field
                 message.n -= 1 + kv_varint_size(self.revision)
         else:

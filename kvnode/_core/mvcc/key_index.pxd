@@ -15,6 +15,7 @@ cdef enum:
     SIZE_CODE_MAX = 65535
     SHORT_KEY_MAX = 510  # longer keys are read from their records
     HIST_STRIDE = 64
+    HIST_KEY_BYTES = 20
 
 # An index entry. mod_main = 0 means that there is no entry.
 ctypedef struct IndexEntry:
@@ -80,6 +81,10 @@ cdef bint free_version(
     const kv_store *ops, void *txn, kv_slice key, const Record *record
 ) except -1 nogil
 
+# Builds the TREE_HIST key for a version of `key` in `space` (HIST_KEY_BYTES).
+cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil
+# Reads the revision in a key of TREE_HIST. Returns False if the key is malformed.
+cdef bint decode_hist_key(kv_slice name, uint64_t *main, uint32_t *sub) noexcept nogil
 # Adds a record of depth 0 to TREE_HIST.
 cdef int hist_put(
     const kv_store *ops, void *txn, kv_slice key, uint64_t main, uint32_t sub

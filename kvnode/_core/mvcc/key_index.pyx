@@ -107,7 +107,6 @@ cdef enum:
     TAIL_BYTES = SHORT_KEY_MAX - NODE_BYTES  # of a key, in each node
     BESIDE_KEY_BYTES_MAX = 65536  # in a record's first chunk (records.pyx)
 
-    HIST_KEY_BYTES = 20
     HIST_AFTER = 8  # steps along prev before TREE_HIST is consulted
 
 # TREE_KEYS is the node at level 0.
@@ -510,6 +509,14 @@ cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub
     return kv_slice(space, HIST_KEY_BYTES)
 
 
+cdef bint decode_hist_key(kv_slice name, uint64_t *main, uint32_t *sub) noexcept nogil:
+    if name.n != HIST_KEY_BYTES:
+        return False
+    main[0] = kv_load_be64(name.p + 8)
+    sub[0] = kv_load_be32(name.p + 16)
+    return True
+
+
 cdef int hist_put(
     const kv_store *ops, void *txn, kv_slice key, uint64_t main, uint32_t sub
 ) noexcept nogil:
@@ -536,13 +543,11 @@ cdef int hist_skip(
     cdef Record record
     cdef int rc = REC_OK
     while rc == REC_OK and scan_next(&scan):
-        if scan.key.n != HIST_KEY_BYTES:
+        if not decode_hist_key(scan.key, &record.main, &record.sub):
             rc = REC_CORRUPT
             break
         steps[0] += 1
-        rc = read_head(
-            ops, txn, kv_load_be64(scan.key.p + 8), kv_load_be32(scan.key.p + 16), &record
-        )
+        rc = read_head(ops, txn, record.main, record.sub, &record)
         rc = rc or key_of_kv(record.kv, &stored_key)
         if rc == REC_OK and kv_slice_cmp(stored_key, key) == 0:
             main[0] = record.main

@@ -41,7 +41,6 @@ from kvnode._core.bytes.buf cimport (
     kv_slice_cmp,
     kv_varint_size,
 )
-from kvnode._core.bytes.crc32c cimport kv_crc_init
 from kvnode._core.codec.kv_messages cimport (
     SORT_BY_CREATE,
     SORT_BY_KEY,
@@ -89,8 +88,6 @@ from kvnode._core.mvcc.revision_set cimport revisions_add, revisions_clear
 from kvnode._core.mvcc.stamps cimport append_stamp
 from kvnode._core.shared.codes cimport CODE_COMPACTED, CODE_FUTURE_REV, CODE_OK
 from kvnode._core.shared.work cimport WORK_STEP, count_work, work_clock_after, work_clock_reached
-
-kv_crc_init()
 
 cdef enum:
     ITEMS_MIN = 64

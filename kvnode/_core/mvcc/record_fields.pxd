@@ -1,15 +1,12 @@
 """Reads all fields of a record's KeyValue but its value. records.pyx has the layout.
 
 The lease follows the value, so it is read from the end of the record, and the work does not grow
-with the value. The functions return REC_* (records.pxd). A module that uses them must call
-`kv_crc_init`.
+with the value. The functions return REC_* (records.pxd).
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy
 
-from kvnode._core.bytes.buf cimport kv_get_varint, kv_load_u32, kv_rd, kv_slice
-from kvnode._core.bytes.crc32c cimport kv_crc32c
+from kvnode._core.bytes.buf cimport kv_get_varint, kv_rd, kv_slice
 from kvnode._core.codec.field_numbers cimport (
     TAG_KEY_VALUE_CREATE_REVISION,
     TAG_KEY_VALUE_LEASE,
@@ -20,16 +17,14 @@ from kvnode._core.codec.field_numbers cimport (
 from kvnode._core.codec.kv_messages cimport KeyValue
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
-    REC_KEY_BYTES,
     REC_OK,
     Record,
     key_of_kv,
     read_head,
-    record_chunks,
-    record_key,
+    read_tail,
     required,
 )
-from kvnode._core.storage.store cimport TREE_REVS, kv_store
+from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
     LEASE_FIELD_BYTES_MAX = 11  # a tag and a varint
@@ -40,54 +35,6 @@ cdef inline int64_t optional_field(kv_rd *reader, uint8_t tag) noexcept nogil:
         return 0
     reader.p += 1
     return kv_get_varint(reader)
-
-
-cdef inline int split_chunk(
-    const kv_store *ops,
-    void *txn,
-    const Record *record,
-    uint32_t chunk,
-    uint32_t *crc,
-    kv_slice *rest,
-) noexcept nogil:
-    """Finds a chunk's stored CRC and the bytes after it, without checking them."""
-    cdef uint8_t space[REC_KEY_BYTES]
-    cdef kv_slice value
-    cdef int rc = ops.get(txn, TREE_REVS, record_key(space, record.main, record.sub, chunk), &value)
-    if rc != REC_OK:
-        return required(rc)
-    if value.n <= sizeof(uint32_t):
-        return REC_CORRUPT
-    crc[0] = kv_load_u32(value.p)
-    rest[0] = kv_slice(value.p + sizeof(uint32_t), value.n - sizeof(uint32_t))
-    return REC_OK
-
-
-cdef inline int read_tail(
-    const kv_store *ops, void *txn, const Record *record, uint8_t *dst, size_t n
-) noexcept nogil:
-    """Copies the last n bytes of a message, after read_head. They may span several chunks."""
-    cdef uint32_t chunk = record_chunks(record) - 1
-    cdef uint32_t previous_crc = 0
-    cdef uint32_t crc = 0
-    cdef kv_slice previous, part
-    cdef size_t taken
-    cdef int rc
-    while n and chunk:
-        rc = split_chunk(ops, txn, record, chunk - 1, &previous_crc, &previous)
-        rc = rc or split_chunk(ops, txn, record, chunk, &crc, &part)
-        if rc != REC_OK:
-            return rc
-        if kv_crc32c(previous_crc, part.p, part.n) != crc:
-            return REC_CORRUPT
-        taken = min(n, part.n)
-        n -= taken
-        memcpy(dst + n, part.p + part.n - taken, taken)
-        chunk -= 1
-    if n > record.kv.n:
-        return REC_CORRUPT
-    memcpy(dst, record.kv.p + record.kv.n - n, n)
-    return REC_OK
 
 
 cdef inline int read_fields(

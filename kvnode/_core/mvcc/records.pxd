@@ -85,6 +85,12 @@ cdef inline Stamp stamp_of_head(const uint8_t *head) noexcept nogil:
         has_message=head[REC_FLAGS_AT] & REC_MESSAGE != 0,
     )
 
+cdef inline bint is_tombstone_head(const uint8_t *head) noexcept nogil:
+    return head[REC_FLAGS_AT] & REC_TOMBSTONE != 0
+
+cdef inline uint32_t kv_bytes_of_head(const uint8_t *head) noexcept nogil:
+    return kv_load_u32(head + REC_KV_BYTES_AT)
+
 # A decoded record. `kv` is its KeyValue message and points into the store. For a chunked record,
 # read_head and decode_record yield only the first chunk, which includes the whole key; read_record
 # and finish_record assemble the message in the caller's buffer.
@@ -139,6 +145,10 @@ cdef int read_record(
 # Reads only chunk 0, which holds everything that precedes the value.
 cdef int read_head(
     const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *record
+) noexcept nogil
+# Copies the last n bytes of a message, after read_head. They may span several chunks.
+cdef int read_tail(
+    const kv_store *ops, void *txn, const Record *record, uint8_t *dst, size_t n
 ) noexcept nogil
 
 # For scans of TREE_REVS, which skip keys whose chunk is not 0.

@@ -60,6 +60,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
+from kvnode._core.bytes.slices cimport slice_of
 from kvnode._core.codec.field_numbers cimport (
     TAG_KEY_VALUE_KEY,
     TAG_KEY_VALUE_LEASE,
@@ -219,6 +220,15 @@ cdef int decode_record_key(
     return REC_OK
 
 
+def split_record_key(bytes key not None):
+    """Returns (main, sub, chunk) for a key of TREE_REVS, or None if it is malformed."""
+    cdef uint64_t main
+    cdef uint32_t sub, chunk
+    if decode_record_key(slice_of(key), &main, &sub, &chunk) != REC_OK:
+        return None
+    return main, sub, chunk
+
+
 cdef int decode_record(kv_slice value, uint64_t main, uint32_t sub, Record *record) noexcept nogil:
     cdef const uint8_t *p = value.p
     if value.n < REC_HEAD_BYTES:
@@ -291,6 +301,53 @@ cdef int read_record(
     const kv_store *ops, void *txn, uint64_t main, uint32_t sub, Record *record, kv_buf *buf
 ) noexcept nogil:
     return read_head(ops, txn, main, sub, record) or finish_record(ops, txn, record, buf)
+
+
+cdef inline int split_chunk(
+    const kv_store *ops,
+    void *txn,
+    const Record *record,
+    uint32_t chunk,
+    uint32_t *crc,
+    kv_slice *rest,
+) noexcept nogil:
+    """Finds a chunk's stored CRC and the bytes after it, without checking them."""
+    cdef uint8_t space[REC_KEY_BYTES]
+    cdef kv_slice value
+    cdef int rc = ops.get(txn, TREE_REVS, record_key(space, record.main, record.sub, chunk), &value)
+    if rc != REC_OK:
+        return required(rc)
+    if value.n <= sizeof(uint32_t):
+        return REC_CORRUPT
+    crc[0] = kv_load_u32(value.p)
+    rest[0] = kv_slice(value.p + sizeof(uint32_t), value.n - sizeof(uint32_t))
+    return REC_OK
+
+
+cdef int read_tail(
+    const kv_store *ops, void *txn, const Record *record, uint8_t *dst, size_t n
+) noexcept nogil:
+    cdef uint32_t chunk = record_chunks(record) - 1
+    cdef uint32_t previous_crc = 0
+    cdef uint32_t crc = 0
+    cdef kv_slice previous, part
+    cdef size_t taken
+    cdef int rc
+    while n and chunk:
+        rc = split_chunk(ops, txn, record, chunk - 1, &previous_crc, &previous)
+        rc = rc or split_chunk(ops, txn, record, chunk, &crc, &part)
+        if rc != REC_OK:
+            return rc
+        if kv_crc32c(previous_crc, part.p, part.n) != crc:
+            return REC_CORRUPT
+        taken = min(n, part.n)
+        n -= taken
+        memcpy(dst + n, part.p + part.n - taken, taken)
+        chunk -= 1
+    if n > record.kv.n:
+        return REC_CORRUPT
+    memcpy(dst, record.kv.p + record.kv.n - n, n)
+    return REC_OK
 
 
 cdef int key_of_kv(kv_slice kv, kv_slice *key) noexcept nogil:

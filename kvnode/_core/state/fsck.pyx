@@ -33,16 +33,7 @@ from libc.string cimport memset
 from posix.signal cimport sigaction, sigaction_t
 from posix.unistd cimport STDERR_FILENO, _exit, write
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf,
-    kv_buf_free,
-    kv_load_be32,
-    kv_load_be64,
-    kv_slice,
-    kv_slice_cmp,
-    kv_store_be32,
-    kv_store_be64,
-)
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_slice, kv_slice_cmp
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage
@@ -60,11 +51,14 @@ from kvnode._core.mvcc.counts cimport (
     changes_open,
 )
 from kvnode._core.mvcc.key_index cimport (
+    HIST_KEY_BYTES,
     HIST_STRIDE,
     SHORT_KEY_MAX,
     IndexEntry,
     IndexIter,
+    decode_hist_key,
     entry_kv_bytes,
+    hist_key,
     index_get,
     iter_close,
     iter_init,
@@ -116,7 +110,6 @@ from kvnode.base.trees import ENTRY_CHECKED_TREES
 cdef enum:
     FINDINGS_MAX = 64  # per slice; a longer list would not help anyone
     KEY_SHOWN_BYTES = 600
-    HIST_KEY_BYTES = 20
     SEARCH_BYTES = 64  # what a search for one key counts as, in a slice's size
 
 # How LMDB ends a process that reads a damaged page.
@@ -172,17 +165,6 @@ cdef bint must_pause(CheckedSlice slice) noexcept nogil:
 
 cdef int pause_at(CheckedSlice slice, kv_slice key) except -1 with gil:
     slice.after = bytes_of(key)
-
-
-# A deliberate copy of key_index.pyx's hash64. A shared function could change without being noticed.
-cdef uint64_t hist_hash(kv_slice key) noexcept nogil:
-    cdef uint64_t state = 0xCBF29CE484222325u
-    cdef size_t i
-    for i in range(key.n):
-        state = (state ^ key.p[i]) * <uint64_t>0x100000001B3u
-    state = (state ^ (state >> 33)) * <uint64_t>0xFF51AFD7ED558CCDu
-    state = (state ^ (state >> 33)) * <uint64_t>0xC4CEB9FE1A85EC53u
-    return state ^ (state >> 33)
 
 
 cdef const char *compare_head(
@@ -261,11 +243,9 @@ cdef int check_in_hist(
 ) except -1 nogil:
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef kv_slice value
-    kv_store_be64(space, hist_hash(key))
-    kv_store_be64(space + 8, record.main)
-    kv_store_be32(space + 16, record.sub)
+    cdef kv_slice name = hist_key(space, key, record.main, record.sub)
     slice.sparse += 1
-    if slice.ops.get(slice.txn, TREE_HIST, kv_slice(&space[0], HIST_KEY_BYTES), &value) != ST_OK:
+    if slice.ops.get(slice.txn, TREE_HIST, name, &value) != ST_OK:
         report(slice, at, b"version is missing in the history tree")
 
 
@@ -441,8 +421,8 @@ cdef bint scan_changes(CheckedSlice slice, kv_slice start, uint64_t bytes_max) e
     cdef uint8_t space[REC_KEY_BYTES]
     cdef RecordPosition after = RecordPosition(main=0, sub=0)
     cdef ChangeIter change_iter
-    if start.n == REC_KEY_BYTES:
-        after = RecordPosition(kv_load_be64(start.p), kv_load_be32(start.p + 8))
+    cdef uint32_t chunk
+    decode_record_key(start, &after.main, &after.sub, &chunk)  # an empty key leaves the zeros
     changes_open(&change_iter, slice.ops, slice.txn, after)
     cdef int rc = changes_next(&change_iter)
     while rc == REC_OK:
@@ -473,15 +453,19 @@ cdef bint scan_changes(CheckedSlice slice, kv_slice start, uint64_t bytes_max) e
 cdef int check_hist(CheckedSlice slice, kv_slice name, kv_slice value) except -1 nogil:
     cdef kv_slice key
     cdef Record record
+    cdef uint8_t space[HIST_KEY_BYTES]
+    cdef uint64_t main
+    cdef uint32_t sub
     if value.n:
         return report(slice, name, b"the entry has a value")
-    if name.n != HIST_KEY_BYTES:
+    if not decode_hist_key(name, &main, &sub):
         return report(slice, name, b"key is not (hash, revision)")
-    cdef uint64_t main = kv_load_be64(name.p + 8)
-    cdef uint32_t sub = kv_load_be32(name.p + 16)
     if read_head(slice.ops, slice.txn, main, sub, &record) != REC_OK:
         report(slice, name, b"points to a record that is missing or damaged")
-    elif key_of_kv(record.kv, &key) != REC_OK or hist_hash(key) != kv_load_be64(name.p):
+    elif (
+        key_of_kv(record.kv, &key) != REC_OK
+        or kv_slice_cmp(hist_key(space, key, main, sub), name) != 0
+    ):
         report(slice, name, b"points to a record of another key")
     elif record.depth != 0:
         report(slice, name, b"points to a record that is not a 64th version")

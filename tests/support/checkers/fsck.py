@@ -89,12 +89,16 @@ def check_index(store: Store, records: dict[tuple[int, int], Record]) -> None:
                 record.depth,
             )
             entries[key] = (record.main, record.sub)
-        history = [struct.unpack(">QQI", key)[1:] for key, _ in txn.items(TREE_HIST)]
+        history = [struct.unpack(">QQI", key) for key, _ in txn.items(TREE_HIST)]
     latest: dict[bytes, tuple[int, int]] = {}
     for place in sorted(records):
         latest[record_key(records[place].kv)] = place
     assert entries == latest, "the index doesn't point to the latest records"
-    deep = sorted(place for place, record in records.items() if record.depth == 0)
+    deep = sorted(
+        (key_index.hash64(record_key(record.kv)), *place)
+        for place, record in records.items()
+        if record.depth == 0
+    )
     assert sorted(history) == deep, "history entries and records disagree"
 
 
