@@ -24,6 +24,7 @@ from functools import cached_property
 from itertools import pairwise
 from typing import NamedTuple
 
+from kvnode._core.codec.bucket_keys import revision_of_name
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
 from kvnode.backup.restore.lineages import list_periods
@@ -195,7 +196,7 @@ def _snapshot_rows(archive: Archive, point: RestorePoint, prefix: bytes) -> Iter
     with closing(point.download(archive, destination="")) as source:
         source.check()
         for name, record, _ in source.file.walk(b"key"):
-            if int.from_bytes(name[:8], "big") > point.revision:
+            if revision_of_name(name) > point.revision:
                 return
             if prefix in record:  # far cheaper than decoding
                 stored = KeyValue.decode(record)

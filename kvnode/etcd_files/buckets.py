@@ -3,9 +3,7 @@
 This covers all state except keys, leases and sessions, which `_core/etcd_files` converts.
 `small_buckets` exports from a store, and `fill_store` imports from a file.
 
-    meta             consistent_index, term  u64 BE: how far the log was applied
-                     finishedCompactRev, scheduledCompactRev  the compaction, as a record's key
-                     confState  JSON: the voters    storageVersion  3.7.0
+    meta             see etcd_snapshot/meta_bucket
     cluster          empty, so etcd decides on its version. 3.6 would refuse a clusterVersion of 3.7
     members          id in hexadecimal digits -> JSON     members_removed  the same id -> "removed"
     alarm            AlarmMember -> nothing
@@ -61,9 +59,8 @@ from kvnode.base.fence import is_fence
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.trees import TREE_AUTH, TREE_META
-from kvnode.base.versions import ETCD_STORAGE_VERSION, FORMAT_FIRST
 from kvnode.etcd_files.without_history import ArchivedEvents, LiveChanges
-from kvnode.etcd_snapshot.meta_bucket import FORMAT_KEY, read_meta
+from kvnode.etcd_snapshot.meta_bucket import encode_meta, read_meta
 from kvnode.net.members import Member, decode_members, decode_table
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -80,33 +77,23 @@ def _u64(value: int) -> bytes:
     return value.to_bytes(8, "big")
 
 
-def _revision(main: int) -> bytes:
-    return _u64(main) + b"_" + _u64(0)
-
-
 def small_buckets(txn: ReadTxn, founders: Iterable[Member]) -> dict[bytes, dict[bytes, bytes]]:
     """Returns the small buckets for an Exporter. `founders` are used if no members are stored."""
     table = txn.get(TREE_META, b"members") or b""
     members = decode_members(table) or list(founders)
     voters = [member.id for member in members if not member.learner]
-    learner_ids = [member.id for member in members if member.learner]
-    learners = {"learners": learner_ids} if learner_ids else {}
+    learners = [member.id for member in members if member.learner]
     index, term = applied_position(txn)
     compacted, is_freed = last_compaction(txn)
-    meta = {
-        b"consistent_index": _u64(index),
-        b"term": _u64(term),
-        b"confState": _json({"voters": voters, **learners, "auto_leave": False}),
-        b"storageVersion": ETCD_STORAGE_VERSION.encode(),
-    }
-    format = decode_table(table).format
-    if format > FORMAT_FIRST:
-        meta[FORMAT_KEY] = _u64(format)
-    if compacted:
-        # Without finishedCompactRev, etcd repeats the compaction when it starts.
-        meta[b"scheduledCompactRev"] = _revision(compacted)
-        if is_freed:
-            meta[b"finishedCompactRev"] = _revision(compacted)
+    meta = encode_meta(
+        index=index,
+        term=term,
+        compacted=compacted,
+        compaction_done=is_freed,
+        format=decode_table(table).format,
+        voters=voters,
+        learners=learners,
+    )
     alarms = decode_alarms(txn.get(TREE_META, b"alarms"))
     return {
         b"meta": meta,

@@ -33,6 +33,7 @@ from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.etcd_files.buckets import decode_member, read_members
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, EtcdEntry, read_log, read_message
+from kvnode.etcd_snapshot.meta_bucket import read_roles
 from kvnode.net.members import Member
 from kvnode.state.members import MemberTable
 
@@ -139,8 +140,7 @@ def from_database(file: BoltReader) -> EtcdMembership:
     table = read_members(file)
     members = EtcdMembership(dict(table.members), set(table.removed))
     try:
-        roles = json.loads(file.entries(b"meta").get(b"confState", b"{}"))
-        members.set_roles(roles.get("voters") or (), roles.get("learners") or ())
+        members.set_roles(*read_roles(file))
     except _MALFORMED as error:
         raise CorruptionError(f"Raft's configuration is malformed ({error})", file.path) from None
     return members

@@ -1,9 +1,17 @@
-"""Reads the bucket `meta` of an etcd database. etcd_files/buckets describes and writes it."""
+"""Reads and writes the bucket `meta` of an etcd database. Its entries are:
+
+- consistent_index, term: how far the log was applied, as u64 BE
+- finishedCompactRev, scheduledCompactRev: the compaction, as the name of a record
+- confState: the voters and the learners, as JSON
+- storageVersion: such as 3.7.0
+"""
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 
+from kvnode._core.codec.bucket_keys import name_of_revision, revision_of_name
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.limits import RESTORED_COUNTER_MAX
@@ -50,8 +58,8 @@ def read_meta(file: BoltReader) -> MetaBucket:
     refuse_newer_etcd(file.path, version)
     format = int.from_bytes(meta.get(FORMAT_KEY, b"")[:8], "big") or FORMAT_FIRST
     require_readable("the snapshot", format)
-    scheduled = int.from_bytes(meta.get(b"scheduledCompactRev", b"")[:8], "big")
-    finished = int.from_bytes(meta.get(b"finishedCompactRev", b"")[:8], "big")
+    scheduled = revision_of_name(meta.get(b"scheduledCompactRev", b""))
+    finished = revision_of_name(meta.get(b"finishedCompactRev", b""))
     compacted = max(scheduled, finished)
     index = int.from_bytes(meta.get(b"consistent_index", b""), "big")
     term = int.from_bytes(meta.get(b"term", b""), "big")
@@ -66,3 +74,41 @@ def read_meta(file: BoltReader) -> MetaBucket:
         version=version,
         format=format,
     )
+
+
+def read_roles(file: BoltReader) -> tuple[list[int], list[int]]:
+    """Returns the IDs of the voters and of the learners, without checking their types.
+
+    Errors: ValueError, AttributeError or RecursionError if the JSON is malformed.
+    """
+    roles = json.loads(file.entries(b"meta").get(b"confState", b"{}"))
+    return roles.get("voters") or [], roles.get("learners") or []
+
+
+def encode_meta(
+    *,
+    index: int,
+    term: int,
+    compacted: int,
+    compaction_done: bool,
+    format: int,
+    voters: list[int],
+    learners: list[int],
+) -> dict[bytes, bytes]:
+    """Returns the bucket's entries. `compacted` is 0 before the first compaction."""
+    optional = {"learners": learners} if learners else {}
+    roles = {"voters": voters, **optional, "auto_leave": False}
+    meta = {
+        b"consistent_index": index.to_bytes(8, "big"),
+        b"term": term.to_bytes(8, "big"),
+        b"confState": json.dumps(roles, separators=(",", ":")).encode(),
+        b"storageVersion": ETCD_STORAGE_VERSION.encode(),
+    }
+    if format > FORMAT_FIRST:
+        meta[FORMAT_KEY] = format.to_bytes(8, "big")
+    if compacted:
+        # Without finishedCompactRev, etcd repeats the compaction when it starts.
+        meta[b"scheduledCompactRev"] = name_of_revision(compacted)
+        if compaction_done:
+            meta[b"finishedCompactRev"] = name_of_revision(compacted)
+    return meta

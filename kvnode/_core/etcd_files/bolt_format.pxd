@@ -18,8 +18,6 @@ Example, the entry "a" = "1" and the start of its leaf, page 3:
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
-from kvnode._core.bytes.buf cimport kv_slice, kv_store_be64
-
 cdef enum:
     BOLT_HEAD_BYTES = 16  # size of a page header and of an entry header
     BOLT_BRANCH = 1
@@ -31,9 +29,6 @@ cdef enum:
     BOLT_MAGIC = 0xED0CDAED
     BOLT_VERSION = 2
     BOLT_META_PAGES = 2
-
-    # etcd names a record u64 BE main, "_", u64 BE sub. A tombstone's name has a "t" after that.
-    ETCD_REVISION_BYTES = 17
 
 cdef packed struct PageHeader:
     uint64_t number
@@ -62,16 +57,3 @@ cdef inline uint64_t fnv1a(const void *p, size_t n) noexcept nogil:
 
 cdef inline uint64_t meta_checksum(const BoltMeta *meta) noexcept nogil:
     return fnv1a(meta, sizeof(BoltMeta) - sizeof(uint64_t))
-
-
-cdef inline kv_slice etcd_record_name(
-    uint8_t *space, uint64_t main, uint64_t sub, bint tombstone
-) noexcept nogil:
-    """Builds a key of etcd's bucket "key" in `space` (ETCD_REVISION_BYTES + 1)."""
-    kv_store_be64(space, main)
-    space[8] = c"_"
-    kv_store_be64(space + 9, sub)
-    if not tombstone:
-        return kv_slice(space, ETCD_REVISION_BYTES)
-    space[ETCD_REVISION_BYTES] = c"t"
-    return kv_slice(space, ETCD_REVISION_BYTES + 1)

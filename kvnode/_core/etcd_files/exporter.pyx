@@ -25,20 +25,19 @@ Invariants:
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
-from libc.string cimport memcpy
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf,
-    kv_buf_clear,
-    kv_buf_free,
-    kv_slice,
-    kv_store_be64,
-    kv_varint_size,
-)
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_slice, kv_varint_size
 from kvnode._core.bytes.protobuf_fields cimport write_bytes_field, write_int_field
 from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.bucket_keys cimport (
+    ETCD_REVISION_BYTES,
+    NUMBER_NAME_BYTES,
+    SESSION_NAME_BYTES,
+    etcd_record_name,
+    number_name,
+    session_name,
+)
 from kvnode._core.codec.stamp_messages cimport StampMessage, put_stamp
-from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.etcd_files.bolt_writer cimport PAGE_BYTES, BoltWriter
 from kvnode._core.etcd_files.lease_fields cimport (
     TAG_LEASE_ID,
@@ -235,7 +234,7 @@ cdef class Exporter:
 
     cdef int change_stamp(self, uint64_t revision, Stamp stamp) except -1 nogil:
         """Writes an entry, unless the last one has the same stamp."""
-        cdef uint8_t name[8]
+        cdef uint8_t name[NUMBER_NAME_BYTES]
         cdef StampMessage texts
         if (
             stamp.time_ms == self.stamp.time_ms
@@ -248,13 +247,13 @@ cdef class Exporter:
         kv_buf_clear(&self.scratch)
         put_stamp(&self.scratch, &texts)
         self.raise_if_failed(REC_NOMEM if self.scratch.err else REC_OK)
-        kv_store_be64(name, revision)
         self.pages.switch_tree()
-        self.pages.add(kv_slice(&name[0], 8), kv_slice(self.scratch.p, self.scratch.n))
+        self.pages.add(number_name(name, revision), kv_slice(self.scratch.p, self.scratch.n))
         self.pages.switch_tree()
 
     cdef int add_lease(self, kv_slice key, kv_slice value) except -1 nogil:
         cdef uint8_t message[4 * 11 + OWNER_BYTES_MAX]  # with four tags and varints
+        cdef uint8_t name[NUMBER_NAME_BYTES]
         cdef kv_slice owner
         cdef int64_t id
         cdef Lease lease
@@ -266,12 +265,11 @@ cdef class Exporter:
         if rc != REC_NONE:
             self.raise_if_failed(rc)
             end = write_bytes_field(end, TAG_LEASE_OWNER, owner)
-        self.pages.add(key, kv_slice(&message[0], end - message))
+        self.pages.add(number_name(name, id), kv_slice(&message[0], end - message))
 
     cdef int add_session(self, kv_slice key, kv_slice value) except -1 nogil:
-        cdef uint8_t name[9]
-        if key.n != 8:
+        cdef uint8_t space[SESSION_NAME_BYTES]
+        cdef kv_slice name = session_name(space, key)
+        if name.n == 0:
             self.fail(REC_CORRUPT)
-        name[0] = c"s"
-        memcpy(name + 1, key.p, 8)
-        self.pages.add(kv_slice(&name[0], 9), value)
+        self.pages.add(name, value)

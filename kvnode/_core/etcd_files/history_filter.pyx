@@ -13,14 +13,7 @@ Invariants:
 
 from libc.stdint cimport int64_t
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf_clear,
-    kv_buf_free,
-    kv_load_be64,
-    kv_put_bytes,
-    kv_put_varint,
-    kv_slice,
-)
+from kvnode._core.bytes.buf cimport kv_buf_clear, kv_buf_free, kv_put_bytes, kv_put_varint, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport (
     Fields,
     bytes_field_size,
@@ -30,6 +23,7 @@ from kvnode._core.bytes.protobuf_fields cimport (
     put_message_field,
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
+from kvnode._core.codec.bucket_keys cimport ETCD_REVISION_BYTES, is_tombstone_name, main_of_name
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.field_numbers cimport (
     LONG_TAG_KEY_VALUE_STAMP,
@@ -39,7 +33,6 @@ from kvnode._core.codec.field_numbers cimport (
 )
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport stamp_of_kv
-from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 
 from kvnode.base.errors import CorruptionError
@@ -72,11 +65,11 @@ cdef class HistoryFilter:
             while walk.next(&name, &value):
                 if name.n < ETCD_REVISION_BYTES:
                     walk.raise_damaged()
-                revision = <int64_t>kv_load_be64(name.p)
+                revision = <int64_t>main_of_name(name)
                 if first <= revision <= last:
                     if decode_kv(value.p, value.n, &kv) != 0:
                         walk.raise_damaged()
-                    self.scan(&kv, revision, name.n > ETCD_REVISION_BYTES)
+                    self.scan(&kv, revision, is_tombstone_name(name))
 
     def scan_changes(self, bytes data not None, int64_t first, int64_t last):
         """Scans those revisions of a change file. Errors: DecodeError, CorruptionError."""

@@ -19,20 +19,20 @@ Invariants:
 from libc.stdint cimport INT64_MAX, UINT32_MAX, UINT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memset
 
-from kvnode._core.bytes.buf cimport (
-    kv_buf,
-    kv_buf_clear,
-    kv_buf_free,
-    kv_load_be64,
-    kv_put_bytes,
-    kv_slice,
-)
+from kvnode._core.bytes.buf cimport kv_buf, kv_buf_clear, kv_buf_free, kv_put_bytes, kv_slice
 from kvnode._core.bytes.protobuf_fields cimport Fields, fields_of, next_field, read_bytes, read_int
 from kvnode._core.bytes.slices cimport slice_of
+from kvnode._core.codec.bucket_keys cimport (
+    ETCD_REVISION_BYTES,
+    decode_number_name,
+    decode_record_name,
+    etcd_record_name,
+    is_tombstone_name,
+    key_of_session_name,
+)
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
 from kvnode._core.codec.stamp_messages cimport StampMessage, decode_stamp, stamp_of_kv
-from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.history_filter cimport HistoryFilter
 from kvnode._core.etcd_files.key_sorter cimport KeyTable
@@ -117,10 +117,11 @@ cdef class StampBucket:
 
     cdef int advance(self, uint64_t revision) except -1 nogil:
         """Makes `current` the stamp of a revision. Revisions must ascend."""
+        cdef uint64_t starts_at = 0
         while self.more:
-            if self.name.n != 8:
+            if not decode_number_name(self.name, &starts_at):
                 self.walk.raise_damaged()
-            if kv_load_be64(self.name.p) > revision:
+            if starts_at > revision:
                 break
             kv_buf_clear(&self.current)
             kv_put_bytes(&self.current, self.value.p, self.value.n)
@@ -348,14 +349,10 @@ cdef class Importer:
 
     cdef int add_record(self, kv_slice name, kv_slice value) except -2 nogil:
         cdef uint64_t main, sub
-        cdef bint tombstone = name.n == ETCD_REVISION_BYTES + 1
+        cdef bint tombstone = is_tombstone_name(name)
         cdef KeyValue kv
         cdef IndexEntry new
-        if (name.n != ETCD_REVISION_BYTES and not tombstone) or name.p[8] != c"_":
-            return REC_CORRUPT
-        main = kv_load_be64(name.p)
-        sub = kv_load_be64(name.p + 9)
-        if tombstone and name.p[ETCD_REVISION_BYTES] != c"t":
+        if not decode_record_name(name, &main, &sub):
             return REC_CORRUPT
         if not 0 < main <= <uint64_t>INT64_MAX or sub > UINT32_MAX:
             return REC_CORRUPT
@@ -451,24 +448,24 @@ cdef class Importer:
         cdef Fields fields = fields_of(value.p, value.n)
         cdef Lease lease
         cdef kv_slice owner = kv_slice(NULL, 0)
+        cdef uint64_t id
         lease.ttl = lease.remaining = 0
         while next_field(&fields):
             read_int(&fields, FIELD_LEASE_TTL, &lease.ttl)
             read_int(&fields, FIELD_LEASE_REMAINING_TTL, &lease.remaining)
             read_bytes(&fields, FIELD_LEASE_OWNER, &owner)
-        if name.n != 8 or fields.reader.bad or not kv_load_be64(name.p):
+        if not decode_number_name(name, &id) or fields.reader.bad or id == 0:
             return REC_CORRUPT
         if not 0 < lease.ttl <= lease_ttl_max() or lease.remaining < 0:
             return REC_CORRUPT
         lease.remaining = min(lease.remaining, lease.ttl)  # etcd extends leases at an election
-        cdef int64_t id = <int64_t>kv_load_be64(name.p)
         cdef int rc = owner_put(self.writer.ops, self.writer.txn, id, owner) if owner.n else REC_OK
         return rc or lease_put(&self.writer, id, &lease)
 
     cdef int add_session(self, kv_slice name, kv_slice value) except -2 nogil:
-        if name.n != 9 or name.p[0] != c"s":
+        cdef kv_slice session = key_of_session_name(name)
+        if session.n == 0:
             return REC_OK  # not a session
-        cdef kv_slice session = kv_slice(name.p + 1, name.n - 1)
         if self.writer.ops.put(self.writer.txn, TREE_SESSIONS, session, value) != ST_OK:
             return REC_FAILED
         return REC_OK

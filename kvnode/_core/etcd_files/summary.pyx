@@ -6,10 +6,10 @@ in a temporary file, to count them.
 
 from libc.stdint cimport uint32_t
 
-from kvnode._core.bytes.buf cimport kv_load_be64, kv_slice
+from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
+from kvnode._core.codec.bucket_keys cimport ETCD_REVISION_BYTES, is_tombstone_name, main_of_name
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
-from kvnode._core.etcd_files.bolt_format cimport ETCD_REVISION_BYTES
 from kvnode._core.etcd_files.bolt_reader cimport BoltReader, BucketWalk
 from kvnode._core.etcd_files.key_sorter cimport KeySorter
 
@@ -40,8 +40,8 @@ def summarize(BoltReader file not None, key_file):
             if name == b"key":
                 if key.n < ETCD_REVISION_BYTES or decode_kv(value.p, value.n, &kv) != 0:
                     raise CorruptionError("the database has a malformed record", file.path)
-                revision = kv_load_be64(key.p)
-                is_live = key.n == ETCD_REVISION_BYTES  # a deletion's name has one more byte
+                revision = main_of_name(key)
+                is_live = not is_tombstone_name(key)
                 keys.add(kv.key, &is_live)
     # A key has a record for each change. The sorter keeps the last, which says whether it exists.
     keys.sort()
@@ -62,5 +62,5 @@ def newest_revision(BoltReader file not None):
         while walk.next(&key, &value):
             if key.n < ETCD_REVISION_BYTES:
                 walk.raise_damaged()
-            revision = kv_load_be64(key.p)
+            revision = main_of_name(key)
     return revision

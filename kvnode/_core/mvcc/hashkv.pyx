@@ -44,10 +44,10 @@ from kvnode._core.bytes.buf cimport (
     kv_put_bytes,
     kv_slice,
     kv_slice_cmp,
-    kv_store_be64,
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
+from kvnode._core.codec.bucket_keys cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
 from kvnode._core.mvcc.key_index cimport IndexEntry, index_at, index_get
 from kvnode._core.mvcc.meta_values cimport (
@@ -89,9 +89,6 @@ from kvnode._core.storage.store cimport (
 from kvnode.base.trees import HASHED_TREES
 
 kv_crc_init()
-
-cdef enum:
-    REV_BYTES = 18  # etcd's name of a record, with the mark of a tombstone
 
 assert HASHED_TREES[0] == TREE_REVS  # HashKV ends after the first tree
 
@@ -267,17 +264,15 @@ cdef class HistoryHash:
 
 
 cdef uint32_t sum_record(uint32_t crc, const Record *record) noexcept nogil:
-    cdef uint8_t head[REV_BYTES]
+    cdef uint8_t space[ETCD_REVISION_BYTES + 1]
     cdef uint8_t field[11]
     cdef kv_slice key
-    kv_store_be64(head, record.main)
-    head[8] = c"_"
-    kv_store_be64(head + 9, record.sub)
-    head[17] = c"t"
-    if not record.flags & REC_TOMBSTONE:
-        return kv_crc32c(kv_crc32c(crc, head, REV_BYTES - 1), record.kv.p, record.kv.n)
+    cdef bint tombstone = (record.flags & REC_TOMBSTONE) != 0
+    cdef kv_slice name = etcd_record_name(space, record.main, record.sub, tombstone)
+    if not tombstone:
+        return kv_crc32c(kv_crc32c(crc, name.p, name.n), record.kv.p, record.kv.n)
     if key_of_kv(record.kv, &key) != REC_OK:
         return crc  # cannot happen in a record that append_record wrote
     cdef uint8_t *end = write_int_field(field, TAG_KEY_VALUE_KEY, key.n)
-    crc = kv_crc32c(kv_crc32c(crc, head, REV_BYTES), field, <size_t>(end - field))
+    crc = kv_crc32c(kv_crc32c(crc, name.p, name.n), field, <size_t>(end - field))
     return kv_crc32c(crc, key.p, key.n)

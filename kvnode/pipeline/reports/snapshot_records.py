@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from kvnode._core.codec.bucket_keys import revision_of_name
 from kvnode.base.errors import CorruptionError, DecodeError
 from kvnode.base.limits import MIB
 from kvnode.client.results import KeyValue
@@ -22,13 +23,13 @@ def read_records(
     """
     page: list[KeyValue] = []
     count = size = page_end = 0
-    for revision, data, _ in source.file.walk(b"key"):
+    for name, data, _ in source.file.walk(b"key"):
         try:
             record = KeyValue.decode(data)
         except DecodeError:
             raise CorruptionError("a record is malformed", str(source.path)) from None
         if not record.version:  # a deletion holds only its key
-            record.mod_revision = int.from_bytes(revision[:8])
+            record.mod_revision = revision_of_name(name)
         page.append(record)
         size += len(data) + _RECORD_OVERHEAD_BYTES
         if size > page_end:
