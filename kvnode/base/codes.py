@@ -468,9 +468,6 @@ MAYBE = frozenset(
 )
 """After these, a write without a session may or may not have been executed."""
 
-CHANGE_REPLACES = 1
-"""The flag `replace` in byte 1 of a change (raft/configuration). The state machine reads it too."""
-
 USER_NOBODY = 0
 """The client did not log in."""
 USER_OLD = 0x80000000

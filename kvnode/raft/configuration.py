@@ -36,14 +36,13 @@ import struct
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from kvnode.base.codes import CHANGE_REPLACES
 from kvnode.base.errors import DecodeError
 from kvnode.base.integer_types import MemberID
+from kvnode.base.wire.change_head import CHANGE_HEAD, CHANGE_REPLACES
 from kvnode.raft.errors import ConfigurationRefusedError
 
 _VERSION: Final = 2
 _HEAD: Final = struct.Struct("<BBHHH")
-_CHANGE_HEAD: Final = struct.Struct("<BBHI")
 _CHANGE: Final = struct.Struct("<QQ")  # reading the type as u64 also checks its padding
 
 
@@ -179,23 +178,23 @@ def decode_configuration(data: bytes) -> Configuration:
 def encode_change(change: ConfigurationChange) -> bytes:
     """Encode the data of an ENTRY_CONFIGURATION."""
     flags = CHANGE_REPLACES if change.replace else 0
-    head = _CHANGE_HEAD.pack(_VERSION, flags, len(change.changes), len(change.context))
+    head = CHANGE_HEAD.pack(_VERSION, flags, len(change.changes), len(change.context))
     return head + b"".join(_CHANGE.pack(*item) for item in change.changes) + change.context
 
 
 def decode_change(data: bytes) -> ConfigurationChange:
     """Inverse of `encode_change`; raises DecodeError only."""
-    if len(data) < _CHANGE_HEAD.size:
+    if len(data) < CHANGE_HEAD.size:
         raise DecodeError("configuration change: too short")
-    version, flags, count, context_bytes = _CHANGE_HEAD.unpack_from(data)
+    version, flags, count, context_bytes = CHANGE_HEAD.unpack_from(data)
     _check_head("configuration change", version, flags & ~CHANGE_REPLACES)
-    context_at = _CHANGE_HEAD.size + _CHANGE.size * count
+    context_at = CHANGE_HEAD.size + _CHANGE.size * count
     if len(data) != context_at + context_bytes:
         raise DecodeError("configuration change: the length does not match the counts")
     try:
         changes = tuple(
             Change(ChangeType(kind), MemberID(member))
-            for kind, member in _CHANGE.iter_unpack(data[_CHANGE_HEAD.size : context_at])
+            for kind, member in _CHANGE.iter_unpack(data[CHANGE_HEAD.size : context_at])
         )
         return ConfigurationChange(changes, bytes(data[context_at:]), replace=bool(flags))
     except ValueError as error:

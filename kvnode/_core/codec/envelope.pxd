@@ -33,6 +33,11 @@ cdef enum:
     ENV_BAD_FLAGS = -2  # CODE_UNKNOWN_FLAGS
     ENV_BAD_VERSION = -3  # CODE_MALFORMED
 
+cdef packed struct BatchHeader:
+    uint8_t format, zero1
+    uint16_t zero2
+    uint32_t groups
+
 # As it is encoded. Readers check it, and return a RequestGroup.
 cdef packed struct GroupHeader:
     uint8_t version, flags
@@ -89,6 +94,14 @@ cdef void env_add_request(
 ) noexcept nogil
 # Writes a request whose group has no header yet.
 cdef void env_put_request(kv_buf *buf, const EnvelopeRequest *request) noexcept nogil
+# Appends all requests of a group that was just opened. env_put_request has written them.
+cdef void env_fill_group(
+    kv_buf *buf, size_t group_at, kv_slice requests, uint32_t count
+) noexcept nogil
+
+cdef inline uint8_t env_format(const uint8_t *batch) noexcept nogil:
+    """Returns the format of a batch whose head env_read_head has accepted."""
+    return (<const BatchHeader *>batch).format
 
 # To read a batch, call env_read_head, then env_next_group until ENV_END. *left counts the remaining
 # groups. Missing groups and trailing bytes are errors.
@@ -101,6 +114,9 @@ cdef int env_next_request(kv_rd *reader, uint32_t *left, EnvelopeRequest *reques
 cdef int env_check_batch(
     const uint8_t *p, size_t n, uint32_t *groups, uint64_t *requests
 ) noexcept nogil
+# Walks the group headers of a malformed batch, without checking them. Start with *at = 0. Returns
+# NULL if no further header fits.
+cdef const GroupHeader *env_next_header(const uint8_t *p, size_t n, size_t *at) noexcept nogil
 # Converts a reader's return value to a CODE_*.
 cdef int env_code(int status) noexcept nogil
 

@@ -79,11 +79,6 @@ from kvnode.base.errors import DecodeError
 cdef enum:
     RESULT_WORK_STEP = 256
 
-cdef packed struct BatchHeader:
-    uint8_t format, zero1
-    uint16_t zero2
-    uint32_t groups
-
 cdef packed struct RequestHeader:
     uint8_t kind, flags
     uint16_t author_bytes
@@ -157,6 +152,17 @@ cdef void env_put_request(kv_buf *buf, const EnvelopeRequest *request) noexcept 
     append(buf, &header, ENV_REQUEST_BYTES)
     append(buf, request.author.p, request.author.n)
     append(buf, request.body.p, request.body.n)
+
+
+cdef void env_fill_group(
+    kv_buf *buf, size_t group_at, kv_slice requests, uint32_t count
+) noexcept nogil:
+    if buf.err:
+        return
+    cdef GroupHeader *header = <GroupHeader *>(buf.p + group_at)
+    header.count = count
+    header.size = requests.n
+    kv_put_bytes(buf, requests.p, requests.n)
 
 
 cdef void env_add_request(
@@ -251,6 +257,15 @@ cdef int env_check_batch(
         if status != ENV_END:
             break
     return ENV_ITEM if status == ENV_END else status
+
+
+cdef const GroupHeader *env_next_header(const uint8_t *p, size_t n, size_t *at) noexcept nogil:
+    cdef size_t start = ENV_HEAD_BYTES + at[0]
+    if n < start or n - start < ENV_GROUP_BYTES:
+        return NULL
+    cdef const GroupHeader *header = <const GroupHeader *>(p + start)
+    at[0] += ENV_GROUP_BYTES + <uint64_t>header.size
+    return header
 
 
 cdef int env_code(int status) noexcept nogil:
@@ -412,6 +427,11 @@ cdef void set_times(uint8_t *batch, size_t size, uint64_t time_ms) noexcept nogi
     env_read_head(&reader, &left)
     while env_next_group(&reader, &left, &group) == ENV_ITEM:
         (<GroupHeader *>(group.body.p - ENV_GROUP_BYTES)).time_ms = time_ms
+
+
+def batch_format(bytes batch not None):
+    """Returns the format of a batch that `is_batch` has accepted."""
+    return env_format(batch)
 
 
 def merge(batches, uint64_t time_ms=0, uint8_t format=ENV_FORMAT_FIRST):

@@ -1,6 +1,6 @@
 """Declarations of stamp_messages.pyx. Lifetimes and errors are the same as in kv_messages.pxd."""
 
-from libc.stdint cimport int32_t, int64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 
@@ -10,6 +10,7 @@ cdef enum:
     AUTHOR_CERTIFICATE = 2
     AUTHOR_ADDRESS = 3
     AUTHOR_EXPIRY = 4
+    AUTHOR_GRANTOR = 5  # only in the log, for lease grants
 
     AUTHOR_NAME_BYTES_MAX = 500
 
@@ -19,6 +20,19 @@ cdef struct StampMessage:
     kv_slice author
     int32_t kind
     kv_slice message
+
+# The author of a request in the log, as base/connections/authors builds it. It must not be empty.
+cdef inline int32_t author_kind(kv_slice author) noexcept nogil:
+    return author.p[0]
+
+cdef inline kv_slice author_name(kv_slice author) noexcept nogil:
+    return kv_slice(author.p + 1, author.n - 1)
+
+cdef inline kv_slice other_author(int32_t kind) noexcept nogil:
+    """Returns the author with the name "other", for an address or a certificate."""
+    if kind == AUTHOR_ADDRESS:
+        return kv_slice(<const uint8_t *>b"\3other", 6)
+    return kv_slice(<const uint8_t *>b"\2other", 6)
 
 cdef bint is_utf8(kv_slice text) noexcept nogil
 # Returns whether a stamp may have this author.

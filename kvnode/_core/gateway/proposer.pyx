@@ -65,13 +65,13 @@ from kvnode._core.codec.envelope cimport (
     ENV_ITEM,
     FLAG_CLIENT_SESSION,
     STATE_REFUSED,
-    RequestGroup,
-    GroupHeader,
     EnvelopeRequest,
+    RequestGroup,
     RequestResult,
     ResultGroup,
     env_add_request,
     env_begin_batch,
+    env_fill_group,
     env_next_group,
     env_next_request,
     env_open_group,
@@ -696,11 +696,8 @@ cdef class Proposer:
             self.own_sequence += 1
             place.lowest = dereference(self.own_open.begin())
         cdef size_t at = self.open_group(self.own_refs.data(), self.own_refs.size(), place, flags=0)
-        cdef GroupHeader *header = <GroupHeader *> (self.batch.p + at)
-        header.count = self.own_refs.size()
-        header.size = self.own_body.n
-        # The requests are already in the envelope's format.
-        kv_put_bytes(&self.batch, self.own_body.p, self.own_body.n)
+        cdef kv_slice requests = kv_slice(self.own_body.p, self.own_body.n)
+        env_fill_group(&self.batch, at, requests, self.own_refs.size())
         self.own_refs.clear()
         kv_buf_trim(&self.own_body, KEEP_BYTES)
         return 0

@@ -25,7 +25,13 @@ from libc.string cimport memchr, memcpy
 
 from kvnode._core.bytes.buf cimport kv_load_be64, kv_load_u64, kv_slice_cmp, kv_store_be64
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
-from kvnode._core.codec.stamp_messages cimport AUTHOR_ADDRESS, AUTHOR_CERTIFICATE
+from kvnode._core.codec.stamp_messages cimport (
+    AUTHOR_ADDRESS,
+    AUTHOR_CERTIFICATE,
+    AUTHOR_GRANTOR,
+    author_kind,
+    author_name,
+)
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, exists, must, required
@@ -47,7 +53,6 @@ from kvnode._core.txn.writer cimport find_lease
 from kvnode.base import limits
 
 cdef enum:
-    AUTHOR_GRANTOR = 5  # GRANTOR of base/connections/authors
     OWNER_KEY_BYTES = 9
 
 # The first byte of a key.
@@ -145,11 +150,11 @@ cdef int check_owner_entry(
 cdef Owner owner_of_author(kv_slice author) noexcept nogil:
     if author.n == 0:
         return Owner(user=EMPTY, address=EMPTY)
-    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
-    if author.p[0] in (AUTHOR_ADDRESS, AUTHOR_GRANTOR):
+    cdef kv_slice name = author_name(author)
+    if author_kind(author) in (AUTHOR_ADDRESS, AUTHOR_GRANTOR):
         return decode_owner(name)
     # A gateway sends a plain certificate until it has learned that format 3 is in force.
-    return Owner(user=name if author.p[0] == AUTHOR_CERTIFICATE else EMPTY, address=EMPTY)
+    return Owner(user=name if author_kind(author) == AUTHOR_CERTIFICATE else EMPTY, address=EMPTY)
 
 
 cdef int record_grantor(

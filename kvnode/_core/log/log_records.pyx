@@ -143,6 +143,11 @@ def segment_seed(number, salt):
     return kv_crc32c(0, packed_seed, sizeof(packed_seed))
 
 
+def decode_vote(data):
+    """Return the vote in the data of a HARD_STATE record."""
+    return int.from_bytes(data, "little")
+
+
 def record_bytes(length):
     """Return the size on disk of a record with `length` bytes of data."""
     return HEADER_BYTES + padded(length)

@@ -35,7 +35,10 @@ from kvnode._core.codec.stamp_messages cimport (
     AUTHOR_EXPIRY,
     AUTHOR_UNKNOWN,
     AUTHOR_USER,
+    author_kind,
+    author_name,
     is_author,
+    other_author,
     put_stamp_field,
 )
 from kvnode._core.mvcc.records cimport (
@@ -79,8 +82,6 @@ cdef uint8_t RECORD_COUNT = c"r"
 
 assert MESSAGE_BYTES_MAX <= VALUE_BYTES_MAX
 cdef uint32_t authors_max = AUTHORS_MAX
-cdef kv_slice OTHER_CERTIFICATE = kv_slice(<const uint8_t *>b"\2other", 6)
-cdef kv_slice OTHER_ADDRESS = kv_slice(<const uint8_t *>b"\3other", 6)
 
 
 # --- entries --------------------------------------------------------------------------------------
@@ -234,13 +235,13 @@ cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) no
     cdef uint32_t number
     if author.n == 0:
         return REC_OK
-    cdef int32_t kind = author.p[0]
-    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
+    cdef int32_t kind = author_kind(author[0])
+    cdef kv_slice name = author_name(author[0])
     if kind not in (AUTHOR_ADDRESS, AUTHOR_CERTIFICATE) or not is_author(kind, name):
         return REC_OK
     cdef int rc = get_number(ops, txn, name_key(space, NUMBER_OF_NAME, kind, name), &number)
     if number == 0:
-        author[0] = OTHER_ADDRESS if kind == AUTHOR_ADDRESS else OTHER_CERTIFICATE
+        author[0] = other_author(kind)
     return rc
 
 

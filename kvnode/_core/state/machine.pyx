@@ -43,18 +43,18 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
 from kvnode._core.codec.envelope cimport (
-    ENV_GROUP_BYTES,
-    ENV_HEAD_BYTES,
     ENV_ITEM,
     FLAG_CLIENT_SESSION,
     STATE_EXECUTED,
     STATE_REPEATED,
-    RequestGroup,
-    GroupHeader,
     EnvelopeRequest,
+    GroupHeader,
+    RequestGroup,
     env_check_batch,
     env_code,
+    env_format,
     env_next_group,
+    env_next_header,
     env_next_request,
     env_read_head,
     env_requests,
@@ -144,9 +144,10 @@ from kvnode._core.txn.writer cimport KeyWriter, writer_flush, writer_set_compact
 
 from kvnode._core.auth.records import decode_number, number_key
 from kvnode._core.shared import metrics
-from kvnode.base import codes, limits
+from kvnode.base import limits
 from kvnode.base.errors import ConfigError, CorruptionError, DiskError, NewerFormatError
 from kvnode.base.versions import FORMAT
+from kvnode.base.wire.change_head import replaces_members
 
 cdef Counter PUTS = metrics.PUTS
 cdef Counter PUT_BYTES = metrics.PUT_BYTES
@@ -343,11 +344,10 @@ cdef int apply_group(MachineState *machine, const RequestGroup *group) except -1
 
 cdef int refuse_entry(MachineState *machine, const uint8_t *p, size_t n, int code) except -1 nogil:
     """Refuses a malformed batch, and notifies each sender whose group header is readable."""
-    cdef const GroupHeader *group
-    cdef size_t at = ENV_HEAD_BYTES
+    cdef size_t at = 0
+    cdef const GroupHeader *group = env_next_header(p, n, &at)
     fold_event(&machine.executor.writer.hash, EVENT_MALFORMED, machine.executor.index)
-    while machine.responding and n >= at and n - at >= ENV_GROUP_BYTES:
-        group = <const GroupHeader *>(p + at)
+    while machine.responding and group != NULL:
         if group.member == machine.executor.head.member_id:
             res_refuse_group(
                 open_outbox(&machine.outboxes, group.incarnation),
@@ -356,7 +356,7 @@ cdef int refuse_entry(MachineState *machine, const uint8_t *p, size_t n, int cod
                 group.count,
                 <uint8_t>code,
             )
-        at += ENV_GROUP_BYTES + <uint64_t>group.size
+        group = env_next_header(p, n, &at)
 
 
 cdef int raise_newer(const MachineState *machine, uint8_t format) except -1 with gil:
@@ -369,12 +369,12 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
     cdef RequestGroup group
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
-    if env_read_head(&reader, &left) == ENV_ITEM and p[0] > machine.format:
-        raise_newer(machine, p[0])
+    if env_read_head(&reader, &left) == ENV_ITEM and env_format(p) > machine.format:
+        raise_newer(machine, env_format(p))
     cdef int rc = env_check_batch(p, n, &groups, &requests)
     if rc != ENV_ITEM:
         return refuse_entry(machine, p, n, env_code(rc))
-    machine.executor.format = p[0]
+    machine.executor.format = env_format(p)
     while env_next_group(&reader, &left, &group) == ENV_ITEM:
         apply_group(machine, &group)
 
@@ -382,7 +382,7 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
 cdef int apply_configuration(MachineState *machine, const uint8_t *p, size_t n) except -1 with gil:
     """After a recovery, skips the revisions that clients may have seen in writes that are lost."""
     cdef KeyWriter *writer = &machine.executor.writer
-    if n > 1 and p[1] & codes.CHANGE_REPLACES:
+    if replaces_members(bytes_of(kv_slice(p, n))):
         writer.revision += <int64_t>limits.REVISION_BUMP
         compact_to(&machine.executor, writer.revision)
         eras_add(&writer.eras, writer.revision, time_ms=0, compacted=writer.compacted)

@@ -24,6 +24,7 @@ from kvnode._core.codec.kv_messages cimport (
     put_delete_response,
     put_put_response,
 )
+from kvnode._core.codec.stamp_messages cimport author_kind, author_name
 from kvnode._core.mvcc.counts cimport (
     KeyTally,
     RecordPosition,
@@ -168,8 +169,8 @@ cdef inline int choose_author(KeyWriter *writer, uint32_t *number) except -1 nog
     if author.n == 0:
         number[0] = 0
         return 0
-    cdef kv_slice name = kv_slice(author.p + 1, author.n - 1)
-    must(number_author(&writer.authors, writer.ops, writer.txn, author.p[0], name, number))
+    cdef kv_slice name = author_name(author)
+    must(number_author(&writer.authors, writer.ops, writer.txn, author_kind(author), name, number))
 
 
 cdef int stamp_revision(KeyWriter *writer) except -1 nogil:

@@ -33,8 +33,16 @@ def author_of(peer: SocketAddress, common_name: str = "") -> bytes:
     return b"" if peer is None else ADDRESS + (host_of(peer) or UNIX_HOST).encode()
 
 
+def author_kind(author: bytes) -> bytes:
+    return author[:1]
+
+
+def author_name(author: bytes) -> bytes:
+    return author[1:]
+
+
 def grantor_of(author: bytes, peer: SocketAddress) -> bytes:
     """Returns the author for a connection's lease grants. It always has the address."""
     if not author.startswith(CERTIFICATE):
         return author
-    return GRANTOR + author_of(peer)[1:] + b"\0" + author[1:]
+    return GRANTOR + author_name(author_of(peer)) + b"\0" + author_name(author)

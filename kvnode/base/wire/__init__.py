@@ -1,1 +1,1 @@
-"""What clients and nodes agree on: protobuf's encoding and the native protocol."""
+"""Shared encodings: protobuf's, the native protocol, and the head of a change of members."""

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from kvnode._core.codec.messages import decode_fields
 from kvnode.base.codes import USER_NODE, Kind
-from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, USER
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, USER, author_kind, author_name
 from kvnode.base.errors import DecodeError
 from kvnode.base.text.log_text import log_text
 from kvnode.base.wire import protos
@@ -157,8 +157,8 @@ def _member_message(before: Member | None, after: Member | None) -> str:
 
 def _author_fields(author: bytes) -> Fields:
     return {
-        "author": log_text(author[1:]) or "unknown",
-        "author-kind": _AUTHOR_KINDS.get(author[:1], "unknown"),
+        "author": log_text(author_name(author)) or "unknown",
+        "author-kind": _AUTHOR_KINDS.get(author_kind(author), "unknown"),
     }
 
 

@@ -6,7 +6,7 @@ is a gateway's `Peer`, REMOTE, or None for consensus itself.
 
 from collections.abc import Callable
 
-from kvnode._core.codec.envelope import is_batch
+from kvnode._core.codec.envelope import batch_format, is_batch
 from kvnode.base import versions
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import ENTRY_BYTES_MAX
@@ -39,7 +39,7 @@ class Proposals:
         """
         if not is_batch(batch):
             raise DecodeError("its proposal is malformed")
-        format = batch[0]
+        format = batch_format(batch)
         if format > versions.FORMAT or len(batch) > ENTRY_BYTES_MAX:
             raise DecodeError("its proposal has a newer format or is too large")
         self.add(REMOTE, batch)

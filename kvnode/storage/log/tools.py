@@ -128,7 +128,7 @@ def _detail(
         if kind == log_records.ENTRY:
             return {"type": entry_type, "data": body[:PREVIEW_BYTES].hex()}
         if kind == log_records.HARD_STATE:
-            return {"vote": int.from_bytes(body, "little"), "commit": index}
+            return {"vote": log_records.decode_vote(body), "commit": index}
         if kind == log_records.CONFIGURATION:
             return {"configuration": body.hex()}
         if kind == log_records.SEGMENT_HEAD:

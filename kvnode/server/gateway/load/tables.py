@@ -29,7 +29,7 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.load.load_meter import Row
 from kvnode.api.node import Caller
 from kvnode.base.codes import USER_OLD
-from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
+from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_name, author_of
 from kvnode.base.limits import LOAD_CLIENTS_MAX, LOAD_NAMES_MAX, LOAD_ROWS_PER_COLUMN
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -128,7 +128,7 @@ class LoadTables:
         caller has left.
         """
         number, author, _, name = caller.client
-        common_name = author[1:] if author.startswith(CERTIFICATE) else b""
+        common_name = author_name(author) if author.startswith(CERTIFICATE) else b""
         user = (number and self.name_of(number & ~USER_OLD).encode()) or common_name
         address = author_of(caller.peer()).removeprefix(ADDRESS)
         return partial(self._add_work, (user, address, name))

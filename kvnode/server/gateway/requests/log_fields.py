@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from kvnode._core.gateway.slow_requests import outline
 from kvnode.base.codes import USER_OLD, Kind
-from kvnode.base.connections.authors import CERTIFICATE, ClientIdentity
+from kvnode.base.connections.authors import CERTIFICATE, ClientIdentity, author_name
 from kvnode.base.text.log_text import log_text
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -41,8 +41,8 @@ def client_fields(client: ClientIdentity, name_of: Callable[[int], str]) -> LogF
     is_certificate = author.startswith(CERTIFICATE)
     texts = {
         "user": name,
-        "certificate": author[1:] if is_certificate else b"",
-        "remote": address or (b"" if is_certificate else author[1:]),
+        "certificate": author_name(author) if is_certificate else b"",
+        "remote": address or (b"" if is_certificate else author_name(author)),
         "client-name": client_name,
     }
     return {field: log_text(text) for field, text in texts.items() if text}

@@ -20,11 +20,12 @@ from kvnode._core.state.fsck import StoreChecker
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store import Store
-from kvnode.base.codes import CHANGE_REPLACES, Code, Kind
+from kvnode.base.codes import Code, Kind
 from kvnode.base.connections.authors import ADDRESS, CERTIFICATE, author_of
 from kvnode.base.errors import CorruptionError
 from kvnode.base.limits import AUTHORS_MAX, MESSAGE_BYTES_MAX
 from kvnode.base.trees import TREE_META, TREE_REVS, TREE_STAMPS
+from kvnode.base.wire.change_head import CHANGE_REPLACES
 from kvnode.etcd_files.buckets import fill_store, small_buckets
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto.kv_pb2 import KeyValue, Stamp
