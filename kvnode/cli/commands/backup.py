@@ -357,7 +357,7 @@ def verify(args: Args) -> int:
     # Check everything in an archive
     kvnode backup verify --archive backups/
 
-    # Rehearse a restore, and compare the result with the cluster
+    # Try a restore, and compare the result with the cluster
     kvnode backup verify --archive s3://bucket/folder \\
         --against http://10.0.0.1:2379
 
@@ -529,7 +529,7 @@ def _restore_point(args: Args, lineages: Lineages, point: RestorePoint) -> None:
         for text in point.warnings:
             report(f"Warning: {text}")
     write_line(
-        f"{done}\nThe restored cluster begins a new lineage. Unless this is a rehearsal, back it "
+        f"{done}\nThe restored cluster begins a new lineage. Unless this is a drill, back it "
         "up, and then retire what it replaces:"
     )
     for lineage in lineages.unretired:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @command(
     "DATA-DIR...",
     YES,
-    switch("force", "Recover even if the given members form a quorum, or are fenced as old copies"),
+    switch("force", "Recover even if the given members form a quorum, or are banned as old copies"),
     Flag(
         "founding-configmap",
         "Record the removed members in this Kubernetes ConfigMap, so that they don't serve",
@@ -35,7 +35,7 @@ def recover(args: Args) -> None:
     kvnode recover n1.kvnode n2.kvnode
 
     Give the data directories of all surviving members; copy them from other machines if needed.
-    The member with the most recent log becomes the only member. The others are fenced, so they
+    The member with the most recent log becomes the only member. The others are banned, so they
     refuse to start. Then start that member as before, and add new ones with `kvnode member add`.
 
     Writes that only the lost members had are gone. So is the history: the revision is raised and
@@ -62,7 +62,7 @@ def recover(args: Args) -> None:
         )
     if best.banned and not args.force:
         raise Fault(
-            f"{best.path} has the most recent log, but it is fenced: {best.banned}",
+            f"{best.path} has the most recent log, but it is banned: {best.banned}",
             hint="to use it all the same, add --force",
         )
     _print_survivors(survivors, old_copies)
@@ -111,14 +111,14 @@ def _read_survivors(paths: list[str]) -> list[Survivor]:
 
 def _print_survivors(survivors: list[Survivor], old_copies: list[Survivor]) -> None:
     for survivor in survivors:
-        fate = "continues" if survivor is survivors[0] else "fenced"
+        fate = "continues" if survivor is survivors[0] else "banned"
         write_line(
             f"{survivor.path}: member {survivor.member:x} ({survivor.name}), "
             f"log ends at entry {survivor.last_index} of term {survivor.last_term}, "
             f"known committed {survivor.commit}: {fate}"
         )
     for copy in old_copies:
-        verb = "was fenced as" if copy.banned else "is"
+        verb = "was banned as" if copy.banned else "is"
         write_line(
             f"{copy.path} {verb} an older copy: it may lack writes that member "
             f"{copy.member:x} has acknowledged, so that member counts as absent."

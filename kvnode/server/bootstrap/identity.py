@@ -307,7 +307,7 @@ def read_identity(config: Config, raw: dict[str, Any]) -> Identity:
     if raw.get("fenced") == WAS_REMOVED:
         raise RemovedError(f"{WAS_REMOVED}: it does not start. {UNUSABLE}")
     if why := raw.get("fenced"):
-        raise DiskError(f"{config.data_dir} is fenced: {why}")
+        raise DiskError(f"{config.data_dir} is banned: {why}")
     member = int(raw["member"], 16)
     cluster = int(raw["cluster"], 16)
     founders = tuple(Founder(int(id, 16), name, tuple(urls)) for id, name, urls in raw["founders"])
@@ -350,7 +350,7 @@ def ban(layout: NodeLayout, why: str, old_copy: bool = False) -> None:
     """Makes every later start of this directory fail with this reason. Durability: on return.
 
     An empty reason lifts the ban. `recover --force` does that, but only for an `old_copy`.
-    The file and the messages call a banned directory "fenced".
+    The file has the reason under the key "fenced".
     """
     write_identity_file(layout, read_identity_file(layout) | {"fenced": why, "old_copy": old_copy})
 

@@ -171,7 +171,7 @@ def read_survivor(path: str) -> Survivor:
             member = int(raw["member"], 16)
             banned = raw.get("fenced", "")
             if banned and not raw["old_copy"]:
-                raise CallerError(f"it is fenced: {banned}; {_USE_SNAPSHOT}")
+                raise CallerError(f"it is banned: {banned}; {_USE_SNAPSHOT}")
             if member not in _last_configuration(wal).members():
                 raise CallerError(
                     f"member {member:x} was removed from its cluster, or had not "

@@ -277,9 +277,9 @@ def test_wrong_starts_ban_nobody_and_recover_lifts_a_wrong_ban(tmp_path: Path) -
         words = "recover", "--yes", b.data_dir, c.data_dir
         assert "add --force" in kvnode(*words).err
         said = kvnode(*words, "--force").out.decode()
-        assert said.count("was fenced as an older copy") == 2 and "Lost: any writes" in said
+        assert said.count("was banned as an older copy") == 2 and "Lost: any writes" in said
         best, loser = (b, c) if said.startswith(str(b.data_dir)) else (c, b)
-        assert "it is fenced" in kvnode("recover", "--yes", "--force", loser.data_dir).err
+        assert "it is banned" in kvnode("recover", "--yes", "--force", loser.data_dir).err
         cluster.nodes = [best]
         best.start()
         grow(cluster, "new")
