@@ -125,7 +125,6 @@ class StageRecord:
     stage: str = Stage.FOLLOWING
     fence: int = 0
     why_refused: str = ""
-    """It stays if the member later switches after all, because a majority has."""
     log_checksum: str = ""
     """In the stage SWITCHED, what `move_log.log_checksum` gave for the stopped etcd."""
 

@@ -248,8 +248,6 @@ class Migrator:
         has_work = False
         if self._record.stage != Stage.REFUSED:
             has_work = self._follow_log()
-        if self._record.stage == Stage.REFUSED:
-            self._log.read_rest()
         # Act only at the end of the log. A migrator that catches up may have read yesterday's
         # fence, but not yet its abort. One that has refused may be stuck at a gap, so it acts too.
         if self._log.tail.at_end or self._record.stage == Stage.REFUSED:
@@ -379,8 +377,6 @@ class Migrator:
                 self._store_stage(Stage.REFUSED, attempt.harm or "too many others have refused")
             case Step.SWITCH:
                 self._switch()
-            case Step.JOIN:
-                self._join()
             case Step.END if self._record.stage == Stage.REFUSED:
                 raise CallerError(
                     f"kvnode does not serve, because {self._record.why_refused}. To go on, see "
@@ -428,18 +424,6 @@ class Migrator:
     def _resume(self) -> None:
         self._store_stage(Stage.FOLLOWING)
         self._say(f"Aborted: {self._log.attempt.why_aborted}")
-
-    def _join(self) -> None:
-        """Switches after a refusal, because evidence shows that a majority has switched.
-
-        The entry that caused the refusal was then not committed. But the evidence may be old, and
-        etcd may have run since. So the rules are asked again, with the final log.
-        """
-        _stop_etcd(self._options, self._say)
-        checksum = log_checksum(self._setup)
-        self._log.read_rest()
-        if self._next_step() is Step.JOIN:
-            self._store_stage(Stage.SWITCHED, self._record.why_refused, checksum)
 
     def _switch(self) -> None:
         """Stops etcd, and switches unless its log shows a change after the fence."""

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Iterator
-from dataclasses import replace
 from queue import SimpleQueue
 from threading import Thread
 
@@ -69,19 +68,12 @@ class MoveLog:
             if self.tail.at_end:
                 return messages
 
-    def read_rest(self) -> None:
-        """Reads to the end. A gap or damage counts as harm, because it may hide a lifted fence."""
-        try:
-            self.read_all()
-        except (LogGapError, CorruptionError) as error:
-            self.attempt = replace(self.attempt, harm=str(error))
-
     def read_harm(self, fence: int, is_stopped: bool) -> str:
         """Reads to the end, and returns why kvnode must not start at this fence, or "".
 
-        Unlike in `read_rest`, entries without a known commit count too. For example, this etcd
-        stores a lift and is killed. The leader may have committed the lift with that
-        acknowledgement. A gap or damage also counts, because it may hide such an entry.
+        Entries without a known commit count too. For example, this etcd stores a lift and is
+        killed. The leader may have committed the lift with that acknowledgement. A gap or damage
+        also counts, because it may hide such an entry.
         """
         try:
             self.read_all(is_stopped)
@@ -127,12 +119,7 @@ def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
             # The migrator has checked exactly this log. Decoding it again would take seconds,
             # while clients wait for the node to start.
             return ""
-        if record.why_refused:
-            # This member had refused, and has switched only because a majority had. So its log
-            # had a harmful entry all along, which etcd may now have committed.
-            harm = "it has run again"
-        else:
-            harm = MoveLog(setup, record.fence - 1).read_harm(record.fence, is_stopped)
+        harm = MoveLog(setup, record.fence - 1).read_harm(record.fence, is_stopped)
     except (CorruptionError, OSError) as error:
         harm = f"its log can't be read: {error}"
     return harm and (

@@ -31,8 +31,9 @@ Invariants, which tests/unit/live_move/test_model.py checks in every order of ev
   2. A program lifts a fence only in the phase ABORTED. Each attempt has its own fence, so a delayed
      request can't lift a later one.
   3. A member switches only if its stopped etcd has no harmful entry after the fence, committed or
-     not, or if a majority has switched. A committed entry is in the logs of a majority. So kvnode
-     gets a quorum only if etcd has acknowledged no change after the fence.
+     not. A committed entry is in the logs of a majority. So kvnode gets a quorum only if etcd has
+     acknowledged no change after the fence. No evidence overrides this, because it can be old: the
+     members that had switched may have started their etcd again, and committed that entry.
 """
 
 from __future__ import annotations
@@ -199,7 +200,7 @@ class Stage(StrEnum):
     FOLLOWING = auto()  # it applies etcd's entries as they are committed
     READY = auto()  # it may have voted, so it applies nothing until it knows of an abort
     GO = auto()  # it knows of the decision to go, but its etcd may still run
-    REFUSED = auto()  # its own log does not allow a switch
+    REFUSED = auto()  # its own log does not allow a switch; this is final
     SWITCHED = auto()  # the waiting node may serve
 
 
@@ -232,7 +233,6 @@ class Step(Enum):
     ACCEPT = auto()  # store GO
     REFUSE = auto()  # store REFUSED, and leave etcd running
     SWITCH = auto()  # stop etcd, read the rest of its log, then store SWITCHED or REFUSED
-    JOIN = auto()  # like SWITCH, after a majority has switched: only committed entries count
     END = auto()  # there is nothing more that this migrator can do
 
 
@@ -252,22 +252,17 @@ def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage
         # A go needs this member's vote, and this directory has given none. So etcd serves, unless
         # a migrator on another directory has voted for the same member.
         return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
-    if 2 * _count_members(own, evidence, Stage.SWITCHED) > len(attempt.members):
-        # A majority has stopped its etcd without finding a harmful entry, and the rest can't commit
-        # one. If this log has one all the same, somebody has started a stopped etcd again. The
-        # evidence is then out of date, and either store may have newer writes.
-        return Verdict.UNDECIDED if attempt.harm else Verdict.KVNODE
     # A member that follows beyond this fence has seen an abort which this machine's log may lack.
     is_aborted = attempt.has_aborted(own.fence) or any(
         report.stage is Stage.FOLLOWING and report.fence >= own.fence for report in evidence
     )
-    # A member that has refused switches only after a majority has. If two of three have refused, or
-    # two of four, the rest are no majority. So kvnode has never had a quorum, and never will.
+    # A member that has refused never switches. If two of three have refused, or two of four, the
+    # rest are no majority. So kvnode has never had a quorum, and never will.
     if is_aborted or 2 * _count_members(own, evidence, Stage.REFUSED) >= len(attempt.members):
         return Verdict.ETCD
     if own.stage is Stage.REFUSED or attempt.harm:
         # The harmful entry may be only in this log, or the log may merely be damaged. The others
-        # can then have switched, and only their evidence tells.
+        # can then have switched, and the operator has to replace this member.
         return Verdict.UNDECIDED
     if attempt.phase is Phase.GO or _count_members(own, evidence, Stage.GO, Stage.SWITCHED):
         return Verdict.KVNODE
@@ -287,8 +282,6 @@ def next_step(own: MemberStage, attempt: Attempt, evidence: Collection[MemberSta
             return Step.ACCEPT if may_switch or attempt.phase is Phase.GO else Step.VOTE
         case Stage.GO:
             return Step.SWITCH if may_switch else Step.REFUSE
-        case Stage.REFUSED if may_switch:
-            return Step.JOIN
     return Step.END
 
 

@@ -199,7 +199,8 @@ def _advice(own_verdict: Verdict, record: StageRecord, attempt: Attempt, path: s
             return "the move is decided. The migrator completes it, even without etcd's quorum."
     if harm := record.why_refused or attempt.harm:
         return (
-            f"{harm}. Let all migrators run until they end. Then {ask_others}. If that tells no "
-            "more, see docs/reference/live-move.md#after-a-failure."
+            f"{harm}. Let all migrators run until they end. If the others then all say `kvnode`, "
+            f"and it serves, replace this member. Otherwise {ask_others}. See "
+            "docs/reference/live-move.md#after-a-failure."
         )
     return f"this member's log has no decision. First {ask_others}. If that tells no more, {abort}."

@@ -196,17 +196,12 @@ def test_a_stop_program_may_name_its_interpreter_in_any_way(rig: Rig, line: str)
     assert rig.run() == ("switched", "kvnode")
 
 
-@pytest.mark.parametrize("event", ["lifted", "deleted", "an old lift was committed"])
+@pytest.mark.parametrize("event", ["lifted", "deleted"])
 def test_a_released_member_notices_that_etcd_may_be_newer(
     rig: Rig, tmp_path: Path, event: str
 ) -> None:
     fence = rig.vote().fence
     rig.log(Go(fence))
-    if "old" in event:
-        rig.log(Lift(ALARM), commits=False)
-        rig.hear(2, Stage.SWITCHED, fence)
-        rig.hear(3, Stage.SWITCHED, fence)
-        rig.run()
     rig.run()
     migrator.follow(rig.options, Mock(), print)
     assert not rig.node.reason_to_wait()
@@ -306,7 +301,7 @@ def test_writes_under_an_aborted_fence_stay_refused(rig: Rig) -> None:
     ("harm", "kind"),
     [(Lift(ALARM), 0), (ROLE_ADD, 0), (NO_SPACE, 0), (V2_PUT, 0), (b"", ENTRY_CONF_CHANGE)],
 )
-def test_after_harm_only_a_majority_allows_the_switch(
+def test_after_harm_no_evidence_allows_the_switch(
     rig: Rig, tmp_path: Path, harm: bytes | Lift, kind: int, commits: bool
 ) -> None:
     fence = rig.vote().fence
@@ -319,12 +314,12 @@ def test_after_harm_only_a_majority_allows_the_switch(
     with pytest.raises(CallerError, match="kvnode does not serve"):
         rig.run()
     rig.hear(3, Stage.SWITCHED, fence)
-    if commits:  # One of those two has helped with that, so its etcd has come back.
-        with pytest.raises(CallerError, match="kvnode does not serve"):
-            rig.run()
-        assert not (tmp_path / "stopped").exists()
-    else:
-        assert rig.run() == ("switched", "kvnode")
+    # Their etcd may have come back since, and committed the entry without telling this one.
+    with pytest.raises(CallerError, match="kvnode does not serve"):
+        rig.run()
+    assert (tmp_path / "stopped").exists() != commits
+    status = read_status(rig.directory)
+    assert status.verdict == "undecided" and "replace this member" in status.advice
 
 
 @pytest.mark.parametrize("stage", [Stage.READY, Stage.GO, Stage.REFUSED])
@@ -353,10 +348,11 @@ def test_a_lift_during_the_stop_outweighs_the_evidence(
 ) -> None:
     fence = rig.vote().fence
     rig.log(Go(fence))
-    rig.directory.write(StageRecord(Stage.REFUSED, fence, "harm"))
+    rig.directory.write(StageRecord(Stage.GO, fence))
     rig.hear(2, Stage.SWITCHED, fence)
     rig.hear(3, Stage.SWITCHED, fence)
     monkeypatch.setattr(migrator, "_stop_etcd", lambda *_: rig.log(Lift(ALARM), PUT))
+    monkeypatch.setattr(migrator, "is_running", lambda *_: False)
     with pytest.raises(CallerError, match="kvnode does not serve"):
         rig.run()
 

@@ -97,11 +97,9 @@ def take(world: World, machine: Machine, step: Step, view: Attempt) -> Iterator[
         yield from commit(world, Vote(own.fence, own.member, 1, "hash"))
     elif step is Step.LIFT:
         assert world.log[-1].has_aborted(view.fence), "lifted a fence that is needed"
-    elif step in (Step.SWITCH, Step.JOIN) and machine.stopped_at is None:
+    elif step is Step.SWITCH and machine.stopped_at is None:
         assert world.log[-1].phase is Phase.GO, "stopped etcd without a decision"
         yield world.changed(machine._replace(stopped_at=len(world.log)))
-    elif step is Step.JOIN:
-        yield store(Stage.SWITCHED)
     elif step is Step.SWITCH:
         rest = world.log[-1] if machine.has_harm else view
         yield store(Stage.REFUSED if rest.harm_since(own.fence) else Stage.SWITCHED)
@@ -137,10 +135,15 @@ def check(world: World, is_settled: bool) -> None:
     assert all(
         now.phase is Phase.GO and member_stage.fence == now.fence for member_stage in switched
     )
+    assert not any(
+        machine.has_harm and machine.member_stage in switched for machine in world.machines
+    )
+    if is_settled and now.phase is Phase.GO:
+        assert {report.stage for report in member_stages} <= {Stage.SWITCHED, Stage.REFUSED}
     if 2 * len(switched) > len(member_stages):
         assert not any(machine.has_harm for machine in world.machines), "both stores take writes"
         assert not world.was_told_etcd, "the operator was told to use etcd"
-    if is_settled and now.phase is Phase.GO and len(switched) < len(member_stages):
+    elif is_settled and now.phase is Phase.GO:
         assert {
             protocol.verdict(member_stage, now, member_stages) for member_stage in member_stages
         } == {Verdict.ETCD}
