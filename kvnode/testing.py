@@ -131,7 +131,7 @@ def temporary_node(*flags: str) -> Iterator[Node]:
 def _free_addresses(count: int) -> list[str]:
     with ExitStack() as stack:
         held = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{one.getsockname()[1]}" for one in held]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in held]
 
 
 @contextmanager
