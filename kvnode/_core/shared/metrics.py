@@ -8,8 +8,7 @@ Names, types, labels and buckets are those of etcd 3.7.1 (`etcd_*`, `grpc_server
 `process_*`). kvnode's additions are named `kvnode_*`. These metrics differ in meaning from etcd's:
 
   etcd_server_request_duration_seconds       starts with the proposal or read index, so requests
-                                             that share one have the same time; read-only
-                                             transactions are not a separate type
+                                             that share one have the same time
   etcd_mvcc_txn_total                        includes transactions with a single operation
   etcd_disk_backend_commit_duration_seconds  synced commits of whole memtables
   etcd_server_apply_duration_seconds         each request counts with the mean of its batch
