@@ -6,6 +6,11 @@ users, roles and auth revision. `role_grant_permission` describes the one except
 the state machine's transaction. Passwords arrive as bcrypt hashes. See records.pyx for the stored
 layout.
 
+A login names its user by a *number*, which is never reused. So a new number ends all of a user's
+logins. Tokens are logged too, so that every member accepts them. A token's *stamp* is the index of
+the last entry that reported it as in use. The *epoch* packs the auth revision and whether
+authentication is on into one number.
+
 Invariants:
 1. A refused request writes nothing: each of the `RULES` checks before it writes.
 2. Each change increments the auth revision, except enabling authentication and token changes.
@@ -383,6 +388,7 @@ class AuthChange:
             elif record is not None and field == FIELD_TOKEN_CHANGES_USED:
                 self.put_token(token, self.pop_token(token, record), idle)
             elif record is not None and token_stamp(record) == stamp:
+                # An expiry counts only if no use was logged meanwhile, which changes the stamp.
                 self.revoke_token(token, record)
 
     def issue_token(self, token: bytes, number: int) -> None:
