@@ -16,8 +16,8 @@ An event is (waiter, status, payload), where `waiter` is the object that was pas
 Invariants:
   1. Each call gets exactly one final status. A cancelled call gets no further events.
   2. The server stops sending on a paused stream after STREAM_WINDOW bytes. Other calls continue.
-  3. With `probe_bytes`, a probe follows each so many bytes of output. So a server that is slowly
-     receiving a long request is never silent.
+  3. With `probe_bytes`, a *probe* follows each so many bytes of output: a frame that the server
+     must acknowledge. So a server that is slowly receiving a long request is not taken for dead.
 """
 
 cimport cython
