@@ -1,12 +1,18 @@
 """Collects a watch's events for the change files of an archive.
 
-A change file holds events as a WatchResponse does, in field 11.
+An *archive* is a backup that can restore any moment. Between its snapshots, it stores the events of
+a watch on all keys in *change files*. These hold events as a WatchResponse does, in field 11. A
+revision's *stamp* has its time, author and message. etcd sends none.
+
+A restored or copied cluster can reach the same revision with other data. A *fingerprint*, which is
+a checksum of one revision, tells such clusters apart.
 
 Invariants:
 1. `take` returns only whole revisions, without a hole, wherever the fragments end.
 2. The first collected event of a revision has its stamp, and no other has. A revision that arrives
    without one gets the time of its arrival.
-3. The times of what `take` returns neither step back nor leap forward.
+3. The times of what `take` returns neither step back nor leap forward by more than a day. A restore
+   judges a file by its first and last time, so a jump of the clock must fall between two files.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
@@ -201,7 +207,8 @@ cdef class ChangeBuffer:
     """The events of a watch that starts at the revision `first`.
 
     A revision has two fingerprints. The first covers its events. The second leaves out their keys
-    and values, so it reveals nothing about them. Both are 0 for a revision without events.
+    and values, so it can appear in the file names of an encrypted archive. Both are 0 for a
+    revision without events.
 
     `last` is the newest whole revision. `opening` has the fingerprints of `first` once that is
     whole, and `closing` those of `last`. Unless `keep_first` is set, the events of `first` are

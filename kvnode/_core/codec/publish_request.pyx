@@ -1,6 +1,14 @@
 """Decodes a kvnodepb.PublishRequest without allocating memory.
 
-The rules of kv_messages.pyx apply.
+A *publication* applies many puts and deletes at one revision, or none of them, as an import of
+files needs. The client has compared its files with the store at `revision`. A *guard* makes the
+request fail if keys have changed since: its key or range must still have `count` keys, none of them
+modified later. A range ignores leased keys, those that match an *excluded* pattern, and with
+`allow_new` those created later. The *message* says why the change is made, like a commit message.
+
+A request may have 40 MiB, so its lists are not unpacked into arrays. Each is a count and a position
+in the body, from which `next_put` and its siblings decode one item at a time. As in protobuf,
+unknown fields are skipped, and the last value of a scalar wins (kv_messages.pyx has all rules).
 
 Invariant: decode_publication checks every item, so reading the lists afterwards cannot fail.
 """
@@ -50,7 +58,11 @@ cdef size_t fields_max = PUBLISH_FIELDS_MAX
 
 
 cdef size_t count_fields(kv_slice body, size_t count, bint is_item) noexcept nogil:
-    """Adds the fields to `count`, also those inside items and groups. It stops above fields_max."""
+    """Adds the fields to `count`, also those inside items and groups. It stops above fields_max.
+
+    Decoding takes time for each field, and 40 MiB can hold 20 million tiny ones. A malformed field
+    moves the reader to its end, so the count stops there, and decoding reports the error.
+    """
     cdef kv_rd reader = kv_rd(body.p, body.p + body.n, 0)
     cdef kv_slice item
     cdef uint32_t tag
@@ -65,6 +77,7 @@ cdef size_t count_fields(kv_slice body, size_t count, bint is_item) noexcept nog
             next_slice(&reader, &item)
             count = count_fields(item, count, is_item=True)
         elif tag & 7 not in (WIRE_GROUP_START, WIRE_GROUP_END):
+            # Given the tag of a protobuf group, this would skip all of its fields uncounted.
             skip_field(&reader, tag)
     return count
 
@@ -81,6 +94,7 @@ cdef int decode_guard(kv_slice body, Guard *out) noexcept nogil:
 
 
 cdef int add_pattern(kv_slice body, Publication *out) noexcept nogil:
+    """Adds a pattern, which is a glob cut at its stars: the parts "/a/" and ".x" mean /a/*.x."""
     cdef Fields fields = fields_of(body.p, body.n)
     if out.excluded_n == PATTERNS_MAX:
         return CODE_TOO_MANY_OPS
@@ -104,6 +118,7 @@ cdef int decode_publication(kv_slice body, Publication *out) noexcept nogil:
     out.revision = out.excluded_n = 0
     out.message = kv_slice(NULL, 0)
     out.puts = out.deletes = out.guards = EncodedList(body, 0)
+    # A field takes at least one byte, so a short body needs no count.
     if body.n > fields_max and count_fields(body, 0, is_item=False) > fields_max:
         return CODE_TOO_MUCH_WORK
     while code == CODE_OK and next_field(&fields):
