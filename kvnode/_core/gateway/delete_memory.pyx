@@ -8,7 +8,12 @@ The estimate visits every live key of a range, because any smaller sample could 
 values that have most of its bytes. The index has their sizes, so this takes a small part of the
 delete's own time. A Txn counts with its larger branch, because the compares may change. The events
 for this gateway's watches count too, because it holds those of a whole revision at once.
-So do the Ranges of a Txn, because reading keys and deleting them takes as much as prev_kv.
+So do the Ranges of a Txn: one that reads keys and then deletes them needs as much memory as a
+delete that returns their values (prev_kv).
+
+The count runs in *slices* of about 1 ms, between which the gateway serves other clients. A write
+that can never fit is refused. The others wait until they fit beside the deletes in progress, so one
+that needs all the memory runs alone.
 
 Invariants:
 1. What has not been counted never counts as zero. The write waits for it, or is refused.
@@ -97,7 +102,7 @@ cdef struct Estimator:
     void *watched  # an InterestIndex
     kv_arena *arena
     uint64_t bytes_max
-    bint has_response  # the items of a batch have none, so their prev_kv takes no memory
+    bint has_response  # a batch reports no results of its items, so prev_kv takes no memory
     uint64_t until  # the work_clock() at which a scan pauses
     size_t scans_seen  # of the current Txn
 
@@ -107,7 +112,8 @@ cdef struct Scan:
     kv_slice range_end
     bint deletes
     bint returns_values
-    uint64_t keys_max  # per slice, so a limit that one slice doesn't reach counts as none
+    # The limit of a Range. Each slice counts from 0 again, so a large limit is overestimated.
+    uint64_t keys_max
 
 
 cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
@@ -125,7 +131,7 @@ cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
 cdef uint64_t measure_removal(
     const Estimator *estimator, const IndexIter *index_iter, uint64_t *size
 ) except? 0:
-    """Adds a key's removal and events to *size. Returns how often those copy its record."""
+    """Adds a key's removal and events to *size. Returns how many copies of its value they hold."""
     cdef InterestIndex watched = <InterestIndex>estimator.watched
     cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + index_iter.key.n)
     size[0] += BYTES_PER_KEY + KEY_COPIES * index_iter.key.n
@@ -152,7 +158,7 @@ cdef int measure_key(
     elif not scan.returns_values:
         size[0] += RESPONSE_COPIES * (BYTES_PER_BARE_KEY + index_iter.key.n)
     cdef uint64_t kv_bytes = entry_kv_bytes(index_iter.key.n, &index_iter.entry)
-    if kv_copies and kv_bytes == 0:
+    if kv_copies and kv_bytes == 0:  # the size of a large value does not fit into the index
         rc = read_head(
             index_iter.ops,
             index_iter.txn,
@@ -161,7 +167,7 @@ cdef int measure_key(
             &record,
         )
         if rc != REC_OK:
-            return required(rc)
+            return required(rc)  # the index names this record, so a missing one is corruption
         kv_bytes = record.kv_bytes
     size[0] += kv_copies * kv_bytes
     return REC_OK
@@ -317,6 +323,11 @@ cdef int estimate_step(
     uint64_t bytes_max,
     kv_arena *arena,
 ) except -1:
+    """Runs one slice of the estimate.
+
+    Returns CODE_OK once `estimate.bytes` is complete, ESTIMATE_PAUSED if it needs another slice, or
+    the code that refuses the write.
+    """
     cdef Estimator estimator = Estimator(
         estimate=estimate,
         ops=&reader.store.ops,
@@ -334,7 +345,7 @@ cdef int estimate_step(
         return add_encoded_txn(&estimator, body, &estimate.bytes)
     if kind == KIND_TXN_BATCH:
         return add_batch(&estimator, body, &estimate.bytes)
-    if kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE):
+    if kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE):  # a purge is a revoke that checks the owner
         decode_lease(body.p, body.n, &lease)
         estimate.bytes = bytes_for_lease(&estimator, lease.id)
         return CODE_OK  # a revoke is never too large, because its lease would expire anyway

@@ -1,7 +1,10 @@
 # distutils: language = c++
 """Remembers which clients wait for each proposed group of requests.
 
-A group carries its slot's number through the log, and the applier copies it into the results.
+A gateway sends writes to the log in *groups*, and their results come back later from another
+process, the applier. Meanwhile a *slot* holds the handles by which the group's requests are
+answered. A group carries its slot's number through the log, and the applier copies it into the
+results.
 
 Invariants:
   1. Numbers count up, so a late or repeated result finds no slot.

@@ -4,6 +4,9 @@
 Each request is offered here when it is answered. The same calls feed the request log
 (`admission.request_reports`).
 
+When a disk stalls, all requests are slow, and a line for each would flood the log. So the slow log
+allows a number of reports, the *room*. Further slow requests are only counted.
+
 Invariant: a fast success costs a few comparisons, with a time that its caller has anyway.
 """
 
@@ -25,6 +28,7 @@ cdef enum:
 def outline(message):
     """Returns {number: (count, first, last)} for the fields that hold bytes or messages.
 
+    A log line shows no more of a request than this, so a large one need not be decoded.
     `message` is a memoryview, and so are `first` and `last`. It looks at FIELDS_MAX fields.
     """
     cdef const unsigned char[::1] data = message
