@@ -10,6 +10,12 @@ nghttp2 reports a call's headers (`request_headers`), its data (`Streams.feed`) 
 Responses queue up in the stream. The next flush submits the stream to nghttp2, which sizes each
 DATA frame as flow control allows (`response_frames`) and then has it copied (`send_data`).
 
+An *upcall* tells a method, such as Watch, about its call: on_space, for example, says that a full
+stream accepts output again. A connection has 4,096 *places* by default. A unary call takes one
+until it ends, and while none is free, new calls wait as unparsed bytes. A connection's *account*
+counts its memory. Asked for more, the accounts answer GO, WAIT or REFUSE. *Work* is a count of CPU
+cost, in units of about 100 ns.
+
 Invariants:
   1. nghttp2 is never re-entered. Upcalls run inside it with `busy` set, which makes `flush` do
      nothing. The next flush writes their output.
@@ -22,8 +28,9 @@ Invariants:
   4. A client that sends too many pings or useless frames (`flood_guard`) gets GOAWAY with
      ENHANCE_YOUR_CALM. Its transport is closed LINGER_US later, so that it can read the reason.
   5. A client with many calls (`call_queue`) or many large requests (`request_windows`) waits.
-  6. Input gets one share of work between two flushes. Connections with more divide it. Frames,
-     decompressed headers and the resets of unanswered calls all count as work.
+  6. All input together gets QUEUE_WORK between two flushes. Connections with input left over wait
+     in `backlog`, and get equal shares of the next. Frames, decompressed headers and the resets of
+     unanswered calls all count as work.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -169,6 +176,7 @@ cdef int cb_frame(nghttp2_session *session, const nghttp2_frame *frame, void *us
 
 
 cdef inline bint waits_for_another_call(const Route *route) noexcept:
+    """Whether it is Lock or Campaign, the only unary methods that may not end soon."""
     return not (route.ends_soon or route.client_streams or route.server_streams)
 
 
@@ -320,7 +328,10 @@ cdef class Http2(InProcessStreams):
             (<Connection> conn).maybe_start_queued()
 
     def attach(self, *, on_work, on_unblocked, on_parked) -> None:
-        """Sets the callbacks of the gateway that runs the turns."""
+        """Sets the callbacks of the gateway that runs the turns.
+
+        `on_parked` has a denied call checked again, once this member has caught up with the leader.
+        """
         self.on_work = on_work
         self.on_unblocked = on_unblocked
         self.on_parked = on_parked
@@ -333,7 +344,7 @@ cdef class Http2(InProcessStreams):
         self.request_flush()
 
     cpdef bint flush(self) except? True:
-        """Writes queued output, delivers it to local calls and makes the on_space upcalls.
+        """Writes queued output, also to calls from within this process, and makes on_space upcalls.
 
         Returns True if output is left for another flush, which has then been requested.
         """
@@ -358,7 +369,8 @@ cdef class Http2(InProcessStreams):
         while self.backlog and self.input_work < QUEUE_WORK:
             (<Connection> self.backlog.pop(0)).resume_input()
         # An unblocked method may need another turn. on_work can't request one from here: in the
-        # middle of a turn, its receiver assumes that the current turn will do the work.
+        # middle of a turn, the gateway assumes that the current turn will do the work. Without a
+        # gateway there are no turns, and another flush is enough.
         if unblocked and self.on_unblocked is not None:
             self.on_unblocked()
         elif unblocked:
@@ -390,7 +402,7 @@ cdef class Http2(InProcessStreams):
         """Enforces deadlines, sends keep-alive pings, closes connections. Call it periodically."""
         cdef uint64_t now = self.now()
         self.expire(now)
-        self.unblock_starved(is_timer=True)
+        self.unblock_starved(is_timer=True)  # streams that wait for memory which others hold
         if now - self.swept_us >= SWEEP_US:
             self.swept_us = now
             for conn in list(self.conns):
@@ -399,20 +411,21 @@ cdef class Http2(InProcessStreams):
                 self.request_flush()
 
     cdef int on_held(self, Stream *stream) except -1:
-        """Frees the call's place, so that a rate limit does not hold up new keep-alives."""
+        """A rate limit delays this call. It gives up its place, so that keep-alives can start."""
         if stream.conn != NULL:
             (<Connection> stream.conn).queue.move(stream, NO_PLACE)
         return 0
 
     cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
-        """Guesses whether the program is reading this call now, and not only other calls.
+        """Guesses whether the client is reading this call now, whose message lacks n bytes.
 
+        Such a RangeStream may go on although the client's unread ones have used up its memory.
         When it reads, gRPC for Go and C opens the stream's window for the message, or for 1 MiB.
         Other libraries give no sign. So a method's oldest call always counts as awaited.
         """
         cdef Stream *stream = self.find(call)
         if stream == NULL or stream.conn == NULL:
-            return stream == NULL or stream.queued == 0
+            return stream == NULL or stream.queued == 0  # it has ended, or is within this process
         cdef Stream *older = stream.next
         while older != NULL and older.route != stream.route:
             older = older.next
@@ -469,7 +482,7 @@ cdef class Connection:
     """One HTTP/2 connection, as an asyncio BufferedProtocol.
 
     With `web` it also serves requests that are not gRPC calls (web_calls). `name` is the user that
-    the client's certificate names, `peer` is its address, and `author` signs its writes.
+    the client's certificate names, `peer` is its address, and `author` is recorded with its writes.
     """
 
     cdef Http2 http2
@@ -525,7 +538,7 @@ cdef class Connection:
         self.flood_guard = FloodGuard(http2.ping_min_us)
         if nghttp2_session_server_new3(&self.session, callbacks, <void *> self, option, &allocator):
             raise MemoryError
-        cost = TLS_CONNECTION_BYTES if web else CONNECTION_BYTES
+        cost = TLS_CONNECTION_BYTES if web else CONNECTION_BYTES  # `web` is set exactly with TLS
         self.holder = AccountHolder(http2.accounts, transport.abort, cost, self.end_if_idle)
         self.holder.set_peer(peer, author)
         self.holder.count_as_client(peer, is_connection=True)
@@ -549,6 +562,7 @@ cdef class Connection:
         """Does nothing: the constructor has received the transport."""
 
     def get_buffer(self, size_hint):
+        # While memory is tight, only a connection that may finish a large message reads much.
         if self.http2.accounts.for_gateway() != GO and not self.holder.admitted:
             return self.http2.short_buffer
         return self.http2.buffer
@@ -665,7 +679,7 @@ cdef class Connection:
         return self.http2.accounts.for_request(self.account) != GO
 
     cpdef int throttle(self) except -1:
-        """Pauses or resumes reading (invariants 3 and 5)."""
+        """Pauses or resumes reading, for memory (invariant 3) or for fairness (invariant 6)."""
         if self.session == NULL:
             return 0
         # grpc-go stops reading while it can't send its calls. If the gateway stopped reading too,
@@ -677,10 +691,13 @@ cdef class Connection:
             or self.unread is not None
             or (self.write_paused and self.must_slow_down() and not in_burst)
         )
+        # `reserved` is the size of the large requests that are arriving. While memory is tight,
+        # such connections take turns, or half-received requests could fill it and none would
+        # finish.
         if self.windows.reserved > SHORT_READ_BYTES:
             pause = pause or self.holder.wait_if_congested((<object> self).throttle)
         elif self.windows.waiting.empty():
-            self.holder.message_done()
+            self.holder.message_done()  # the next connection gets its turn
         if pause and not self.read_paused:
             self.transport.pause_reading()
         elif self.read_paused and not pause:
@@ -730,6 +747,7 @@ cdef class Connection:
         cdef Http2 http2 = self.http2
         cdef RequestHeaders headers = self.headers
         headers.end()
+        # The stream's window must cover the DATA that the client sent while the call was queued.
         self.windows.begin(self.session, stream, self.queue.early_data_bytes)
         if stream.reset or self.closing:
             stream.reset = True  # the rest of the request must be ignored too
@@ -745,8 +763,9 @@ cdef class Connection:
             # until the next `check_timers`.
             self.queue.move(stream, LASTING)
         if stream.route != NULL and waits_for_another_call(stream.route):
-            # Each Lock starts a Python task, so a turn starts only 16. The next calls are queued,
-            # or a keep-alive that arrives after 200 Locks would wait until all have started.
+            # Each Lock starts a Python task, which counts as 1/16 of QUEUE_WORK. So this has the
+            # next calls queued. Otherwise a keep-alive that arrives after 200 Locks would wait
+            # until all have started.
             self.queue.on_behind()
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = http2.web_route
@@ -815,6 +834,7 @@ cdef class Connection:
         """Enforces invariant 3. Returns whether it has refused the call."""
         if self.http2.accounts.for_request(self.account) != REFUSE:
             return False
+        # If no further large response would fit, the client has left many unread.
         cdef bint is_behind = self.http2.accounts.for_output(self.account, LARGE_READ) != GO
         cdef bint is_not_reading = self.write_paused or is_behind
         if is_not_reading and self.flood_guard.count_refusal() and not self.closing:

@@ -1,7 +1,10 @@
 # distutils: language = c++
 """Hands a stream's response to nghttp2: its headers, the sizes of its DATA frames, its trailers.
 
-It runs during a flush. The caller copies the bytes of each frame itself.
+nghttp2 pulls a response: whenever flow control allows a frame, it asks `size_data` for its size. A
+stream without queued bytes is *deferred*, and nghttp2 stops asking until `submit_output` resumes
+it. All this runs while the gateway writes to its connections. The caller copies the bytes of each
+frame itself, which saves a copy into nghttp2's buffer.
 
 Invariants:
   1. A call that ends without a message gets one HEADERS frame, which includes the trailers.
@@ -80,7 +83,7 @@ cdef ssize_t size_data(
     flags[0] = NGHTTP2_DATA_FLAG_NO_COPY
     if length == stream.queued and stream.finished and not stream.truncated:
         flags[0] |= NGHTTP2_DATA_FLAG_EOF
-        if not stream.route.raw:
+        if not stream.route.raw:  # a plain HTTP response has no trailers
             flags[0] |= NGHTTP2_DATA_FLAG_NO_END_STREAM
             nghttp2_submit_trailer(session, stream.id, trailers, fill_trailers(trailers, stream))
     elif length == 0:
