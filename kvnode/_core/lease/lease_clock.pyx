@@ -1,6 +1,10 @@
 # distutils: language = c++
 """Tracks when leases expire. This is the per-lease part of state/lessor.py.
 
+Only the leader's *lessor* tracks time, and keep-alives are not logged. So a new leader would start
+each lease at its whole TTL, and with frequent elections a long one would never expire. A
+*checkpoint* prevents that: it *persists* the remaining time through the log.
+
 The lessor passes in its own time in microseconds, stored leases and lease events (leases.pyx), and
 keep-alives. Arrays of ids and times are bytes holding little-endian 64-bit integers.
 
@@ -15,8 +19,10 @@ Invariants:
    expiry.
 2. A lease that is being revoked is not renewed. Its keep-alives get a TTL of 0.
 3. A persisted remaining time is cleared through the log (`take_clears`) before a keep-alive is
-   answered. Otherwise a crash would shorten the lease.
-4. A listing has exactly the leases that existed at its start, however many slices it takes.
+   answered. If a lease of an hour was persisted at 10 minutes and then renewed, the next leader
+   would otherwise end it after 10 minutes.
+4. A *listing*, the answer to LeaseLeases, takes many calls of `list_some`. It still has exactly the
+   leases that existed at its start.
 
 The lessor handles pacing, pauses and proposals.
 """
@@ -137,7 +143,8 @@ cdef class LeaseClock:
         self.remove(id)
         cdef bint is_visiting = self.unvisited != self.slots.end()
         self.slots[mix(id)] = slot
-        if self.slots.bucket_count() != buckets:  # the table has a new order
+        # A rehash invalidates the iterator. The listing starts again, and skips what it has taken.
+        if self.slots.bucket_count() != buckets:
             self.unvisited = self.slots.begin() if is_visiting else self.slots.end()
         schedule(&self.expiries, slot.expiry, &slot)
         if left * SECOND_US > self.checkpoint_us:
@@ -146,7 +153,7 @@ cdef class LeaseClock:
     cdef int remove(self, int64_t id) except -1:
         cdef unordered_map[uint64_t, LeaseSlot].iterator position = self.slots.find(mix(id))
         if position != self.slots.end():
-            self.add_to_listing(&dereference(position).second)
+            self.add_to_listing(&dereference(position).second)  # invariant 4
             if position == self.unvisited:
                 postincrement(self.unvisited)
             self.slots.erase(position)

@@ -1,7 +1,11 @@
 """Leases in the state machine: their records and attached keys; grant, revoke and checkpoint.
 
-mvcc/lease_keys.pxd stores which keys are attached. There is no clock here. A lease ends when its
-revoke is applied, and its remaining time is the one from its last checkpoint.
+There is no clock here, because all members must reach the same state. The leader tracks the time,
+and learns of each change from a LeaseEvent. A lease ends when its revoke is applied. A *checkpoint*
+stores its remaining time, so that a new leader need not start at the whole TTL.
+
+mvcc/lease_keys.pxd stores which keys are attached. It names a key by the revision (main, sub) of
+its latest version, its *record*. *Freeing* deletes the records that a compaction has discarded.
 
 TREE_LEASES: key lease id, u64 BE (an int64 as its bits). Value:
 

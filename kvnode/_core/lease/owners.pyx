@@ -148,6 +148,7 @@ cdef int check_owner_entry(
 # --- grants ---------------------------------------------------------------------------------------
 
 cdef Owner owner_of_author(kv_slice author) noexcept nogil:
+    """Decodes what the gateway knew of the client: its address, its certificate's name, or both."""
     if author.n == 0:
         return Owner(user=EMPTY, address=EMPTY)
     cdef kv_slice name = author_name(author)
