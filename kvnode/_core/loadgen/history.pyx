@@ -4,12 +4,17 @@ etcd promises that operations have one order, which their revisions give, and wh
 time. So each response makes a *claim* about a revision. Responses arrive in any order. The history
 sorts their claims, executes the writes on a model, and compares all other claims with it.
 
+For example, a put of a key returns revision 7, and a read at revision 8 shows its value from
+revision 5. The model executes the put first, whichever response came first, and finds the read
+stale. Keys are named by their index, and values by their *stamp*, the planned time of their write.
+
 Invariants:
   1. A write's revision is above all that were seen before it was sent. Its caller checks that.
   2. A claim is checked only when its revision is *settled*: by 1, no open write can get that
      revision or a lower one.
-  3. Claims wait until they fill a window, so that a watch or a member that lags still meets the
-     model of its revision. If a slow request holds up WINDOWS_MAX of them, only writes are added.
+  3. The model has only its newest state. So claims wait until they take `window_bytes`, and one
+     from a watch or a member that lags can still be checked. If a slow request holds up
+     WINDOWS_MAX times as much, only writes are added, because the model needs them all.
 """
 
 cimport cython
@@ -45,6 +50,7 @@ cdef class Claim:
         self.model = model
         self.at = at
         self.number = number
+        # A write sorts before the reads and events of its revision, which must see it.
         self.position = 2 * at if type(self) is WriteClaim else 2 * at + 1
         self.size_bytes += CLAIM_BYTES
 
@@ -168,6 +174,7 @@ cdef class History:
         return self.checked
 
     cdef Ticket open(self) noexcept:
+        """Starts a request. Its ticket has the highest revision that was seen before it."""
         self.open_requests[self.next_ticket.group] += 1
         return Ticket(self.revision, self.next_ticket.group)
 

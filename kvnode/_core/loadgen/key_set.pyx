@@ -1,6 +1,7 @@
 """Makes the keys and values of a load, and remembers which writes were acknowledged.
 
-A key's id is its scattered index, so consecutive indexes are far apart in the store:
+The load generator numbers its keys from 0: their *index*. A key's *id* is a reversible hash of that
+(`scatter`). So consecutive indexes are far apart in the store, and a key tells its index:
 
     PREFIX ns-123/web-0123456789abcdef xxx     the id modulo 1000, the id, and padding
 

@@ -1,5 +1,9 @@
 """What a correct store holds in one set of keys. Apply the writes in the order of their revisions.
 
+The load generator compares responses with this model. A key is named by its index, and a value by
+its *stamp*, the planned time of its write. A KeyFact is what a response says about one key. Its
+revision is 0 if the key is absent.
+
 A write that failed is *unknown*: it may be executed at any later time, or never. Each one excuses
 one unexpected change of its key. The model then adopts that change, so it must not vanish again.
 
@@ -67,7 +71,7 @@ cdef class Model:
         if index < self.size:
             state = &self.states[index]
             if state.unknown_puts or state.unknown_deletes:
-                fact.created = fact.version = 0
+                fact.created = fact.version = 0  # unknown, until a response tells them
             elif key_exists(state.change):
                 fact.created = state.created
                 fact.version = state.version + 1 if state.version else 0
@@ -100,6 +104,7 @@ cdef class Model:
                 self.add_to_sums(index, 1)
 
     cdef void add_to_sums(self, int64_t index, int count) noexcept:
+        """Updates `sums`, a Fenwick tree, with which counting a range takes O(log n)."""
         cdef int64_t rank = self.ranks[index]
         while rank <= self.size:
             self.sums[rank] += count
@@ -136,6 +141,7 @@ cdef class Model:
             return "a value is stale"
         elif not state.unknown_puts:
             return "a key has a revision that no put had"
+        # Only an unknown write explains this state. It is used up, and the model adopts its change.
         self.add_unknown(fact.index, is_delete=not fact.revision, count=-1)
         self.counts_since = max(self.counts_since, at)
         self.set(fact, at)

@@ -1,7 +1,12 @@
 """The calls of one native connection, without I/O. Its methods and events are those of GrpcCalls.
 
-Writes have no session, because the load generator never resends one. A refusal's status is its
-code. The caller handles all messages but REQUESTS and RESPONSES.
+The load generator uses this for kvnode's own protocol, in which one message carries many requests.
+`start` queues a call, `next_output` returns a message to send, and `receive` turns responses into
+events: (waiter, status, payload). A refusal's status is its code. The caller handles all messages
+but REQUESTS and RESPONSES.
+
+The server's *credit* limits the bytes of unanswered requests. Writes have no session, by which the
+server would recognize a copy, because the load generator never resends one.
 """
 
 from libc.stdint cimport int64_t, uint8_t, uint32_t

@@ -3,8 +3,9 @@
 The bytes are etcd's messages (proto/rpc.proto), which both protocols carry.
 docs/reference/load-generator.md describes the kinds.
 
-With verification, a response is first checked by itself. What it claims about the store then goes
-to the history.
+With verification, a response is first checked by itself. What it *claims* about the store then goes
+to the history (history.pyx), which compares it with all other responses. A request's *ticket* has
+the highest revision that was seen before it was sent. A linearizable response can't be older.
 
 A server that never refuses anything would pass all checks of its responses. So with verification,
 some operations include a *probe*: a request that the server must refuse.

@@ -4,6 +4,10 @@ A *source* is a plan of requests, and the clients that send them. Each client ha
 request in flight. Without a rate, a client sends its next request as soon as it is free. All times
 are nanoseconds of `clock_ns`. The loop runs on a thread of its own.
 
+If a server stalls for a second, its clients send nothing meanwhile. Timing only what they send
+would hide most of that wait, which is known as *coordinated omission*. Invariants 1 and 2 prevent
+it. The results go to the *tally*, and a *link* is a connection.
+
 Invariants:
   1. With a rate, latency counts from the planned time, however late the request is sent. A request
      that is planned after the warm-up, and never sent, is an error.

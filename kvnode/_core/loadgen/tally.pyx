@@ -1,5 +1,9 @@
 """Collects the outcomes of requests until another thread takes them. The GIL protects it.
 
+The load's thread records each outcome. A request without a response counts as an error, and its
+wait counts as a latency too. Otherwise a server would look faster for dropping its slowest
+requests. A response is *wrong* if it has failed a check of its content.
+
 Outcomes during the warm-up are dropped, except for wrong responses.
 """
 

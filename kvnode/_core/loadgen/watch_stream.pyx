@@ -1,10 +1,11 @@
 """Times and checks the events of a stream of watches, which all watch one set of keys.
 
-Each response is one sample. Its latency runs from the planned time of its oldest put.
+Each response is one sample. Its latency runs from the planned time of its oldest put. The load
+generator writes that time, the *stamp*, at the start of each value.
 
-Verification checks the order of a watch's responses here. Each event, and each stretch without
-one, is a claim for the history. A watch may lag too far for that, so its count and checksum are
-also compared with the acknowledged changes at the end.
+Verification checks the order of a watch's responses here. Each event, and each stretch without one,
+is also a *claim* about the store, which history.pyx compares with the writes. A watch may lag too
+far for that, so its count and checksum are also compared with the acknowledged changes at the end.
 
 A server may ignore a progress request while a watch lags. So the stream repeats it every 100 ms, as
 Kubernetes does, and its latency runs from the first attempt.
@@ -371,6 +372,7 @@ cdef class LoadWatchStream:
             digest = add_to_digest(digest, before)
         elif self.prev_kv and fact.version != 1:  # this is right if a compaction has discarded it
             self.lacks_previous = max(self.lacks_previous, at)
+        # All watches get the same events, so equal claims are checked only once.
         if not history.add_digest(digest):
             return 0
         if at > seen.last_revision:
@@ -404,7 +406,7 @@ cdef class LoadWatchStream:
             if is_behind or not keys.verify:
                 if is_behind or extra < 0:
                     self.tally.fail(self.number, now, INCOMPLETE)
-            elif not 0 <= extra <= keys.uncertain:
+            elif not 0 <= extra <= keys.uncertain:  # a failed write may have been executed
                 self.report_wrong(MISSING_EVENTS)
             elif not extra and watch.seen.checksum != keys.checksum:
                 self.report_wrong(MISSING_EVENTS)
