@@ -1,5 +1,11 @@
 """The log's record format, with its encoder, its scanner and the table of entry positions.
 
+Raft's log is a series of files, its *segments*. After a crash, the last one may end in a *torn
+tail*: a partial write that was never synced or acknowledged, and can be cut off. Cutting off a
+damaged record that was synced would lose acknowledged writes. The format tells the two apart,
+because each header says how far the segment had been synced. No record follows the last sync, so a
+header without data, the *mark*, does that job.
+
 A record is a 48-byte header followed by its data, zero-padded to a multiple of 8. Records follow
 each other from offset 0 of a segment. Integers are little-endian:
 

@@ -3,12 +3,17 @@
 It implements `DiskWriter` of storage/log/disk.py. Each submitted buffer or rename gets the next
 ticket number. An eventfd wakes the caller's poll loop when tickets have finished.
 
+Each buffer may end with a *mark* (log_records.pyx), which says that the records before it are
+synced. By it, recovery tells damaged records from an unfinished write. So it must not reach the
+disk before they do.
+
 Invariants
  1. Tickets finish in the order of submission, and only after their bytes have been synced.
  2. Group commit: all buffers that were queued for one file during the previous sync share the next
     sync. A file is synced before the first write to another file, and before a rename.
  3. The first failed system call stops the thread. The error is kept, nothing more is written, the
-    sync is never retried, and no further ticket finishes.
+    sync is never retried, and no further ticket finishes. Linux may drop the pages of a failed
+    sync, so a second one could succeed without them.
  4. The `tail` of a group's last buffer (the durable mark) is written after the sync and before the
     ticket finishes. It is not synced, and it is skipped if a queued write would overwrite it.
  5. An idle thread sleeps on a condition variable, without a timeout or spinning.
