@@ -1,5 +1,10 @@
 """The key index: leads from a key to its latest revision, and back through its history.
 
+Each version of a key is a *record* (records.pyx). Records are stored by revision: `main`, and `sub`
+for the position within it. So reading a key needs this index. A record's `prev` names the version
+before it, and its *depth* is its number among the key's versions, modulo 64. A delete writes a
+record too, a *tombstone*. After a compaction, each member *frees* old records at its own pace.
+
 The index is stored in three trees, and nothing is cached.
 
 TREE_KEYS: key -> entry. An entry is a packed IndexEntry (key_index.pxd) of about 11 bytes, because
@@ -8,6 +13,8 @@ every flush rewrites most pages of this tree:
     u8 depth of the latest record | 0x40 for a tombstone | 0x80 with a lease
     varints: mod_main, mod_sub. A tombstone ends here.
     varints: mod_main - create, version, size_code, and the lease if there is one
+
+`size_code` is the length of the value + 1, or 0 if that is too large.
 
 A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so the *name* of a longer key is
 cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If keys share a
@@ -22,7 +29,8 @@ TREE_TAILS: node (16 bytes) + up to 494 bytes of the key, and 0x00 if it is cut 
     link   u8 0xC0, the node's main and sub, u64 keys below it, u32 crc32c of all that
 
 TREE_HIST: hash64(key) BE + main u64 BE + sub u32 BE (20 bytes) -> empty, for records of depth 0,
-every 64th version of a key.
+every 64th version of a key. A read of an old revision jumps there, and so need not follow `prev`
+through a million later versions.
 
 Example: "a" = "1" put at revision 2:  61 -> 01 02 00 00 01 02
 
@@ -567,6 +575,10 @@ cdef int index_at(
     uint32_t *sub,
     uint32_t *steps,
 ) noexcept nogil:
+    """Sets (*main, *sub) to the key's version at revision `at`. REC_NONE: it did not exist then.
+
+    Freeing may have reached the revision `floor`. *steps grows by the records that were read.
+    """
     cdef Record record
     cdef uint32_t hops = 0
     cdef int rc
@@ -726,6 +738,10 @@ cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil:
 
 
 cdef int next_outside_gaps(IndexIter *it) noexcept nogil:
+    """Like next_entry, but skips compacted tombstones.
+
+    A long run of them is remembered as a *gap* (tombstone_gaps.pyx), which later scans jump over.
+    """
     cdef kv_slice previous = it.key
     cdef bint has_previous = it.mode == ITER_RANGE  # otherwise it is the range's start
     cdef uint64_t before = work_done()

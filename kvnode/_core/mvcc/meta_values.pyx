@@ -17,6 +17,10 @@ Numbers are little-endian u64:
     "backup"   the Unix time of the last backup in ms; missing before the first one
     "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
 
+A compaction only sets the compact revision. *Freeing* then deletes the discarded records in the
+background, in *passes* over the revisions. Its *cursor* is the position of the current pass, and
+AT_LIMIT says that this is in the last revision of the pass. Reads below *freed* may miss records.
+
 The functions for Python raise CorruptionError for a damaged value, and StoreError.
 """
 
@@ -36,6 +40,7 @@ cdef inline kv_slice key_of(const char *name) noexcept nogil:
 
 
 cdef bint is_local(kv_slice key) noexcept nogil:
+    """Whether this value may differ between members with the same state, so that hashes skip it."""
     return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
 
 

@@ -1,5 +1,10 @@
 """Records: each holds one version of one key, in TREE_REVS.
 
+Every put or delete appends a record, so this tree is the history that watches and old reads use. A
+record is named by its revision: `main`, and `sub` for its position among that revision's changes. A
+delete's record is a *tombstone*. The time, the author and the commit message of a revision are its
+*stamp*. Elsewhere in this module, the *message* is the encoded KeyValue.
+
 Records are encoded and read in place, in the store's pages. Only those that are split into chunks
 are copied.
 

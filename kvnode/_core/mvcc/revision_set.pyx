@@ -1,6 +1,11 @@
 """A set of revisions. A response keeps in it those whose stamps it already carries.
 
-It is a hash table of bitmaps, because a long read holds it until its client has read everything.
+A *stamp* is a revision's time, author and message. If one import wrote 10,000 keys, a response
+sends that only with the first of them.
+
+The set must be small, because a long read holds it until its client has read everything. So it is a
+hash table of bitmaps, each for 64 revisions.
+
 A million neighbouring revisions take 512 KiB. A scattered revision takes at most 64 bytes.
 """
 

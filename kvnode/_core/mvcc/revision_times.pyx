@@ -1,5 +1,8 @@
 """Gives each revision its time, and finds the revision of a time.
 
+A client may read the keys as they were at some time. A binary search finds that revision only if
+times never decrease, but a clock can be set back, and a new leader has another clock.
+
 The leader writes its clock into each entry, and the writer asks `eras_next` for the revision's
 time. If the clock has stepped back by at most a minute, the time stands still until the clock has
 caught up. After a larger step the time follows the clock, and a new *era* starts.

@@ -1,6 +1,9 @@
 """Stores the texts of stamps in TREE_STAMPS: the names of authors, and messages.
 
-A record holds only its time, its author's number, and whether it has a message (records.pyx).
+A *stamp* says when a revision was written, by whom, and with which message. Repeating these texts
+in each version of a key, its *record*, would waste space. So a record holds only its time, its
+author's number, and whether it has a message (records.pyx). An author's *kind* says what names it:
+a user, a certificate or an address. The expiry of a lease is a kind too.
 
 An author's number is kind << 24 | ordinal, and ordinals count from 1 for each kind. Ordinal 0 has
 no stored name. It stands for an unknown author, an expiry, or "other" once a kind is full.
@@ -231,6 +234,7 @@ cdef int number_user(
 
 
 cdef int replace_new_author(const kv_store *ops, void *txn, kv_slice *author) noexcept nogil:
+    """Turns an unknown address or certificate into "other", so that a full store adds no name."""
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint32_t number
     if author.n == 0:
