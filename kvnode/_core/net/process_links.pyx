@@ -1,7 +1,11 @@
-"""The per-frame work of `net/process_sockets`, which owns the sockets and watches the processes.
+"""Sends and receives the messages between a node's processes, over ZeroMQ.
 
-A single put crosses six endpoints, where pyzmq's overhead would exceed the rest of its work.
-net/link has the frame's layout and the invariants.
+Such a message is a *frame*: one byte for its kind, and a payload. A single put is sent or received
+six times, and pyzmq's overhead would exceed the rest of its work. So this module calls libzmq.
+`net/process_sockets` owns the sockets and watches the processes. net/link has the invariants.
+
+Sending never blocks, so a sender must notice by itself that its peer is slow. libzmq doesn't tell
+how many bytes it has queued. So each frame counts as the peer's *backlog* until libzmq frees it.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING
@@ -112,7 +116,8 @@ cdef class ProcessLinks(Poller):
         finally:
             self.io.z.close(&message)
         if not self.inbox:
-            # This saves a system call per frame. After a death, the descriptor stays readable.
+            # Looking for dead peers takes a system call, so it waits for a call without frames.
+            # One will come, because the descriptor stays readable after a death.
             self.check_peers()
         messages, self.inbox = self.inbox, []
         return messages
@@ -127,7 +132,7 @@ cdef class ProcessLinks(Poller):
             io.receive_part(message)
         cdef char *frame = <char *> io.z.data(message)
         cdef size_t size = io.z.size(message)
-        if io.z.more(message) or size == 0:
+        if io.z.more(message) or size == 0:  # it is no frame, so all its parts are dropped
             while io.z.more(message) and io.receive_part(message):
                 pass
         elif (peer := self.peers.get(route)) is None:

@@ -1,4 +1,9 @@
-"""Reads from many ZeroMQ sockets through one descriptor. net/peers/peer_sockets owns them."""
+"""Reads from many ZeroMQ sockets through one descriptor. net/peers/peer_sockets owns them.
+
+A member has sockets for all its peers, and most are idle at any moment. One epoll call finds those
+that have signalled. But ZeroMQ signals only a change, and any operation on a socket may consume
+that signal. So a socket counts as `used` from then on, and is read until it is found empty.
+"""
 
 from kvnode._core.net.event_loop cimport Poller
 from kvnode._core.net.sockets cimport EPOLLIN, EVENTS, epoll_event, epoll_wait
