@@ -1,9 +1,12 @@
 """The 64-bit counters that the processes of a node share through an in-memory file.
 
-They let one process read another's progress without a message. Consensus stores the commit index
-and the sole-voter flag before it sends that index anywhere. The applier stores its applied index,
-and each gateway the lowest revision that it is reading. Loads and stores are atomic and
+They let one process read another's progress without a message. The applier stores its applied
+index, and each gateway the lowest revision that it is reading. Loads and stores are atomic and
 sequentially consistent.
+
+If this member is the only voter, a linearizable read takes the commit index from here. That index
+must cover every acknowledged write. So consensus stores it, with the sole-voter flag, before it
+sends it anywhere.
 
 The supervisor recreates the file whenever the node starts. The slots are listed in counters.pxd.
 """
@@ -47,7 +50,7 @@ cdef class SharedCounters:
         finally:
             os.close(fd)
         cdef unsigned char[::1] view = self._map
-        self._view = view
+        self._view = view  # an mmap can't be closed while it has a view, so `slots` stays valid
         self.slots = <uint64_t *> &view[0]
 
     cdef uint64_t load(self, int slot) noexcept nogil:
@@ -67,7 +70,12 @@ cdef class SharedCounters:
         kv_counter_store(self.slots + slot, <uint64_t> value)
 
     def set_bit(self, int slot, int bit, bint value) -> None:
-        """Changes one bit (0 to 63) of `slot`. No later load, of any memory, can overtake this."""
+        """Changes one bit (0 to 63) of `slot`. No later load, of any memory, can overtake this.
+
+        A gateway sets its bit in WAITING, and then looks for new commits. The applier commits, and
+        then wakes the gateways whose bit is set. If the gateway's look came first, each could miss
+        the other, and a watch would sleep through a commit.
+        """
         assert 0 <= slot < SLOTS and 0 <= bit < 64
         if value:
             kv_counter_or(self.slots + slot, <uint64_t> 1 << bit)

@@ -1,5 +1,10 @@
 """Collects the metrics of requests in private memory, and publishes them once per batch.
 
+Timing each request would take a reading of the clock and several atomic additions in shared memory
+(meters.pyx). So `meter_request` and `meter_range` only count. At the end of a batch,
+`meter_applied` or `meter_ranges` records all of them with their mean duration. A *series* is one
+combination of a metric's labels, and is looked up once, at import.
+
 Only one thread of a process may call it.
 """
 
@@ -75,6 +80,7 @@ cdef void meter_request(int kind, int code) noexcept nogil:
 
 
 cdef void meter_forget() noexcept nogil:
+    """Drops the counted requests, because they are published or their transaction was aborted."""
     global applied_count
     memset(applied, 0, sizeof(applied))
     applied_count = 0
@@ -133,6 +139,7 @@ cdef void meter_long_range(int code, uint64_t ns) noexcept nogil:
 
 
 cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil:
+    """Records one step of deleting compacted records. `more`: further steps follow."""
     global freeing_since
     cdef uint64_t now = meter_now_ns()
     if freeing_since == 0:

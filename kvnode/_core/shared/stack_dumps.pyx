@@ -109,6 +109,7 @@ cdef char *keep_text(text) except NULL:
 
 
 cdef int open_draft() except -1:
+    """Opens the pipe in which a dump is put together, because faulthandler writes only to files."""
     kv_dumps.draft_read, kv_dumps.draft_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
     # A second call changes only the file, and leaves the signal's handler as it is.
     faulthandler.register(signal.SIGUSR2, kv_dumps.draft_write, all_threads=False)
