@@ -10,7 +10,9 @@ members raises the revision and compacts up to it. Any other entry only advances
 
 mvcc/meta_values lists the values that the state machine keeps in TREE_META.
 
-Each group is first looked up in its session's window. If it was executed before, the stored outcome
+A batch consists of *groups*: requests that their sender has numbered together, and may send again.
+The sender's *session* stores the *outcomes* of its recent groups, which are short forms of their
+responses. So each group is first looked up there. If it was executed before, the stored outcome
 answers it. Otherwise its requests run in order and the outcome is stored. A refused group changes
 nothing. If any part of a batch is malformed, the whole batch is refused.
 

@@ -160,6 +160,8 @@ cdef void put_response(
     cdef bint changed = False
     cdef kv_rd ahead = reader[0]
     if kind == KIND_TXN:
+        # The outcome has only the final revision. Operations before the first write report the one
+        # before it, so look ahead for a write.
         skip_txn(&ahead, &changed, depth=0)
         seen = header.revision - 1 if changed else header.revision
         put_txn(reader, header, &seen, header.revision, out)

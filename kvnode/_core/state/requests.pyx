@@ -1,7 +1,8 @@
 """Executes one request from the log: checks it, applies it, and encodes its response and outcome.
 
 The input is the client's original bytes. Only the member that received the request encodes the
-response. Every member stores the same outcome.
+response. Every member stores the same *outcome*: a short form of the response, with which any of
+them can answer a resent request without executing it again.
 
 Checks run in etcd's order: permissions (_core/auth/grants), the message itself, the CORRUPT alarm,
 the NOSPACE alarm (for puts, transactions with puts, and lease grants), then leases, previous keys
