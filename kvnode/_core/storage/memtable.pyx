@@ -1,7 +1,9 @@
 """Memtable: recent changes to all trees, in shared memory. One process writes, and any may read.
 
-layered_store.pyx puts tables in front of the database. docs/design/memtable.md explains how they
-are frozen and flushed.
+A commit in LMDB rewrites several pages, even for one small key. So changes collect in a table,
+which layered_store.pyx puts in front of the database. When it has grown, it is *frozen*: it takes
+no more writes. It is then *flushed*: written to LMDB in one transaction (docs/design/memtable.md).
+A *tree* is one of the database's sorted maps.
 
 A table is a sparse memory file, so only the bytes in use take memory. It has four parts:
 
@@ -205,6 +207,7 @@ cdef void link(MappedTable *table, SkipListNode *node, SkipListNode **before) no
 
 
 cdef void table_sort(MappedTable *table) noexcept nogil:
+    # Adds the nodes that so far are only in the hash index to their skip lists.
     # A search mostly waits for memory. These are interleaved, so that their waits overlap.
     cdef SkipListSearch searches[UNSORTED_MAX]
     cdef bint searching = True
@@ -223,7 +226,8 @@ cdef void table_sort(MappedTable *table) noexcept nogil:
 cdef SkipListNode *find_or_add(MappedTable *table, int tree, kv_slice key) noexcept nogil:
     """Returns the key's node, which has no versions if it is new. NULL if the table is full."""
     cdef uint32_t hash = hash_of(table, tree, key)
-    cdef bint is_last = kv_slice_cmp(key_of(table.tails[tree][0]), key) < 0  # as each new record is
+    # Records are keyed by revision, so each new one sorts last. Such a key needs no search.
+    cdef bint is_last = kv_slice_cmp(key_of(table.tails[tree][0]), key) < 0
     cdef SkipListNode *node = NULL if is_last else find_hashed(table, tree, key, hash)
     if node != NULL:
         return node
@@ -246,6 +250,7 @@ cdef SkipListNode *find_or_add(MappedTable *table, int tree, kv_slice key) noexc
 
 
 cdef ValueVersion *table_write(MappedTable *table, int tree, kv_slice key, int size) noexcept nogil:
+    """Returns a version whose value the caller fills in. A negative size deletes the key."""
     cdef SkipListNode *node = find_or_add(table, tree, key)
     if node == NULL:
         return NULL
