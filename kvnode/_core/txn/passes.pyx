@@ -1,5 +1,8 @@
 """Counts how often a request has passed over each key, because the first three passes are free.
 
+All other writes wait while the applier executes a request. So a request's work is counted, and one
+that exceeds its budget is refused (work_budget.pyx). *Free* work is left out of that count.
+
 A *pass* is one compare, read or delete of a range. With three, a Txn can compare, read and clear a
 prefix of any size, but can't scan it a hundred times. The bounds of the ranges divide the keys into
 *segments*, which have one count each. For example, after scans of [a, d) and [b, c):
@@ -8,7 +11,8 @@ prefix of any size, but can't scan it a hundred times. The bounds of the ranges 
 
 Invariants:
 1. The counts depend only on the request and on live keys, so they are the same on every member.
-2. A scan adds at most two segments. Its start is charged, so there are about 16,000 at most.
+2. A scan adds at most two segments. Starting a scan is charged even if its keys are free, so the
+   budget ends a request at about 16,000 segments.
 """
 
 from libc.stdint cimport uint8_t
@@ -101,6 +105,7 @@ cdef void pass_end(Passes *passes, kv_slice start, kv_slice range_end) noexcept 
 cdef void pass_end_early(
     Passes *passes, kv_slice start, kv_slice range_end, kv_slice last
 ) noexcept nogil:
+    """Counts a pass that has stopped at the key `last`, so the keys after it keep their count."""
     cdef uint8_t successor[SHORT_KEY_MAX + 1]
     # Copies of long keys could take gigabytes. So after such a key, the whole range counts.
     if last.n <= SHORT_KEY_MAX:

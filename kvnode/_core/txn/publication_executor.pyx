@@ -1,5 +1,13 @@
 """Executes a publication: many puts and deletes at one revision, if the compared keys are the same.
 
+An import compares its files with the store at some revision, and then publishes the differences.
+Nobody may have changed the compared keys in between. A *guard* states that for a key or a range: it
+still has the given number of keys, and none was modified after that revision. The client can
+exclude keys from the ranges by *patterns*, which are globs cut into parts at their stars.
+
+The *budget* (work_budget.pyx) bounds a request's work. Matching is counted in *ticks*, which are
+fractions of its unit.
+
 The request must have passed check_publication. docs/reference/protocol.md specifies the request.
 
 A guard needs no history. A put leaves a newer mod revision, and a delete lowers the count. No other

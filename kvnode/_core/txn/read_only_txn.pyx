@@ -1,5 +1,9 @@
 """Executes a Txn without writes in slices, on a gateway's snapshots.
 
+Such a Txn needs no log entry, but may read the whole store. So it runs in short *slices*, between
+which the gateway serves other clients. *Freeing*, which deletes compacted history, goes on
+meanwhile.
+
 Protobuf puts the size of each nested response in front of it, so there are two passes. The first
 evaluates the compares, lists the operations of the chosen branches, and measures each Range. The
 second writes the response from front to back, so the caller can send each slice and forget it.

@@ -1,5 +1,9 @@
 """The state hash, by which members check that they have made the same changes.
 
+Hashing the whole database would take too long for a frequent check. So each change updates a
+running hash, and members compare it at the same log index. A *record* is one version of a key. Its
+stored form links to the previous version, which one member may have freed and another not yet.
+
 The state hash is a u64. Each record and event is folded in by its CRC:
 
     hash = rotl64(hash ^ crc, 23) * 0x9E3779B97F4A7C15

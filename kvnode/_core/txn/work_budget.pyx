@@ -1,5 +1,11 @@
 """Bounds the work of a request in the log, and the bytes that it may store.
 
+Every member executes the log one request at a time, so a Txn that scans the store a hundred times
+would stop all writes. A timeout can't end it, because members would disagree on the result. So each
+request has a *budget* of work, and each operation has a cost that follows from the data alone. A
+*pass* is one compare, read or delete of a range. *Logical bytes* are the sizes of keys and values
+with a fixed overhead, whatever they take on disk.
+
 Each operation is measured and charged before the first write, so a refused request has no effect.
 docs/design/bounds.md explains the design.
 
@@ -42,12 +48,14 @@ cdef void reset_work(Budget *budget, uint8_t format) noexcept nogil:
 
 
 cdef int charge_work(Budget *budget, uint64_t work) noexcept nogil:
+    """Charges an operation that is free if it stays the most expensive one (invariant 2)."""
     if not is_readers_batch(budget):
         budget.largest = max(budget.largest, work)
     return charge_fully(budget, work)
 
 
 cdef int charge_fully(Budget *budget, uint64_t work) noexcept nogil:
+    """Charges work that never counts as the most expensive operation."""
     budget.work += work
     return CODE_TOO_MUCH_WORK if exhausted(budget) else CODE_OK
 

@@ -1,6 +1,9 @@
 """Executes single operations (Put, DeleteRange, Range) and maintains the state hash.
 
-They run inside the apply loop's write transaction.
+They run inside the apply loop's write transaction. Each change appends a *record*, which is one
+version of a key, or a *tombstone* for a delete. A record's `prev` names the version before it, its
+*depth* counts the versions, and its *stamp* has the time and the author. Each change also enters
+the *state hash*, which members compare to find corruption.
 
 Invariants:
 1. A record's prev points to the key's latest stored record, even to a compacted tombstone. So a
