@@ -1,7 +1,18 @@
 # distutils: language = c++
 """Recounts the watchers, and asserts that the counters and lists of `watch_structs` agree.
 
-It visits every watcher, so it is only for tests and the simulator.
+The watch hub keeps each watcher in several linked lists, and caches their totals. A missed update
+would lose events or leak memory without an error. This check visits every watcher, so it is only
+for tests and the simulator.
+
+A watcher belongs to a *stream*, which is one Watch call, and to an *interest*, which is the key or
+range that it watches. Watchers that need the same revision next form a *group*. Its state decides
+which lists hold it:
+
+    AT_HEAD  it has caught up       its group's, and its interest's list for this state
+    AT_LAG   it reads old events    likewise
+    PARKED   its stream is full     only its stream's list of parked watchers
+    DEAD     the server ended it    none; the stream keeps its ID in use until the client cancels
 """
 
 from kvnode._core.watch.watch_structs cimport (
@@ -35,7 +46,7 @@ cdef size_t check_list(WatcherList *watchers, int link, int state) except? 0:
 
 
 cdef class WatcherCensus:
-    """The totals of the streams and groups that have been added."""
+    """The totals of the streams and groups added so far. The hub compares them with its own."""
 
     cdef int add_stream(self, WatchStream *stream) except -1:
         cdef size_t alive = 0, at_head = 0, with_progress = 0
@@ -46,6 +57,9 @@ cdef class WatcherCensus:
             assert watcher.id == entry.first and watcher.stream == stream
             if watcher.state == DEAD:
                 continue
+            # `start` is the revision that the client asked for, and `start_max` the stream's
+            # highest. `first`, below which the watcher gets no events, begins at `start` or later
+            # and only rises.
             assert watcher.start <= min(watcher.first, stream.start_max)
             alive += 1
             self.interest_bytes += watcher.interest.key.n + watcher.interest.end.n
@@ -59,7 +73,7 @@ cdef class WatcherCensus:
                 with_progress += 1
             if watcher.flags & W_PREV:
                 counts.prevs += 1
-            if watcher.flags & W_STAMPS:
+            if watcher.flags & W_STAMPS:  # it wants the time and the author of each revision
                 counts.stamps += 1
         assert stream.alive == alive
         assert stream.at_head == at_head
@@ -87,6 +101,8 @@ cdef class WatcherCensus:
             at_head = check_list(&interest.watchers[<int> AT_HEAD], IN_INTEREST, AT_HEAD)
             lagging = check_list(&interest.watchers[<int> AT_LAG], IN_INTEREST, AT_LAG)
             assert counts.watchers == at_head + lagging + counts.parked
+            # An interest is `touched` while the hub holds unsent events for it. That takes a
+            # reference, because its last watcher may be canceled meanwhile.
             assert interest.refs == counts.watchers + (1 if interest.touched else 0)
             assert interest.prevs == counts.prevs
             assert interest.stamps == counts.stamps

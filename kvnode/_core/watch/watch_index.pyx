@@ -9,6 +9,8 @@ Single keys are in a chained hash table. Intervals are in a treap ordered by (ke
 node knows which node in its subtree ends last, so a search skips the subtrees that end before the
 key: O(log n + found).
 
+A *treap* is a search tree that is also a heap of random priorities, which keeps it balanced.
+
 Invariants:
 1. No two nodes have the same kind, key and end.
 2. A node's `ends_last` is the node of its subtree that ends last. FROM_KEY has no end.
