@@ -1,4 +1,9 @@
-"""RPCs that a gateway calls on itself, from coroutines."""
+"""RPCs that a gateway calls on itself, from coroutines.
+
+JSON requests, locks and elections are built on the gRPC services. A *local call* takes the path of
+a client's call, but without a socket. So each RPC has one implementation, with the same permission
+checks. It advances in *turns*, in which the gateway handles all its queued requests.
+"""
 
 from __future__ import annotations
 

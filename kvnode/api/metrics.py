@@ -1,5 +1,8 @@
 """Renders /metrics in the Prometheus text format.
 
+Each process of the node counts in its own *region* of shared memory. A *meter* is a metric that is
+counted there, and has a numbered *series* for each combination of labels.
+
 `_core/shared/metrics.py` lists the metrics. This module adds up the counted ones, and computes the
 values of the others.
 

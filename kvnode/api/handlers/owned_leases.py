@@ -1,4 +1,9 @@
-"""The handler of kvnodepb.LeaseOwners/Owned. A Purge takes the path of a LeaseRevoke."""
+"""The handler of kvnodepb.LeaseOwners/Owned.
+
+A lease's *owner* is the user and the address that requested it. A client lists an owner's leases
+here, page by page, in order to *purge* them. The Purge RPC needs no handler, because it takes the
+path of a LeaseRevoke.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Handlers of kvnodepb.Upgrade. The rules are in server/consensus/upgrade."""
+"""Handlers of kvnodepb.Upgrade. The rules are in server/consensus/upgrade.
+
+A *format* is the version of what members store and send. Upgraded members keep writing the old one,
+which is *in force*, until the operator finishes the upgrade. Until then the old kvnode can return.
+"""
 
 from __future__ import annotations
 

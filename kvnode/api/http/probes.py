@@ -8,6 +8,10 @@
 results. `?verbose` always lists the results, and `?exclude=CHECK` skips a check. `/livez/CHECK` and
 `/readyz/CHECK` run a single check.
 
+`/livez` asks whether the node needs a restart, so it only tries a serializable read. `/readyz` asks
+whether clients should come here. It also needs a linearizable read, a voting member, and no CORRUPT
+alarm.
+
 Invariants:
   1. Linearizable checks use the same read index as a client's Range, so they fail when the member
      can't serve such a read. They work on a learner, too.
@@ -44,7 +48,11 @@ def _query(scope: Scope) -> dict[str, list[str]]:
 
 
 def own_alarms(facts: MemberFacts) -> list[str]:
-    """Return the names of the active alarms, except those for another member's quarantine."""
+    """Return the names of the active alarms, except those for another member's quarantine.
+
+    A member in *quarantine* serves nothing while its damaged database is replaced. Its CORRUPT
+    alarm is visible on all members, but must not take the healthy ones out of a load balancer.
+    """
     return [
         ALARMS.get(alarm, "UNKNOWN")
         for alarm, member in facts.alarms
@@ -55,13 +63,17 @@ def own_alarms(facts: MemberFacts) -> list[str]:
 async def try_read(site: Site, serializable: bool) -> str:
     """Read one key and return the error text, which is empty on success.
 
-    etcd reads the first of all keys instead, but counting a large range is slow.
+    etcd reads the first of all keys instead. But a Range also counts all keys in its range,
+    whatever its limit, which is slow in a large store.
     """
+    # The gateway answers a serializable read alone, so that would succeed while another process
+    # hangs. `silences` has the seconds since each process last made progress.
     if hung := describe_stalls(site.facts().silences, HUNG_SECONDS):
         return hung
     request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
     outcome: asyncio.Future[int] = asyncio.Future()
     site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))
+    # `wait_for` would cancel the future, and a late response would then fail to set its result.
     await asyncio.wait([outcome], timeout=site.config.request_seconds)
     code = Code(outcome.result()) if outcome.done() else Code.TIMEOUT
     _, text = STATUS[code]
@@ -86,6 +98,7 @@ async def health(site: Site, scope: Scope) -> HttpResponse:
     if alarms := [name for name in own_alarms(facts) if name not in excluded]:
         reason = f"ALARM {alarms[0]}"
     elif (facts.disk_full or facts.quorum_full) and "NOSPACE" not in excluded:
+        # With `quorum_full`, the voters that still have space are too few to commit a write.
         subject = "the disk is" if facts.disk_full else "too many disks are"
         reason = f"NOSPACE: {subject} full"
     elif not serializable and not facts.leader:
