@@ -4,6 +4,10 @@ A frame is refused if it is from another cluster, for another member, or in anot
 sender receives REFUSED with the reason. A member that was removed, runs on an older copy of its
 data directory, or can't read the format in force receives REMOVED, OLD_COPY or OLD_VERSION and
 exits.
+
+A *format* is the version of what members store and send, and all write the one *in force*. An
+*incarnation* identifies one start of a data directory. An *older copy* lacks a start that this
+member knows, so it may have forgotten votes and entries.
 """
 
 from __future__ import annotations
@@ -81,6 +85,8 @@ class SenderCheck:
             return FrameRefusal(sender_of(head), str(error))
         if self.cluster and header.cluster not in (0, self.cluster):
             metrics.CLUSTER_MISMATCHES.add()
+        # Refusing a refusal would start an endless exchange. A node that asks for the members may
+        # not know the cluster's id yet.
         if header.kind in (PeerFrame.REFUSED, PeerFrame.CLUSTER_REQUEST):
             return header
         if self.cluster and header.cluster != self.cluster:
