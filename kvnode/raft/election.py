@@ -13,6 +13,9 @@ A configuration takes effect when it is committed, so a candidate that has misse
 unable to win. For example, it may wait forever for the vote of a demoted member with a longer log.
 Vote requests and rejections therefore name a committed entry. A receiver that has this entry in
 its log raises its commit index.
+
+R1, R3 and R5 are invariants in `state`. A member in *quarantine* has a damaged database, and
+neither campaigns nor votes.
 """
 
 from collections.abc import Collection, Sequence
@@ -236,7 +239,10 @@ def give_up_leadership(r: RaftState) -> None:
 
 
 def maybe_step_down(r: RaftState) -> None:
-    """Make a removed or demoted leader step down once a quorum knows of that change's commit."""
+    """Make a removed or demoted leader step down once a quorum knows of that change's commit.
+
+    Until then, the others may still use the old configuration, in which they could need its vote.
+    """
     known = majority_value([r.progress[voter].known_commit for voter in r.configuration.voters])
     if known >= r.configuration_index:
         give_up_leadership(r)

@@ -58,6 +58,8 @@ def on_heartbeat(r: RaftState, message: Message) -> None:
                 " the data directory is old; remove the member and add it again"
             )
         replication.commit_to(r, message.commit)
+    # Only committed entries are sure to match the leader's log, so the response acknowledges no
+    # others. A member in quarantine has a damaged database, and acknowledges none.
     index = Index(0) if r.in_quarantine else min(r.log.committed, r.log.persisted)
     r.send(
         Message(

@@ -1,8 +1,9 @@
 """Raft's view of the log: the entries in storage, plus an in-memory tail.
 
-The storage (`LogStorage` in `config`) is only read here. New entries reach it through
-`Ready`. The tail holds entries until they are durable. A leader keeps them longer for its
-followers, up to `tail_bytes_max`. Terms are stored as runs, so the hot path needs no storage.
+The storage (`LogStorage` in `config`) is only read here. New entries are *handed* to the caller in
+a `Ready`, and are *persisted* once it reports that they are durable. The tail holds them until
+then. A leader keeps them longer for its followers, up to `tail_bytes_max`. Terms are stored as
+runs, so the hot path needs no storage.
 
 ```
       storage                    │ tail                               │
@@ -223,7 +224,11 @@ class RaftLog:
             self.changes.pop()
 
     def lower_pending_writes(self, last: Index) -> None:
-        """Stop counting earlier writes for the entries above `last`, which are replaced (L6)."""
+        """Stop counting earlier writes for the entries above `last`, which are replaced (L6).
+
+        For example, entries 5 to 7 are being synced when a new leader replaces 6 and 7. The end of
+        that sync makes only 5 durable, because the disk still has the old 6 and 7.
+        """
         self.handed = min(self.handed, last)
         self.persisted = min(self.persisted, last)
         for write in self.in_flight:

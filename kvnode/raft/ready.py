@@ -1,4 +1,9 @@
-"""The work that Raft hands to its caller, and how it is collected from the state."""
+"""The work that Raft hands to its caller, and how it is collected from the state.
+
+Raft does no I/O. It collects what is to be written, sent and applied into one batch, a *Ready*.
+Fields such as `term_handed` hold what the earlier Readies have reported, so a difference from the
+current value is new work.
+"""
 
 from dataclasses import dataclass
 
@@ -106,7 +111,10 @@ def _may_have_work(r: RaftState) -> object:
 
 
 def _add_changed_state(r: RaftState, ready: Ready) -> None:
-    """Add the state that has changed. A new commit index alone is not worth a write."""
+    """Add the state that has changed. A new commit index alone is not worth a write.
+
+    After a crash, a member learns it again from the leader, or by committing an entry itself.
+    """
     log = r.log
     if log.snapshot is not r.snapshot_handed:
         r.snapshot_handed = ready.snapshot = log.snapshot  # None once it is durable

@@ -1,5 +1,9 @@
 """Log replication: the path of every entry from proposal to commit, on leaders and followers.
 
+A *Ready* is the batch of output that the caller takes after a turn of its loop. The leader *probes*
+a follower with single APPENDs until their logs match. It then sends ahead, up to a *window* of
+unacknowledged APPENDs (`progress`).
+
 A proposal only appends to the log. APPENDs are built for each Ready, so all proposals of a turn
 share one message per follower, which is sent in parallel with the leader's own write. Finding where
 two logs diverge takes one round trip per term, not per entry. A rejection names the follower's last
@@ -225,7 +229,11 @@ def durable_on_quorum(r: RaftState) -> Index:
 
 
 def maybe_commit(r: RaftState) -> None:
-    """Commit the entries that are durable on a quorum. Repeat if that changes the quorum."""
+    """Commit the entries that are durable on a quorum. Repeat if that changes the quorum.
+
+    An entry of an older term may still be replaced although a quorum has it (figure 8 of the Raft
+    paper). So it commits only together with a later entry of this term (R4).
+    """
     log = r.log
     while r.role == LEADER and log.committed < log.last_index:
         index = durable_on_quorum(r)

@@ -35,7 +35,7 @@ from kvnode.raft.types import (
 
 @dataclass(eq=False, repr=False)
 class ReadRound:
-    """A heartbeat round in progress."""
+    """Heartbeats in flight. A quorum's responses prove to its reads that this member leads."""
 
     number: int
     index: Index  # the commit index when the round started
@@ -83,6 +83,7 @@ class RaftState:
             max(commit, config.snapshot_index, Index(config.storage.first_index - 1)),
             max(config.applied, config.snapshot_index),
         )
+        # The numbers start at random, so that a response from before a restart matches no batch.
         self.reads = OpenReads(config.random.getrandbits(62))
         self.role = FOLLOWER
         self.leader = NO_MEMBER
@@ -165,7 +166,11 @@ class RaftState:
         return self.vote == self.id and self.vote_is_durable()
 
     def must_sync_commit(self) -> bool:
-        """Return whether the commit that has made this member the sole voter is not durable yet."""
+        """Return whether the commit that has made this member the sole voter is not durable yet.
+
+        The removed voter exits when it learns of the commit. If this member forgot the commit in a
+        crash, it would wait for that vote forever.
+        """
         return self.durable_commit < self.sole_since
 
     def leaves_one_voter(self) -> bool:
