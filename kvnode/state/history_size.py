@@ -1,11 +1,13 @@
 """Decides how much history the compaction mode `size` keeps. This module does no I/O.
 
-History may take the configured size, and half of the room that live data leaves in the quota.
+*History* is the old versions of keys, and *live data* is the rest. The limit of the history is the
+configured size, or half of the room that live data leaves in the quota, whichever is less.
 With 256 MiB and a quota of 2 GiB, that is 256 MiB until live data passes 1.5 GiB.
 
 Invariants:
   1. Nothing is compacted while the history is within its limit.
-  2. A compaction takes what is above the limit. Beyond that, it leaves KEPT_PART of the limit.
+  2. A compaction takes what is above the limit. It goes on down to KEPT_PART of the limit, so
+     that the next few writes need no further compaction.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ returns batches to propose. Its inputs are stored leases, lease events in apply 
 (`_core/lease/leases`), keep-alives, gateway heartbeats, and the monotonic time in microseconds.
 The table of leases is `_core/lease/lease_clock`.
 
+Keep-alives are not in the log, so a new leader starts each lease again with its full TTL. With
+frequent elections, a long lease would never expire. A *checkpoint* prevents that: it writes the
+remaining time into the log, and the next leader starts from there. A checkpoint of 0 restores the
+full TTL.
+
 Lease time is monotonic time minus pauses. A pause is a period in which keep-alives could not have
 arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives
 sent no heartbeat. A grace period of the same length follows, at most GRACE_US, so that keep-alives
