@@ -1,5 +1,9 @@
 """Checks that the records of users, roles and tokens are consistent, for `kvnode verify`.
 
+The records refer to each other. A USER has roles and a number, which is below NEXT. A NUMBER leads
+back to its user, and counts that user's tokens. Each TOKEN also has an OLDEST record, which orders
+a user's tokens by their last use.
+
 _core/auth/records defines their layouts. The store finds flipped bits by its checksums, so this
 looks for records that are lost or were written wrongly.
 """

@@ -1,7 +1,11 @@
 """The file `flushed` of a generation: a position that its database has durably reached.
 
-It tells how far the log may be cut without opening the database, which may be in use or damaged.
-A generation is complete only once it has this file.
+A *generation* is the folder of one database file. Applied entries first change only memory, and a
+*flush* writes them to that file. After a power cut, the entries since the last flush are applied
+again, so the log must keep them.
+
+This file tells how far the log may be cut without opening the database, which may be in use or
+damaged. A generation is complete only once it has this file.
 
 Invariants:
   1. The file is written after the database is durable, so the database is never older.

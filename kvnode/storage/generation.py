@@ -1,5 +1,9 @@
 """Generations: a new database is prepared next to the current one and then replaces it.
 
+Other processes read the database all the time, so it can't be rewritten in place. Each database
+file has a numbered folder, its *generation*, and the file CURRENT names the one in use. Replacing
+CURRENT is atomic, so a crash leaves either the old database or the new one.
+
 Role: defragmentation copies the current database, and `install` adopts a snapshot received from
 another member (storage/snapshot/receive). Both then replace CURRENT and delete the old folder.
 Call this module in the thread that writes the database. Defragmentation works like this:

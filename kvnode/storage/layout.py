@@ -1,5 +1,9 @@
 """The files in the state folder, and which generation of the database is current.
 
+A *generation* is the folder of one database file. A defragmentation or a received snapshot creates
+the next, while readers still use the old one. It is *complete* once it has the file `flushed`,
+which is written after the database is durable, and removed before the database is deleted.
+
 state/
   CURRENT        the number of the current generation, in a checked file (storage/disk/files)
   QUARANTINE     see storage/quarantine

@@ -1,5 +1,9 @@
 """Tells the processes of a node which memtables exist, and keeps the tables alive.
 
+A *memtable* holds the recent changes of one database file, its *generation*, until they are written
+to LMDB. It is a memory file without a name, so another process needs its descriptor. The applier is
+the only writer.
+
 The supervisor creates the registry, and its children inherit it. It is a socket pair with one
 datagram in its queue. The datagram carries the descriptors of all tables, and the generation that
 each belongs to. A reader peeks at it, which gives it copies of the descriptors. The writer sends a

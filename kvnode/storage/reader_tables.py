@@ -1,5 +1,9 @@
 """Keeps LMDB's reader tables in memory instead of on the database's disk.
 
+A *reader table* lists the open read transactions of one database file, or *generation*, so that the
+writer does not reuse their pages. LMDB finds it by adding "-lock" to the path that it opens, so
+links can put it elsewhere.
+
 Role: every read transaction writes to the reader table, which LMDB normally maps from `lock.mdb`.
 A write to a page that was written back waits for the disk, so a hanging disk would stop all reads,
 even of cached data. A node's processes therefore open databases through links in the run folder.

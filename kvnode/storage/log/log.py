@@ -1,5 +1,11 @@
 """The write-ahead log: group commit, reading, and the rotation and recycling of segments.
 
+The log is a series of files, its *segments*. Records are encoded in memory, and `submit` hands them
+to a thread that writes and syncs them together. It returns a *ticket*, a rising number by which the
+caller learns that they are durable. After the sync, a *mark* is written behind them. It tells
+recovery that they were synced, and the next write overwrites it. A *spare* is a file that is ready
+to become the next segment.
+
 The log is used from one thread. The `Disk` provides all I/O, the writer thread and randomness.
 
     log = Log.open(disk, path, known_durable_index=applied)      or Log.create(...)
@@ -227,6 +233,7 @@ class Log:
         encoder = self.encoder
         at = 0
         while True:
+            # A segment that has only its head takes a record of any size (invariant 6).
             fresh = encoder.offset == self._head_end
             number = self.segments[-1].number
             at = encoder.entries(listed, at, self.table, number, self.segment_bytes, fresh)
@@ -253,7 +260,7 @@ class Log:
         """Encode that a snapshot replaces the entries up to `index`.
 
         Later entries are kept only if the log has an entry with this `index` and `term`.
-        Durability: with the next ticket. Don't rename CURRENT before that.
+        Durability: with the next ticket. Don't switch to the snapshot's database before that.
         """
         assert index > self._state.snapshot_index, "the snapshot index must increase"
         kept = self.term(index) == term
@@ -285,6 +292,7 @@ class Log:
             segment = self.segments[-1]
             offset = self.encoder.offset - self.encoder.pending
             chunk = self.encoder.take()
+            # The last HEADER_BYTES of the chunk are the mark, which is written after the sync.
             self._ticket = self.writer.submit(segment.handle, offset, chunk, HEADER_BYTES, here)
             if segment.head_ticket is None:
                 segment.head_ticket = self._ticket
@@ -463,7 +471,7 @@ class Log:
         fresh = self.encoder.offset == self._head_end
         head = encode_head(self.segments[-1], self.state, previous_end=0, segment_bytes=0)
         head_bytes = record_bytes(len(head))
-        sizes: list[int] = []
+        sizes: list[int] = []  # the bytes that each new segment will hold
         first_end = offset + record_bytes(lengths[0]) + HEADER_BYTES  # with the mark after it
         if fresh and first_end > self.segment_bytes:
             self.spares.extend(self.segments[-1].handle, first_end)

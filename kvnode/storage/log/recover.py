@@ -1,5 +1,11 @@
 """Log recovery: replays the segments, and distinguishes a torn tail from corruption.
 
+A *torn tail* is a write that a crash has interrupted. Nothing in it was acknowledged, so it may be
+dropped. A damaged record that was once synced looks the same, but dropping it could lose a
+committed entry. So recovery looks for proof of a sync. Each header has a *durable offset*: how far
+its file, the *segment*, was synced when the record was encoded. After each sync of a *group* of
+records, the writer adds a *mark*, which is a header that only carries this proof.
+
 `scan_log` only reads, and `repair` then prepares the log for writing. `known_durable_index` is the
 highest index that is known to have been durable here, such as the applied or flushed index.
 

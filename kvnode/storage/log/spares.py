@@ -1,5 +1,9 @@
 """Spare segments, which are prepared in the background or recycled from cut segments.
 
+A *segment* is one file of the log, and is *cut* when its entries are no longer needed. A *spare* is
+a file that is ready to become the next segment, so that no write waits while one is created. The
+checksums of each segment start from another *seed*.
+
 A spare's content does not matter, because old records are invalid under the new segment's seed.
 Its blocks are already allocated and written, so a sync touches no metadata. Writing 2.3 KB with
 fdatasync took 140 us (p50) in a zero-filled file, 165-187 us in an allocated one, and 194-224 us

@@ -1,5 +1,10 @@
 """The state that the log stores besides entries, and the format of the records that hold it.
 
+Old files of the log, its *segments*, are deleted, and with them the records that set the vote or
+the configuration. So each segment starts with a *head*, which repeats the whole state. Its random
+*salt* goes into the seed of its checksums, so old records in a reused file are invalid.
+`generation` names the database that the last snapshot brought.
+
 Segment head (record kind 1; in the header, index = the next entry's, term = the previous entry's):
 
      0 u64 number             the segment's number, from 1

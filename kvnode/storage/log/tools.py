@@ -1,5 +1,10 @@
 """The implementation of `kvnode wal dump` and `kvnode wal verify`.
 
+The log is a series of files, its *segments*. Each record has the checksum of the one before it.
+After a sync, the writer adds a *mark*: a record which proves that all before it is durable. A crash
+during a write may leave an incomplete record instead, a *torn tail*, which the next start removes.
+_core/log/log_records.pyx describes the fields that a dump shows.
+
 Both only read. Run them on a copy, or on the folder of a stopped node.
 """
 
@@ -28,7 +33,7 @@ PREVIEW_BYTES = 16
 
 @dataclass(slots=True)
 class LogReport:
-    """The result of `verify`: the closed scan of an intact log, or the error."""
+    """The result of `verify`: the scan of an intact log, without open files, or the error."""
 
     result: LogScan | CorruptionError
 
@@ -51,7 +56,11 @@ class LogReport:
 
 
 def verify(disk: Disk, path: str, known_durable_index: int = 0) -> LogReport:
-    """Check every record and every rule of recover.py. Damage is reported, not raised."""
+    """Check every record and every rule of recover.py. Damage is reported, not raised.
+
+    `known_durable_index` is the index up to which the database has applied the log. The log must
+    reach it, and must not begin later than the entry after it.
+    """
     try:
         scan = scan_log(disk, path, known_durable_index)
     except CorruptionError as error:
@@ -87,11 +96,12 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
     offset = 0
     last_crc = None
     while True:
+        # Checksums start from the segment's seed, so the old records in a reused file are invalid.
         header = decode_header(data, offset, segment.seed)
         where = {"segment": segment.number, "offset": offset}
         if header is None:
             if any(data[offset : offset + HEADER_BYTES]):
-                yield {**where, "kind": "end", "damage": REASONS[0]}
+                yield {**where, "kind": "end", "damage": REASONS[0]}  # "no record header"
             else:
                 yield {**where, "kind": "end"}
             return
@@ -102,7 +112,7 @@ def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:
             "index": index,
             "term": term,
             "length": length,
-            "durable_offset": durable,
+            "durable_offset": durable,  # how far the segment was synced when this was encoded
         }
         if last_crc is not None and previous != last_crc:
             yield {**record, "kind": "end", "damage": "does not follow the previous record"}
@@ -136,6 +146,7 @@ def _detail(
             return {"state": {**state._asdict(), "configuration": state.configuration.hex()}}
         if kind == log_records.SNAPSHOT:
             state, last = decode_snapshot(body, index, term, LogState(cluster_id=0, member_id=0))
+            # The log's last index after this record, and the name of the received database.
             return {"last": last, "generation": state.generation}
     except DecodeError as error:
         return {"damage": str(error)}

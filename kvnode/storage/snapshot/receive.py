@@ -1,5 +1,9 @@
 """Receives a snapshot file from another member.
 
+The file is an LMDB database, followed by a *tail* with its checksum and its position in the log.
+*Sealing* the checked database adds the file `flushed`. The folder can then become this member's
+next database, or *generation*, by a rename.
+
 Role: writes the chunks, records how much is durable so that a transfer can resume after a restart,
 verifies the complete file, and turns it into a complete generation.
 One thread does the disk work, so heartbeats never wait for it.
@@ -128,7 +132,9 @@ class IncomingFolder:
         self._durable = min(durable, os.fstat(self._fd).st_size)
         self.received = self._durable
         os.ftruncate(self._fd, self.received)
-        if DiskSpace(str(self.root)).low():  # A flush that waits for space would take it.
+        # On a nearly full disk, take all the space now. Otherwise a write of the database that
+        # waits for space would use what the reserve file has just given up.
+        if DiskSpace(str(self.root)).low():
             os.posix_fallocate(self._fd, 0, self.name.size)
 
     def _save_progress(self, received: int) -> None:

@@ -9,7 +9,8 @@ the copy's checksum and its position in the log.
 Invariants:
   1. A file gets its SnapshotID only when it is complete. After that its bytes never change.
   2. The files need not be durable, because every start removes them.
-  3. Pages are pinned only during the copy, not while a member reads the file.
+  3. A read transaction is open only during the copy, not while a member reads the file. LMDB can't
+     reuse the pages that it sees, so a slow member would otherwise make the database grow.
   4. The index and the term are read from the copy, because the database changes meanwhile.
 """
 
@@ -39,7 +40,7 @@ NICE = 4  # a member is waiting; at 10 the copy ran 20 times slower on a busy ho
 # A copy that is deleted soon need never reach the disk. But Linux writes it back by itself above a
 # tenth of the free memory, or after 30 seconds, and such a burst would stall the log's syncs. So a
 # copy stays in the page cache only well below both limits. Others are written back in small steps.
-CACHED_PART = 16
+CACHED_PART = 16  # a cached copy takes less than 1/16 of the available memory
 CACHED_SECONDS = 15.0
 
 
@@ -54,10 +55,11 @@ def remove_outgoing(root: Path, file: int) -> None:
 
 
 class SnapshotCopy(Worker[SnapshotID]):
-    """Starts a copy of the database. `collect` returns the complete file's name, or the error.
+    """Starts a copy of the database. `collect` returns the file's SnapshotID, or the error.
 
-    `copiers` is the supervisor's socket. The database is copied at `rate` and will be sent at
-    `send_rate`, both in bytes per second (0: unlimited). Errors: DiskFullError, OSError.
+    `copiers` is the socket at which the supervisor starts a copier process for each connection. The
+    database is copied at `rate` and will be sent at `send_rate`, both in bytes per second (0:
+    unlimited). Errors: DiskFullError, OSError.
     """
 
     def __init__(
@@ -103,6 +105,7 @@ class SnapshotCopy(Worker[SnapshotID]):
 
     def _finish(self) -> SnapshotID:
         crc = self._copy.wait()
+        # Invariant 4. The copy will not grow, so its map needs no room beyond the file.
         store = LmdbStore(self.folder, MAP_ONLY_THE_FILE, readonly=True, create=False)
         with closing(store), store.begin_read() as txn:
             index, term = applied_position(txn)
@@ -119,7 +122,7 @@ class OutgoingFile:
         self.root = root
         self.name = name
         self.path = folder_of(root, name.file) / DATA
-        self._fd = private(self.path, os.O_RDONLY)
+        self._fd = private(self.path, os.O_RDONLY)  # like os.open, but follows no link
 
     def read(self, offset: int, size: int) -> bytes:
         """Reads a chunk and prefetches the next ones. Blocking: on a page cache miss."""
