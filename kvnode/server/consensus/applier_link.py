@@ -1,5 +1,9 @@
 """Sends log entries and the commit index to the applier, whose `PendingEntries` queues them.
 
+The applier is another process, and executes the committed entries. It may get an entry early, so
+that the transfer overlaps with the sync of the log. A new leader may still replace such an entry. A
+*Ready* is one batch of Raft's output.
+
     a Ready's entries are being synced           -> `offer` may send them before they commit
     entries commit, or a turn ends               -> `feed()` sends the rest and the commit index
     an applier connects or installs a snapshot   -> `resume_after`
@@ -59,7 +63,7 @@ class ApplierLink:
         self.backlog_max = unapplied_max // 2
 
     def on_connected(self, peer: Peer, hello: ProcessHello) -> None:
-        """Register a new applier, which may be the stand-in for a quarantine."""
+        """Register a new applier. In a quarantine it takes no entries, and awaits a snapshot."""
         self.peer = peer
         self.pid = hello.pid
         self.quarantined = bool(hello.flags & QUARANTINED)
@@ -71,7 +75,7 @@ class ApplierLink:
         self.peer = None
 
     def pause(self) -> None:
-        """Send no entries until `unpause`, because INSTALL has to arrive before them."""
+        """Send no entries until `unpause`, because they follow a snapshot that must go first."""
         self._paused = True
 
     def unpause(self) -> None:
@@ -138,6 +142,7 @@ class ApplierLink:
         entries: Entries = ()
         deferred = self.deferred
         if deferred:
+            # Whether they are exactly what the applier lacks. Otherwise the log is read instead.
             is_tail = deferred[0].index == self.sent_index + 1 and deferred[-1].index == end
             if is_tail and committed <= self.sent_index:
                 end = self.sent_index  # they stay deferred

@@ -176,6 +176,7 @@ class EntryPath:
                 self.send(ready.messages_after_persist)
         if ready is None:
             return
+        # A slow sync in this thread delays heartbeats. That can't cost a sole voter its leadership.
         self._syncs_quickly = self._node.sole or self._loop.clock_us() - started_us < QUICK_US
         self.durable_number = ready.number
         self._node.on_persisted(ready.number)

@@ -1,4 +1,9 @@
-"""The member table that a member starts with, before its applier has sent the stored one."""
+"""The member table that a member starts with, before its applier has sent the stored one.
+
+The *founders* are the members in --initial-cluster. Each writes entry 1 of its log by itself,
+before it has heard from the others. Raft assumes that entries with the same index and term are
+equal, so that entry may hold only what all founders know.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
 """The leader's side of a membership change: checks it, proposes it, and responds once it applies.
 
+The *member table* (state/members) has a *row* for each member, with its name, URLs and role.
 Pass one request at a time, because each is checked against a table with all earlier changes.
 
 Invariants:

@@ -1,7 +1,17 @@
 """Membership changes: forwards requests to the leader, where `member_changes` proposes them.
 
-This module also keeps the peer sockets in line with the member table, promotes learners that have
-caught up, publishes this member's attributes, and stops the process if this member is removed.
+Two records list the members. Raft's *configuration* has only their ids and who votes, and changes
+when an entry commits. The *member table* (state/members) adds names, URLs and the removed ids. The
+applier sends it after it has applied the same entry, so the table may lag.
+
+This module also keeps the peer sockets in line with the table, and promotes learners that have
+caught up. It *publishes* this member's attributes: it requests a change that puts them into the
+table. One of them is the *incarnation*, which identifies one start of the data directory. A
+directory that lacks a start which the cluster knows is an *old copy*, and may have forgotten votes
+and entries. If this member is an old copy or was removed, it exits and *bans* its directory, which
+then refuses to start.
+
+A request takes this path:
 
     gateway: CHANGE_MEMBER -> consensus: MEMBER_REQUEST -> the leader's consensus -> a configuration
     change in the log -> committed, and applied on the leader -> the response
@@ -12,7 +22,7 @@ member table shows whether the change was made.
 
 Invariants:
   1. A request is checked against a table that contains all earlier changes. It waits until they
-     have been applied here.
+     have been applied here. Otherwise two removals that are each safe could lose the quorum.
   2. Each request gets at most one response. The gateway has its own timeout.
   3. A request is passed on only until its deadline, and only by its gateway's member. A former
      leader can't tell how long another node's request has been waiting in its sockets.
@@ -79,7 +89,7 @@ def warn_if_moved(context: ProcessContext, table: MemberTable) -> None:
 class Membership:
     """A request waits in `requests`, and then moves to `proposer`, `forwarded` or `transfer`."""
 
-    # True while requests are queued. Every put asks, and attrgetter needs no Python call.
+    # True while requests are queued. Each turn reads it, and attrgetter needs no Python call.
     wants_turn = property(attrgetter("requests"))
 
     def __init__(
@@ -148,12 +158,16 @@ class Membership:
         self.confirm_removals()
         if self.context.member in self.table.removed:
             self.ban_and_exit(WAS_REMOVED)
+        # If the table has a start that this directory never made, another copy has made it.
         own = self.table.members.get(self.context.member)
         if own is not None and not self.old_copy_guard.own_starts().includes(own.incarnation):
             self.ban_and_exit(
                 older_copy_text(own.id, self.context.incarnation, own.incarnation), EXIT_FATAL
             )
-        if not self.table.format:  # the gateways wait for the first change, which chooses it
+        # The format is the version of what members store and send. It is 0 until a new cluster's
+        # first change chooses it, and `format_in_force` is the oldest one meanwhile. The gateways
+        # serve nobody before that change, so request it without waiting for a tick.
+        if not self.table.format:
             self.publish(self.loop.now)
 
     def confirm_removals(self) -> None:
@@ -170,8 +184,10 @@ class Membership:
     def connect(self) -> None:
         """Update the peer sockets to match the table.
 
-        After a recovery, this waits until the table shows who was removed. Those members may have
-        a leader of their own. The port then stays open, so that they learn of their removal.
+        A recovery from a lost quorum leaves only this member in the configuration. Until that entry
+        is applied, the table still lists the former members, who may have a leader of their own. So
+        no socket opens before the table shows them as removed. From then on the peer port stays
+        open, so that they learn of their removal.
         """
         if self.node.configuration.members() == (self.context.member,) and self.table_lags():
             return
@@ -180,7 +196,8 @@ class Membership:
         self.old_copy_guard.forget(removed)
         self.old_copy_guard.learn({row.id: row.incarnation for row in table.values()})
         urls = {row.id: row.peer_urls for row in table.values()}
-        # Without its database, a sole founder knows the later members only from the configuration.
+        # If the database can't be read, the table comes from the founding flags. For a member that
+        # founded the cluster alone, only the configuration then shows that others have joined.
         has_others = bool(removed) or len(self.node.configuration.members()) > 1
         self.members.set_members(urls, listen=self.context.config.auto_join or has_others)
         if self.members.net is not None:
@@ -207,10 +224,15 @@ class Membership:
 
     def on_rejected(self, status: int, frame: ReceivedFrame) -> None:
         """Stop, because another member reports that this one can't be part of the cluster."""
-        if frame.route:  # a real refusal returns on the connection that this member opened
+        # A real refusal returns on the connection that this member opened. Only frames on incoming
+        # connections have a route.
+        if frame.route:
             raise PeerError("it refuses a frame that this member has not sent")
+        # The sender may be a removed member, whose word must not count. If it is a current one, it
+        # will refuse again after the table has caught up.
         if frame.sender not in self.node.configuration.members() and self.table_lags():
-            return  # It may have been removed itself. Otherwise it will refuse again.
+            return
+        # A member in `admitted` has checked and accepted this start, so it contradicts itself.
         if frame.kind == PeerFrame.OLD_COPY and frame.sender in self.members.admitted:
             raise PeerError(
                 "it has recorded this start, but now calls it an older copy: check "
@@ -255,7 +277,11 @@ class Membership:
             send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
 
     def on_join_request(self, frame: ReceivedFrame) -> None:
-        """Handle the request of an empty node to remove its predecessor, or to be added."""
+        """Handle the request of an empty node to remove its predecessor, or to be added.
+
+        With --auto-join, a node that has lost its data replaces its *predecessor*: the member that
+        has its peer URL.
+        """
         change = ChangeMember.decode(frame.payload)
         if change.op not in (MemberOp.REMOVE, MemberOp.ADD):
             raise PeerError("a node that joins may only remove and add a member")
@@ -298,7 +324,7 @@ class Membership:
             row=change.row,
             send=send,
             token=change.token,
-            author=decode_author(change.table),
+            author=decode_author(change.table),  # the row and the author are encoded as a table
             deadline=inf if deadline is None else deadline,
             is_from_peer=deadline is None,
         )
@@ -392,7 +418,9 @@ class Membership:
             self.promote_at = now + PROMOTE_SECONDS
             self.promote_caught_up()
         for token, request in list(self.forwarded.items()):
-            may_need_election = request.removes(request.sent_to)  # see raft/membership
+            # If one of two voters removes itself as the leader, only the next leader commits that
+            # (raft/membership). The change of leader is then no sign of failure.
+            may_need_election = request.removes(request.sent_to)
             seconds = self.context.config.request_seconds if may_need_election else LATE_SECONDS
             if request.leader_lost_at is not None and now - request.leader_lost_at > seconds:
                 del self.forwarded[token]
@@ -407,7 +435,7 @@ class Membership:
             return
         for row in self.table.members.values():
             progress = self.node.progress.get(MemberID(row.id))
-            is_joining = row.learner and row.promote and row.name
+            is_joining = row.learner and row.promote and row.name  # no name until it has started
             if not is_joining or progress is None:
                 continue
             caught_up = progress.match + JOINING_LAG_MAX >= self.node.log.committed
@@ -422,7 +450,9 @@ class Membership:
     def publish(self, now: float) -> None:
         """Publish this member's name, URLs, incarnation and version, if they have changed.
 
-        A store that awaits its ID needs some change to bring it, so then they are always published.
+        A new, restored or recovered store needs a store ID, which the leader adds to the next
+        change of any kind. Until then the attributes are published even if they are the same, so
+        that there is such a change.
         """
         context = self.context
         row = self.table.members.get(context.member)
@@ -430,6 +460,8 @@ class Membership:
             return
         config = context.config
         client_urls = tuple(sorted(config.advertise_client_urls))
+        # Incarnations let the other members detect an old copy. A single member has no others, so a
+        # start alone is no reason for a change.
         own = row._replace(
             name=config.name,
             client_urls=client_urls,

@@ -1,7 +1,10 @@
 """Startup of the consensus process: wait for the applier, then open the log.
 
-Recovery needs the applied index, because the log must contain every applied entry. Frames that
-arrive earlier are queued and passed to `Consensus` in order.
+The applier's first frame, HELLO, has the index that the database has applied. A log that ends
+before it has lost durable entries, which could otherwise pass for a write that a crash has
+interrupted. Frames that arrive earlier are queued and passed to `Consensus` in order.
+
+A QUARANTINED applier has a damaged database, so the index that it reports may be too low.
 """
 
 from __future__ import annotations
@@ -152,6 +155,8 @@ def open_log(context: ProcessContext, hello: ProcessHello, io: ConsensusIO) -> L
             segment_bytes=segment_bytes,
         )
     elif applied or io.start_files().load():
+        # A member that has applied an entry, or recorded another's start, has had a log. With a new
+        # one, it would forget its votes and the entries that it has acknowledged.
         raise CorruptionError(
             f"this member has run before, but there is no log: mount its disk, or {REPLACE_MEMBER}",
             path,

@@ -1,5 +1,8 @@
 """Carries surveys of the load between the gateways of a cluster (server/gateway/load/surveys).
 
+A *survey* asks every gateway what its clients do, as for `kvnode top`. Gateways have no connections
+to each other, so the question and the answers pass through consensus.
+
 It needs no leader, and keeps nothing about a survey. The gateway that asks has the timeout.
 
 Invariant: a frame from another member goes only to this member's gateways, so it can't circle.
@@ -40,6 +43,7 @@ class SurveyRouter:
         if survey.member == self.member:
             self._deliver_survey(self.member, survey)
         elif not self.members.send(survey.member, PeerFrame.SURVEY, payload, urgent=True):
+            # A count of 0 tells the gateway that this member can't be reached, so it need not wait.
             self._deliver_answer(survey.member, survey.answer(gateway=0, gateway_count=0, load=b""))
 
     def on_answer(self, payload: bytes) -> None:

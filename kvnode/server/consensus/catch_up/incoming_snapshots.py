@@ -1,6 +1,13 @@
 """Receives snapshots from the leader, and has the applier install them.
 
-The transfer protocol is in `snapshot_transfer`.
+A snapshot is a copy of the leader's database. A member needs one if the leader's log no longer has
+the entries that it lacks. It also needs one in *quarantine*, when its own database is damaged.
+
+Raft sees only a SNAPSHOT message with the index and the term. The file arrives before it, in chunks
+(`snapshot_transfer`), and is *claimed* for that message so that no other transfer replaces it. If
+Raft accepts the message, its next batch of output, a *Ready*, has a record for the log. The
+database is replaced only once that record is durable. Otherwise a crash could leave a database that
+is ahead of its log.
 
     chunks -> COMPLETE -> the SNAPSHOT message (`try_claim`) -> Ready.snapshot (`save`) ->
     its record is durable (`on_durable`) -> INSTALL to the applier -> INSTALLED
@@ -151,8 +158,9 @@ class IncomingSnapshots:
         if self.phase is not _InstallPhase.IDLE:
             return False
         if self.applier.quarantined:
+            # Clients may have seen the state up to `floor`, and its revision must not go back.
             return index >= self.applier.floor
-        return index > self.node.released
+        return index > self.node.released  # up to there, the applier can use the log
 
     def discard(self) -> None:
         """Delete a received or partial snapshot that the applied state has overtaken."""
@@ -271,6 +279,7 @@ class IncomingSnapshots:
         self.unsynced_record = None
         self.applier.unpause()
         hit("snapshot-durable")
+        # With 0, the applier counts as lacking the snapshot, so INSTALL is sent.
         self.resume_applier(applied=0)
         self.applier.resume_after(record.snapshot_index)
 

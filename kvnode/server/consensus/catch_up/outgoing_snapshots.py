@@ -1,6 +1,12 @@
 """Sends snapshots to members that lag or need a repair.
 
-The applier creates the files. The transfer protocol is in `snapshot_transfer`.
+A snapshot is a file with a copy of the leader's database, which the applier creates. Raft asks for
+one when the log no longer has the entries that a member lacks. A member in *quarantine* needs one
+to replace its damaged database. That one must reach the index that the member had applied, its
+*floor*, so that its clients never see the revision go back.
+
+Raft's own message has no data, and follows the file. The transfer protocol is in
+`snapshot_transfer`.
 
     `want` -> SNAPSHOT_MAKE to the applier, unless a recent file exists -> chunks -> COMPLETE ->
     Raft's SNAPSHOT message -> `RaftNode.report_snapshot`
@@ -246,7 +252,7 @@ class OutgoingSnapshots:
             hit("snapshot-sent")
             delivered = self.node.send_snapshot(MemberID(member), snapshot)
         elif sender.setbacks > SETBACKS_MAX:
-            self.drop(file)
+            self.drop(file)  # the receiver keeps starting over, so the file may be damaged
         self.meters.end(member, delivered)
         self.node.report_snapshot(MemberID(member), delivered)
         fields = {
@@ -278,7 +284,7 @@ class OutgoingSnapshots:
     def keep_from(self, flushed: int) -> int:
         """Return the first log index that is needed after the files being created or sent."""
         if self.requested_file:
-            return min(flushed, self.wal.first_index)
+            return min(flushed, self.wal.first_index)  # that file's index is not known yet
         using = [file.snapshot.index for _, file in self.transfers.values()]
         return min([flushed, *using])
 

@@ -85,6 +85,8 @@ class ChunkSender:
             if self.setbacks > SETBACKS_MAX:
                 self.outcome = TransferOutcome.FAILED
             self._probing = False
+            # `received` bytes are written. `arrived` includes those that still wait for the
+            # receiver's disk, which need not be sent again.
             self.received = min(ack.received, self.name.size)
             self._offset = min(max(ack.arrived, ack.received), self.name.size)
         elif ack.received > self.received:

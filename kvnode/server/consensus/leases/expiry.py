@@ -70,7 +70,7 @@ POLL_SECONDS = 0.003  # while waiting for the applier
 class LeaseKeeper:
     """Handles a member's lease requests. Only the leader has a lease table."""
 
-    # Each is true while its queue has items. Every put asks, and attrgetter needs no Python call.
+    # Each is true while its queue has items. Turns read them, and attrgetter needs no Python call.
     wants_turn = property(attrgetter("requests.open"))
     has_proposals = property(attrgetter("proposed"))
 

@@ -1,5 +1,9 @@
 """Proposes raising and clearing alarms, so that all members apply them at the same index.
 
+NOSPACE makes all members refuse new data, and names the member whose database has reached the
+quota. The sizes differ between members, so an applier can't act on its own: the states would
+diverge.
+
 For NOSPACE, the applier reports the live bytes of the database, and `state/quota` decides.
 Only an alarm that the quota raised clears itself. A client's alarm stays until it is disarmed.
 """

@@ -1,5 +1,9 @@
 """Detects members whose state differs from the cluster's, then quarantines and repairs them.
 
+Raft keeps the logs equal, but a bad disk or a bug can still change one member's database. A *state
+hash* covers the changes that a member has applied up to an index, so it must be the same on all. A
+member in *quarantine* serves no client until the leader's snapshot has replaced its database.
+
 About once a second, each member gets its state hashes, by index, from its applier and reports them
 to the others. The leader compares them (`hash_check`). A member is quarantined if it differs from
 the majority or if its applier finds damaged data. A stand-in then replaces its applier

@@ -1,7 +1,13 @@
 """Keeps an old copy of a data directory out of Raft, because it has forgotten votes and entries.
 
-A directory lists all its starts, and each member remembers the latest start of every other. A copy
-lacks the starts that the original made afterwards, however often the copy itself is started.
+For example, an operator restores a member's disk from yesterday's image. That member could vote
+twice in one term, or help to elect a leader that lacks a committed entry.
+
+A directory lists all its starts, and each member remembers the latest start of every other. An
+*incarnation* identifies one start, by its position in that list and a random number. A copy lacks
+the starts that the original made afterwards, however often the copy itself is started. It is then
+*banned*: a note in the directory makes all later starts fail.
+
 After a start, a member sends its list to the others in two rounds:
 
     check    The other member looks for the start that it knows. If the list lacks it, the response

@@ -1,8 +1,9 @@
 """Finds out whether the other voters have a working quorum without this member.
 
-Crashes of the applier only suggest a damaged database. A quarantine would stop a cluster that needs
-this member, so the supervisor asks first (server/supervisor/quorum_question). The evidence is the
-report that each member sends to all others once a second.
+Crashes of the applier only suggest a damaged database. The cure is a *quarantine*, in which this
+member neither votes nor acknowledges until it has the leader's database. That would stop a cluster
+that needs this member, so the supervisor asks first (server/supervisor/quorum_question). The
+evidence is the report that each member sends to all others once a second.
 
 Invariants:
   1. A voter counts only if it has applied all that this member's applier was given. So an entry
@@ -42,7 +43,10 @@ class OtherVoters:
     counters: SharedCounters
 
     def applied_for(self, receiver: int) -> int:
-        """Return the applied index, or NOT_WORKING if this member can't do without `receiver`."""
+        """Return the applied index, or NOT_WORKING if this member can't do without `receiver`.
+
+        The result goes into the report for `receiver`, which may be the member that asks.
+        """
         voters = self.node.configuration.voters
         present = {
             voter: voter == self.node.id or not self.members.is_gone(voter)
@@ -69,7 +73,11 @@ def answer_question(
     reports: Reports,
     applied_min: int,
 ) -> None:
-    """Tell the supervisor whether a quorum works without the `absent` voters."""
+    """Tell the supervisor whether a quorum works without the `absent` voters.
+
+    A voter works if it has applied `applied_min`. One that is behind, or has no recent report, is
+    undecided, so the answer may be PENDING.
+    """
     asked_us = counters.get(OTHERS_ASKED)
     if not asked_us:  # the supervisor has given up meanwhile
         return

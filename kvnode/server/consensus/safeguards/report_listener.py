@@ -1,5 +1,8 @@
 """Answers the supervisor's question about the other voters before any applier has connected.
 
+The question is whether they have a working quorum without this member. Only then may it give up its
+database and wait for the leader's. The evidence is a report that each member sends once a second.
+
 A database may crash each applier that opens it. Consensus then never starts Raft (`startup`), so it
 needs another way to the reports that `other_voters` counts.
 

@@ -1,5 +1,9 @@
 """Makes a stalled applier or disk visible to the cluster and to clients. Busy is not stalled.
 
+Consensus can keep sending heartbeats while the applier process or the log's thread hangs. So Raft
+alone would keep a leader that answers no write. A long entry is different: it would take as long on
+the next leader. So the applier makes progress as long as the kernel sees it run.
+
 While the applier has work but makes no progress, a leader sends no heartbeats, so that the others
 elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateways then report that
 there is no leader, so that clients move to another member. A leader whose log is stalled steps
