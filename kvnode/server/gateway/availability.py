@@ -1,6 +1,7 @@
 """Decides when clients are refused, for all protocols.
 
-A member in quarantine serves only its status. A learner also serves serializable reads.
+A member is in *quarantine* while its damaged database is being replaced, and serves only its
+status. A learner also serves serializable reads, as in etcd.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A gateway's view of the cluster: the leader and the members, as consensus reports them."""
+"""A gateway's view of the cluster: the leader and the members, as consensus reports them.
+
+A gateway serves clients, and only the consensus process talks to the other members. Its reports
+also have the *format in force*: the version of the encoding that all members must write.
+"""
 
 from __future__ import annotations
 

@@ -174,6 +174,8 @@ class SignedTokens:
         stored_user = self.stored.user(name)
         if stored_user is None:
             return Login(USER_UNKNOWN, expires)
+        # The auth revision rises with each change to users or roles. A token can't be withdrawn, so
+        # this flag makes permission checks refuse one from before the last change.
         old = USER_OLD if revision < self.auth_revision() else 0
         return Login(stored_user.number | old, expires)
 

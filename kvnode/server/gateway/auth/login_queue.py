@@ -100,6 +100,7 @@ class LoginQueue:
         self.waiting: dict[str, _Ranking[LoginAttempt, _LoginRank]] = {}
         """The logins of each address that has some."""
         self.sources: _Ranking[str, tuple[float, int]] = _Ranking()
+        # The attempts of each connection and user name, and the failures of each password.
         self.counts: Counter[Hashable] = Counter()
         self.penalties: dict[str, float] = {}
         """What the checked logins add to the score of each address."""
@@ -157,6 +158,8 @@ class LoginQueue:
 
     def _count(self, *keys: Hashable) -> None:
         if len(self.counts) > COUNTS_MAX:
+            # Halving forgets the keys that occurred once, and keeps the frequent ones (invariant
+            # 2).
             self.counts = Counter({key: n // 2 for key, n in self.counts.items() if n > 1})
         self.counts.update(keys)
 

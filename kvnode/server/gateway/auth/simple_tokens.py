@@ -10,7 +10,8 @@ would evict the user's other ones. So a user gets TICK_TOKENS_MAX new tokens in 
 logins share the last one. A token says only who the user is, and no client can revoke one.
 
 Invariants:
-  1. Using a token only sets a flag. Each gateway looks a token up once per epoch.
+  1. Using a token only sets a flag. Each gateway looks a token up once, and again after each change
+     to users or roles, which starts a new *epoch*.
   2. A gateway caches only tokens that were recently used there.
 """
 

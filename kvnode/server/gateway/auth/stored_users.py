@@ -1,4 +1,9 @@
-"""Reads users and roles from this member's database."""
+"""Reads users and roles from this member's database.
+
+A key is one byte for the kind of record, and then a name or a number. Logins and tokens refer to a
+user by a *number*, which is never reused. A new password brings a new number, which invalidates the
+earlier logins. `_core/auth/records` has the layouts.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,13 @@ from kvnode.server.gateway.database_view import DatabaseView
 
 
 class StoredUsers:
-    """The record layouts are in `_core/auth/records`. Without a database, nothing is found."""
+    """Finds nothing while no database is open, such as while a damaged one is being replaced."""
 
     def __init__(self, view: DatabaseView) -> None:
         self.view = view
 
     def get(self, key: bytes) -> bytes | None:
+        # No user or role can be created with a longer name. The 1 is the byte for the kind.
         return self.view.get(TREE_AUTH, key) if len(key) <= 1 + NAME_BYTES_MAX else None
 
     def scan(self, prefix: bytes) -> list[tuple[bytes, bytes]]:
@@ -42,6 +48,7 @@ class StoredUsers:
 
     def name_of(self, number: int) -> str:
         """Return the name of the user with this number, or an empty string."""
+        # The record has the count of the user's tokens, and the name.
         _, name = decode_number(self.get(number_key(number)) or b"")
         return name.decode()
 

@@ -4,6 +4,9 @@ The listener accepts connections on the supervisor's sockets and inspects their 
 goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that
 are not gRPC calls are served only with TLS.
 
+Memory is *charged* to an *account* for each client. The gateway's *session* lets it resend writes
+safely. It can't open in a *quarantine*, while a damaged database is being replaced.
+
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
   2. All HTTP/2 reads share one buffer, so nothing may keep a reference to it.

@@ -1,5 +1,9 @@
 """Automatic compaction. `state/compactor` decides what is due, and this module proposes it.
 
+Besides etcd's modes there is `size`, which compacts only when the old versions of keys take too
+much space. The schedule then gives the highest revision that is old enough, and `HistoryMeter`
+finds how much of that has to go.
+
 It runs in each member's first gateway and compacts only while the member leads. The request goes
 through the log like a client's. A restarted gateway starts recording revisions from scratch.
 """
@@ -104,6 +108,7 @@ async def compact_periodically(mode: str, kept: float, member: LocalMember) -> N
         member.requests.propose(Kind.COMPACT, body, lambda code, _: codes.put_nowait(code))
         code = Code(await codes.get())
         succeeded = code in (Code.OK, Code.COMPACTED)
+        # If less than `allowed` was compacted, the schedule must offer the rest again.
         schedule.done(now(), member.header().revision, good=succeeded and revision == allowed)
         if succeeded:
             took = {"took": f"{now() - started:.6f}s"}

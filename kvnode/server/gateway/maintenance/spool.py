@@ -1,9 +1,12 @@
 """A queue of bytes in a file without a name. Only one thread may use it.
 
+It holds the part of a snapshot that a slow client has not read yet. So the export can end its read
+transaction early, without keeping the snapshot in memory.
+
 The file is created by the first `push`. It disappears with its process, so nothing has to be
 cleaned up after a crash. All methods block on the disk and may raise OSError.
 
-Invariant: at most SYNC_BYTES wait for writeback. More would delay the log's fsync.
+Invariant: at most SYNC_BYTES wait for writeback. More would delay the Raft log's fsync.
 """
 
 from __future__ import annotations
@@ -51,7 +54,7 @@ class Spool:
         return data
 
     def close(self) -> None:
-        """Give the disk space back."""
+        """Give the disk space back in steps, because all at once would delay the log's fsync."""
         if self.file is not None:
             with self.file:
                 truncate_slowly(self.file.fileno())

@@ -1,8 +1,14 @@
 """The parts of the native protocol that Python handles: the handshake and infrequent requests.
 
-They use the same handlers as gRPC. One message can hold many of them, so they are queued, and each
-iteration of the event loop starts only a few for each connection. A connection is named by its
-slot, `conn`, and a `generation`. So a late response can't reach the next client in that slot.
+The compiled parser serves key-value requests itself. For the rest, such as those about users and
+members, it queues *events*, which this module takes once per turn of the event loop.
+
+These requests use the same handlers as gRPC. One message can hold many of them, and Python is slow.
+So they are queued, and each turn starts only a few for each connection. A connection is named by
+its slot, `conn`, and a `generation`. So a late response can't reach the next client in that slot.
+
+A *guarded* callback closes its connection if it raises, so that the gateway keeps serving the
+others. `maybe_measure` checks the memory of the process, which the handlers may have increased.
 """
 
 from __future__ import annotations
@@ -51,6 +57,8 @@ class NativeAdmin:
     wants_turn: bool = False
 
     def __post_init__(self) -> None:
+        # A started request of WAITING_KINDS may wait for minutes, such as a login for bcrypt. Its
+        # memory is charged to its connection meanwhile.
         self.charges = WaitingRequests(self.conns)
 
     def turn(self) -> None:
@@ -86,6 +94,7 @@ class NativeAdmin:
         for client in list(self.waiting):
             if work_done() >= until:
                 break
+            # It returns to the end of the dict, so the next turn begins with the others.
             requests = self.waiting.pop(client)
             on_request = guard_connection(self.conns, *client, self.on_request)
             for _ in range(min(len(requests), TURN_REQUESTS)):
@@ -106,7 +115,11 @@ class NativeAdmin:
         client: ClientIdentity,
         arrived_us: int,
     ) -> None:
-        """Execute a request other than a key-value request, if its user is allowed to."""
+        """Execute a request other than a key-value request, if its user is allowed to.
+
+        `size` includes the request's header. It counts against the connection's limit of open bytes
+        until the response.
+        """
         count_python_call(len(body))
         user, *_ = client
         known = REQUESTS.get(kind)
@@ -126,8 +139,9 @@ class NativeAdmin:
             if denied:
                 respond(denied, b"")
             elif self.member.availability.closed and kind != Kind.STATUS:
+                # The database is being replaced, or the gateway is not ready for writes yet.
                 respond(Code.QUARANTINED, b"")
-            elif kind in FRAME_OF:
+            elif kind in FRAME_OF:  # lease requests that the leader answers from memory
                 is_wanted = partial(self.conns.is_open, conn, generation)
                 self.leases.submit(kind, body, respond, user, is_wanted)
             elif kind in NATIVE_HANDLERS:
@@ -136,6 +150,8 @@ class NativeAdmin:
                 if kind in WAITING_KINDS and reply.open:
                     self.charges.add((conn, generation), request, len(body), reply.on_disconnected)
             elif kind == Kind.SESSION_CLOSE:
+                # A session remembers the outcomes of a client's writes. It is stored on all
+                # members, so closing it goes through the log.
                 self.member.requests.propose(kind, body, respond, user)
             else:
                 respond(Code.UNKNOWN_KIND, b"")

@@ -1,4 +1,11 @@
-"""The handshake of the native protocol."""
+"""The handshake of the native protocol.
+
+A client's first message is HELLO. The response gives it its limits and, if it asks, a *session*. A
+session is stored on all members, and remembers the outcomes of the client's recent writes. So the
+client can resume it on another member and resend a write, which is still executed only once.
+
+To wait for a *read index* is to wait until this member has applied all acknowledged writes.
+"""
 
 from __future__ import annotations
 
@@ -117,7 +124,7 @@ class HelloExchange(Caller):
             self.reject(code, "can't look up the user")
         elif not hello.token:
             users.log_in(hello.user, hello.password, self, self.guarded(self.on_login))
-        elif user >= USER_OLD:
+        elif user >= USER_OLD:  # the token is outdated or invalid, or its user is unknown
             self.reject(Code.INVALID_AUTH_TOKEN)
         else:
             self.login = users.admission.logins.get(hello.token.encode()) if user else None

@@ -1,6 +1,8 @@
 """Charges the native requests that may wait for minutes to their connections.
 
-On the etcd port, a call's stream does the same.
+Such a request holds memory while it waits, and a client could send any number of them. A *charge*
+counts those bytes against the connection's memory, and a connection with too many is closed. On the
+etcd port, a call's stream does the same.
 """
 
 from __future__ import annotations

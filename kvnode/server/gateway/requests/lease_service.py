@@ -11,8 +11,9 @@ Invariants:
      overdue. That ends at its deadline, or when its callers have left.
   2. From its first keep-alive on, the gateway writes a heartbeat every QUIET_SECONDS. The
      lessor pauses its clock while the heartbeat is missing (state/lessor.py). Otherwise a frozen
-     gateway would let leases expire whose keep-alives wait in its sockets.
-  3. Without lease requests, a turn only checks a flag.
+     gateway would let leases expire whose keep-alives wait in its sockets. The heartbeat is in
+     shared memory, so this covers only the gateways of the member that leads.
+  3. Without lease requests, a turn of the gateway only checks `calls.wants_turn`.
 """
 
 from __future__ import annotations
@@ -74,13 +75,16 @@ class LeaseService:
         view = self.view
         if calls.keep_alives and not self.sends_heartbeats:
             self.sends_heartbeats = True
-            slot = GATEWAY_LIVENESS + view.number
+            slot = GATEWAY_LIVENESS + view.number  # each gateway of the node has its own
             self.turns.every(QUIET_SECONDS, lambda: self.counters.set(slot, monotonic_us()))
+        # The database has the permissions. Its revision and the term go into the response headers.
         reader = view.snapshot()
         deadline = self.deadlines.current()
         for kind, payload in calls.take_requests(reader, self.counters.get(TERM), deadline):
             self.consensus.send(FRAME_OF[Kind(kind)], DEADLINE.pack(deadline), payload)
         if calls.wants_turn:
+            # A reply waits until the database has reached the index that the lessor has named. The
+            # turn's snapshot may be older than that.
             calls.serve_replies(view.snapshot(newest=True))
 
     def send_again(self, deadline_max: float = inf) -> None:
@@ -98,7 +102,11 @@ class LeaseService:
         self.turns.soon()
 
     def tick(self) -> None:
-        """Resend the requests that are older than OVERDUE_SECONDS. Called once a second."""
+        """Resend the requests that are older than OVERDUE_SECONDS. Called once a second.
+
+        Only the network between members loses frames unnoticed. On a single node, a request waits
+        until consensus answers it, or restarts, which leads to `send_again`.
+        """
         if self.cluster.has_peers:
             self.send_again(deadline_max=self.deadlines.current() - OVERDUE_SECONDS)
 

@@ -4,6 +4,10 @@ Queued reads share one read index, which is the current commit index. A sole vot
 in a shared counter. Otherwise consensus confirms it with a quorum. Once this member has applied the
 index, `_core/gateway/read_queue` serves the reads.
 
+One request is open at a time. The reads that it covers are *waiting*. Those that arrive later are
+*queued* for the next, because the open request may miss a write that was acknowledged before them.
+A *long read* is a large one that continues over several turns of the event loop.
+
 Invariants:
   1. A read index is requested after its reads have arrived.
   2. A read is never served by a read index that was requested for other reads.
@@ -63,7 +67,7 @@ class LinearizableReads:
             self._advance()
         if queue.long_reads:
             more = queue.step_long(self.view.snapshot())
-            self.view.publish_reading()
+            self.view.publish_reading()  # so that the applier frees no record that they need
             if more:
                 self.turns.soon()
 

@@ -1,5 +1,10 @@
 """Creates the parts that hold a request from its admission to its response.
 
+*Admission* identifies the user, and decides whether the request may run. A write then waits in the
+`proposer` until its batch is sent to consensus, and in `proposals` until it has a result.
+*Accounts* count the memory that each client holds, and `writers` send the responses in each
+protocol.
+
 None of them has a socket or a thread, so the simulator uses them as they are.
 """
 

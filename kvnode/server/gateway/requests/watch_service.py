@@ -1,7 +1,9 @@
 """Drives a gateway's watch hub (`_core/watch/watch_hub`), which has no clock of its own.
 
-The hub gets a turn when the database has changed, requests have arrived, it has unfinished work, or
-progress notifications are due.
+The *hub* holds all watches of this gateway, and reads their events from a snapshot of the database.
+It does a bounded *slice* of work in each *turn* of the event loop, so that a watch that lags delays
+no other request for long. It gets a turn when the database has changed, requests have arrived, it
+has unfinished work, or progress notifications are due.
 
 Invariants:
   1. A turn's snapshot is taken after the requests that it serves have arrived. With an older
