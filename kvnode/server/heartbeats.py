@@ -38,6 +38,7 @@ class Heartbeats:
         self.slots = {title: slot for slot, title in enumerate(titles)}
         self.interval = interval
         self.times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
+        # When the supervisor last saw the applier run without a heartbeat (invariant 3).
         self.busy_times = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("d")
         self.activity = ActivityMonitor()
         self.reported: set[str] = set()

@@ -22,7 +22,7 @@ EXIT_NO_SPACE = 79
 """The disk is full. The child is restarted after a pause."""
 
 EXIT_AGAIN = 80
-"""The applier is entering or leaving quarantine, and must be restarted."""
+"""The child asks for a restart, as the applier does when it enters or leaves quarantine."""
 
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""

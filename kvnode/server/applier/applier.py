@@ -6,6 +6,10 @@ LMDB. Freeing, scrubbing and defragmentation run between batches, and writes wai
 that they owe (docs/design/cleaning.md).
 Owns: the write side of `member/state`.
 
+A *memtable* holds the recent changes in memory that all processes can read. *Freeing* deletes the
+records that a compaction has made obsolete, and *scrubbing* rereads all data to find damage. A
+*generation* is one file of the database. A defragmentation or a received snapshot creates the next.
+
 Invariants:
   1. Pending entries have no gap (server/applier/pending_entries).
   2. Nothing above the commit index is applied (server/applier/pending_entries).

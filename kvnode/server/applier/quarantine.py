@@ -1,5 +1,8 @@
 """The applier of a member in quarantine. It only waits for another member's snapshot.
 
+A member enters *quarantine* when its database is damaged. It serves no client until that database
+has been replaced.
+
 Role: runs instead of `Applier` while the quarantine file exists (storage/quarantine). It opens no
 database and applies nothing. Its HELLO reports the quarantine, so consensus requests a snapshot
 from the leader (server/consensus/safeguards/integrity) and sends INSTALL once it has arrived.
@@ -82,6 +85,8 @@ def resume_or_end(io: ApplierIO) -> QuarantineFile | None:
     quarantine_file = io.read_quarantine()
     counters = io.counters
     if quarantine_file is None and counters.get(QUARANTINE):
+        # A repair makes another database file current. If it is still the same, the quarantine file
+        # is missing because it was never written (invariant 3).
         if counters.get(GENERATION) == io.current_generation():
             enter(io, "a process found damage but could not write the quarantine file")
         counters.set(DAMAGE, 0)

@@ -1,7 +1,8 @@
 """Copies the database for members that need a snapshot.
 
-Role: SNAPSHOT_MAKE flushes the memtable, so that the snapshot is recent, and starts a compacting
-copy. SNAPSHOT_MADE reports the name of the complete file, or index 0 if the copy has failed.
+Role: consensus sends SNAPSHOT_MAKE when a member lags too far or is damaged. The copy reads only
+LMDB, so the recent changes in memory are flushed to it first. SNAPSHOT_MADE reports the name of the
+complete file, or index 0 if the copy has failed. Consensus then sends the file.
 """
 
 from __future__ import annotations

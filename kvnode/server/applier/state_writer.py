@@ -1,5 +1,9 @@
 """Runs the state machine on a database, and keeps the member table.
 
+Writes go to a *memtable* in memory, which a thread later *flushes* to LMDB. *Freeing* deletes the
+records that a compaction has made obsolete. Each write adds to a *debt* of such work, so that
+freeing keeps up under a steady load (state/debt).
+
 Role: applies entries, also those that don't fit into a memtable, and counts how much freeing they
 owe. The machine is replaced after a transaction has failed, and when the database is defragmented
 or replaced by a snapshot, so callers must not keep a reference to it.

@@ -1,5 +1,9 @@
 """Checks the small files of a member, and decides whether others can replace its database.
 
+The *small files* are those beside the log and the database, such as the identity. Each has a
+checksum. A damaged database can be replaced by a leader's snapshot, but a member that is the only
+voter would wait for that forever.
+
 docs/design/safeguards.md says what happens if each file is damaged.
 """
 

@@ -1,5 +1,9 @@
 """The record that a cluster was founded, kept in a Kubernetes ConfigMap.
 
+A pod with an empty volume can't tell a first installation from the loss of its data. If a majority
+of the pods lost their volumes, they would found a second, empty cluster. So a directory must
+*claim* a founder here before it takes that founder's id, and only the first claim succeeds.
+
 The members create the ConfigMap themselves. It belongs to no release and to no volume, so it
 outlives an upgrade, a rollback, an uninstall and the loss of all volumes. Its data:
 

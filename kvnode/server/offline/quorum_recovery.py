@@ -98,13 +98,17 @@ class Survivor(NamedTuple):
     last_index: int
     commit: int
     voters: tuple[int, ...]
-    starts: bytes
-    known_starts: dict[int, int]
+    starts: bytes  # a random number for each start of this directory
+    known_starts: dict[int, int]  # the latest start that it knows of each other member
     banned: str
     """Why it was banned as an old copy, if it was."""
 
     def is_old_copy(self, others: Iterable[Survivor]) -> bool:
-        """Returns whether it was banned as one, or lacks a start that one of the others knows."""
+        """Returns whether it was banned as one, or lacks a start that one of the others knows.
+
+        An *old copy* is a directory whose original has run since it was copied. It may lack entries
+        that the member has acknowledged.
+        """
         if self.banned:
             return True
         own = Started(incarnation_after(self.starts), record=False, starts=self.starts)

@@ -1,5 +1,8 @@
 """Copies bytes in both directions between libzmq's socket and a member's TLS connection.
 
+ZeroMQ has no TLS. So consensus talks to the relay process over Unix sockets, and the relay joins
+each of them to a TLS connection by a *pipe*.
+
 Invariants:
   1. When one end closes, the earlier bytes are delivered and the other end is closed.
   2. An end is not read while the other can't write, so a pipe holds about one read per direction.

@@ -1,4 +1,9 @@
-"""A process that the supervisor keeps running, and the history of its failures."""
+"""A process that the supervisor keeps running, and the history of its failures.
+
+Three counts serve three decisions. Frequent *deaths* of consensus or the applier stop the node.
+Repeated *faults* of the applier may get its database replaced. *Crashes* in a row lengthen the
+pause before a restart, for a process that strangers can reach or whose disk is full.
+"""
 
 from __future__ import annotations
 

@@ -29,7 +29,8 @@ from kvnode.server.supervisor.stack_log import REQUEST_SIGNAL
 
 log = logging.getLogger("supervisor")
 
-# The supervisor may fork a relay while a thread monitors it. That thread must hold no lock then.
+# To reach other members over TLS, a starting supervisor forks the relay process. If the monitoring
+# thread held a lock at that moment, it would stay locked in the child. So a fork waits for a check.
 _checking = threading.Lock()
 os.register_at_fork(
     before=_checking.acquire, after_in_parent=_checking.release, after_in_child=_checking.release
@@ -39,7 +40,8 @@ os.register_at_fork(
 def steps_by_thread(pid: int) -> dict[int, int]:
     """Returns the `Activity.steps` of each thread of a process, by the thread's id.
 
-    It leaves out the calling thread, and those of libzmq, which also run in a process that hangs.
+    That number grows whenever the thread runs. The calling thread and those of libzmq are left out,
+    because they also run in a process that hangs.
     """
     steps = {}
     with suppress(OSError):  # The process or a thread has just ended.
@@ -63,10 +65,12 @@ class StartMonitor:
         """Returns whether the process has run since the last call. A restart does not count."""
         before = self.activities.get(title, {})
         now = self.activities[title] = steps_by_thread(pid)
+        # The main thread's id is the pid, so a new process is not in `before`. Otherwise a crash
+        # loop would count as progress.
         return not any(now.values()) or (pid in before and now != before)
 
     def excuse(self, title: str) -> None:
-        """Forgets that a process has made no progress."""
+        """Forgets a lack of progress that no restart of the node would cure, as on a full disk."""
         self.idle_checks.pop(title, None)
 
     def count_check(self, title: str, has_progressed: bool) -> bool:
@@ -96,9 +100,10 @@ def monitor_own_start(manager: ServiceManager, waits_for_members: bool) -> Itera
         has_progressed = monitor.poll_progress("supervisor", os.getpid())
         must_stop = monitor.count_check("supervisor", has_progressed)
         if must_stop:
-            signal.raise_signal(REQUEST_SIGNAL)
+            signal.raise_signal(REQUEST_SIGNAL)  # logs the stacks, which show where it hangs
             os._exit(1)
         if waits_for_members and time.monotonic() - begun > QUORUM_WAIT_SECONDS:
+            # `systemctl start` and the machine's boot must not wait for other machines.
             manager.report_started("waiting for a quorum")
         manager.report_alive()
 
