@@ -249,7 +249,7 @@ class Migrator:
         if self._record.stage != Stage.REFUSED:
             has_work = self._follow_log()
         # Act only at the end of the log. A migrator that catches up may have read yesterday's
-        # fence, but not yet its abort. One that has refused may be stuck at a gap, so it acts too.
+        # fence, but not yet its abort. One that has refused reads no further, and only has to end.
         if self._log.tail.at_end or self._record.stage == Stage.REFUSED:
             self._take(self._next_step())
         if has_work or not self._log.tail.at_end:

@@ -200,7 +200,7 @@ class Stage(StrEnum):
     FOLLOWING = auto()  # it applies etcd's entries as they are committed
     READY = auto()  # it may have voted, so it applies nothing until it knows of an abort
     GO = auto()  # it knows of the decision to go, but its etcd may still run
-    REFUSED = auto()  # its own log does not allow a switch; this is final
+    REFUSED = auto()  # its log forbids a switch, or too many others have refused; this is final
     SWITCHED = auto()  # the waiting node may serve
 
 
