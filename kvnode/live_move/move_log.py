@@ -1,8 +1,13 @@
 """Receives and sends the messages of a move from etcd. They travel as entries of etcd's log.
 
-`MoveLog` reads them from the files of this machine's etcd, and `Sender` sends them through its API.
-The log also shows *harm*: an entry by which etcd may have changed after the *fence*, the alarm that
-should stop its writes. kvnode's copy ends at the fence, so it would lack that change.
+The move is a two-phase commit (live_move/protocol). An *attempt* begins with the *fence*, an alarm
+that stops etcd's writes. The *migrator* beside each etcd member votes once its copy of the data has
+reached the fence. The first Go or Abort in the log decides. After a Go, each migrator stores the
+*stage* GO on its disk, stops its etcd, checks the log, and stores SWITCHED. kvnode may then serve.
+
+`MoveLog` reads the messages from the files of this machine's etcd, and `Sender` sends them through
+its API. The log also shows *harm*: an entry that *lifts* (clears) the fence or gets past it. etcd
+may then have a change that kvnode's copy lacks. A number called `fence` is the fence's log index.
 
 etcd writes its commit index only together with a later entry. If a vote is the last entry, no
 reader learns that it is committed. So `Sender` adds no-op entries.
@@ -31,7 +36,7 @@ from kvnode.live_move.protocol import Attempt, Lift, Phase, Stage
 
 FENCED_POLL_SECONDS = 0.005
 DECISION_SECONDS = 10.0
-"""Each program proposes an abort when a fence has stood for this long without a decision."""
+"""The migrators and `--finish` propose an abort when a fence has had no decision for this long."""
 RESEND_SECONDS = 1.0
 COMMIT_WAIT_SECONDS = 0.25
 _QUEUE_MAX = 8
@@ -51,6 +56,7 @@ class MoveLog:
     def __init__(self, setup: Setup, after: int, fence_alarms: Collection[int] = ()) -> None:
         self.tail = WalTail(setup.etcd_log, after)
         phase = Phase.ABORTED if fence_alarms else Phase.OPEN
+        # There may be no fence at `after`. The index makes all attempts up to it count as aborted.
         self.attempt = Attempt(setup.member_ids, phase, frozenset(fence_alarms), fence=after)
 
     def read(self, is_stopped: bool = False) -> Iterator[tuple[EtcdEntry, object]]:
@@ -85,7 +91,7 @@ class MoveLog:
         return attempt.harm_since(fence)
 
     def awaited_index(self) -> int:
-        """Returns the last entry with an effect whose commit is still unknown, or 0."""
+        """Returns the index of the last message or write whose commit is still unknown, or 0."""
         newest_first = reversed(self.tail.waiting)
         return next((entry.position for entry in newest_first if has_effect(entry)), 0)
 
@@ -131,7 +137,7 @@ def late_obstacle(directory: MoveDirectory, is_stopped: bool = False) -> str:
 class Sender:
     """Sends messages on a thread, so that an etcd without a quorum delays nobody.
 
-    A message may be lost. Call `send` in every turn, until the log has the message.
+    A message may be lost. Call `send` after each read of the log, until the log has the message.
     """
 
     def __init__(self, client: Client) -> None:

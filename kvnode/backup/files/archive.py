@@ -1,5 +1,9 @@
 """Writes, verifies, reads and removes the backups in one Storage.
 
+A backup is a snapshot of the store, and a Storage is a folder or a bucket. The *archiver* also
+stores each later revision in *change files*, for a restore to any moment. A run of revisions
+without a break is a *timeline*.
+
     2026-12-21T020000Z-9f3a/00000-<SHA-256>.zst    a part: PART_BYTES of the snapshot, packed
                             00001-<SHA-256>.zst    by backup/files/compressed_files
     2026-12-21T020000Z-9f3a.json                   the manifest, which lists the parts in order
@@ -11,7 +15,7 @@ Invariants:
      them. A folder without a manifest is an interrupted or running backup.
   2. The parts of an unfinished backup may be copied, but are not removed until they are a day old.
      So concurrent runs don't interfere, and a retry does not upload unchanged parts again,
-     unless they are encrypted.
+     unless they are encrypted, which gives other bytes each time.
   3. Only one part and its packed form are in memory at a time.
   4. A manifest is input. It counts as damaged unless it names its own folder, and parts in there.
   5. A manifest of another format stops every command. Otherwise a restore would take an older
@@ -49,7 +53,7 @@ _PART = re.compile("[0-9]+" + SUFFIX)
 
 
 class PlainTextError(CallerError):
-    """The archive is encrypted, but the writer has no recipient."""
+    """The archive is encrypted, but the writer has no public key to encrypt to."""
 
 
 @dataclass(frozen=True)
@@ -80,7 +84,8 @@ class Backup:
     time_ms: int = 0
     """With `timeline`: a time just after the download, by the clock that dates the changes."""
     latest_ms: int = 0
-    """With `timeline`: that moment by the later of two clocks. Pruning counts the age from it."""
+    """With `timeline`: that moment by the archiver's clock or the node's (on etcd, the storage's),
+    whichever is later. Pruning counts the age from it, so a slow clock can't make it look old."""
     format: int = FORMAT
 
     @property
@@ -293,4 +298,5 @@ class Archive:
 
     def _remove_parts(self, name: str) -> None:
         self.storage.remove([f"{name}/{part}" for part in self.storage.listing(name).files])
+        # These empty files say which store the backup came from.
         remove_records(self.storage, name)

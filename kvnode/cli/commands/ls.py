@@ -72,6 +72,7 @@ def _entries(args: Args, client: Client, path: bytes) -> Iterator[FolderEntry]:
     if path != folder:
         wanted.insert(0, KeySpan.of_key(path))
     spans = _readable_parts(args, client, wanted)
+    # Read all pages at one revision, so that their counts agree.
     revision = client.range(spans[0].start, count_only=True).revision
     return folder_entries(partial(client.range, revision=revision), folder, spans, _PAGE_KEYS)
 
@@ -86,6 +87,7 @@ def _readable_parts(args: Args, client: Client, wanted: list[KeySpan]) -> list[K
         except RequestError as error:
             if error.code != Code.PERMISSION_DENIED:
                 raise
+            # The user's roles tell which parts are readable. A simple token names no user.
             if user := acting_user(args):
                 parts += within(granted_spans(client, user), span)
     if not parts:
@@ -95,7 +97,7 @@ def _readable_parts(args: Args, client: Client, wanted: list[KeySpan]) -> list[K
 
 def _print(entry: FolderEntry, out: Output, with_counts: bool) -> None:
     name = out.line(entry.key).decode() if out.hex else name_of(entry.key)
-    is_folder = entry.stored is None
+    is_folder = entry.stored is None  # only a key has a KeyValue
     if out.name == "json":
         print_json({"folder": name, "keys": entry.keys} if is_folder else {"key": name})
     elif is_folder and with_counts:

@@ -5,6 +5,10 @@ reads etcd's log, and keeps a kvnode data directory current. --finish then runs 
 It sets the *fence*, an alarm under which etcd refuses writes. If all migrators vote that they have
 the same data, it writes the decision *Go* into etcd's log, and they stop etcd.
 
+The time before --finish is the *rehearsal*, in which the migrators compare their data with etcd's.
+A machine misses the decision if its etcd dies after the vote. The operator then brings it
+*evidence*: a word from --status on another machine, which says how far that one has come.
+
 After Go, kvnode may have taken writes. So a failure from then on exits with 7 (unknown), and not
 with 1, which tells a script that etcd still serves.
 """
@@ -125,6 +129,7 @@ def _convert(args: Args) -> None:
     if not sources:
         raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
     wal_dirs = [path for path in args.source_wal_dir.split(",") if path]
+    # In a majority, the most up-to-date log by Raft's rule has every acknowledged write.
     with best_of(sources, wal_dirs) as best:
         if args.initial_cluster:
             data_dir, identity = identity_from(args)
@@ -165,6 +170,7 @@ def _status(args: Args) -> None:
     node = describe_node(directory)
     if out.name == "json":
         values = status._asdict() | asdict(status.progress)
+        # `fences` only serves to resume reading the log. The other two are printed in another form.
         del values["progress"], values["fences"], values["limit_warnings"]
         formats.print_json(values | {"node": node, "warnings": warnings(status.progress)})
     else:
@@ -223,7 +229,7 @@ def _decide(args: Args, directory: MoveDirectory, client: Client) -> None:
 
     failpoint.arm("finisher")
     with closing(Finisher(directory, client)) as finisher:
-        since = finisher.catch_up()
+        since = finisher.catch_up()  # a log index; comparisons before it don't count
         _say("Waiting until all migrators have caught up, and have compared with etcd")
         finisher.call_roll(since)
         _say("\n".join(report(directory.read(MoveProgress))))
@@ -232,7 +238,7 @@ def _decide(args: Args, directory: MoveDirectory, client: Client) -> None:
                 "Writes will fail for a few seconds, and kvnode will replace etcd on all machines."
             )
             confirm()
-            finisher.call_roll(since)
+            finisher.call_roll(since)  # a migrator may have failed while the prompt waited
         attempt = finisher.decide()
     if attempt.phase is not Phase.GO:
         raise Fault(f"the move was aborted: {attempt.why_aborted}", hint="etcd takes writes again")
@@ -255,6 +261,7 @@ def _fence(args: Args) -> None:
         if not args.yes:
             _say("The store will refuse all writes, until `kvnode migrate --unfence`.")
             confirm()
+        # The alarm names a member that does not exist, which tells it from real corruption.
         revision = client.alarms("ACTIVATE", "CORRUPT", MANUAL_FENCE).header.revision
     _say(f"Fenced at revision {revision}")
 

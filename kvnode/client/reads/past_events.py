@@ -25,9 +25,14 @@ async def replay(
     stamps: bool,
     timeout: float | None,
 ) -> AsyncIterator[list[Event]]:
-    """Yields events in whole revisions, up to the revision that is current when it starts."""
+    """Yields events in whole revisions, up to the revision that is current when it starts.
+
+    stamps: adds the time, author and message of each change.
+    """
     probe = range_request(key, count_only=True)
     last = (await link.request(Kind.RANGE, probe, timeout)).revision
+    # A progress notification names no watch. On a shared stream, it might answer a request from
+    # before this watch existed.
     stream = WatchStream(link, timeout, shared=False)
     async with AsyncWatch(stream, key, range_end, start_revision, stamps=stamps) as watch:
         while watch.revision < last:
@@ -42,7 +47,9 @@ async def _take(watch: AsyncWatch, stream: WatchStream, probe: bytes) -> list[Ev
     with suppress(TimeoutError):
         return await watch.take(_QUIET_SECONDS)
     if watch.connected:
-        if watch._partial:  # a large revision is arriving
+        # A large revision is arriving. It may fill the memory that the node allows this client, and
+        # the node would then refuse further requests.
+        if watch._partial:
             return []
         stream.request_progress()
     # A watch would wait for ever if the cluster is down. This read fails instead.

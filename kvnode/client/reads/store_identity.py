@@ -1,4 +1,9 @@
-"""Asks which store is behind a link. It works on etcd too, which has only a cluster ID."""
+"""Asks which store is behind a link. It works on etcd too, which has only a cluster ID.
+
+A cluster ID comes from flags, so two stores can have the same one. kvnode also has a random *store
+ID*, which it reports with the revision for a time (REVISION_AT). `from_upgrade` says that the store
+had been serving without one, so older references to it have only its cluster ID.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +42,7 @@ async def _identity_of_etcd(link: Link, timeout: float | None) -> StoreIdentity:
             raise
         # An empty Txn needs no permission, but is serializable. etcd refuses a Range only after
         # the member has caught up with the leader, so the revision is recent all the same.
+        # The Txn changes nothing, so it may be resent.
         body = await link.call(Kind.TXN, b"", timeout, repeats=True)
     header = Response.decode(body).header
     return StoreIdentity(
