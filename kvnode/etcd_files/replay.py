@@ -1,7 +1,11 @@
 """Replays entries of etcd's log on kvnode's state machine.
 
-An etcd entry holds one request and the name of its user. It becomes a group of the same user at the
-same index, so permissions, refusals and revisions match etcd's.
+etcd's database lags behind its log, so an import of the database alone would lose the last writes.
+
+An etcd entry holds one request and the name of its user. A kvnode entry holds *groups*: requests
+that share a user. Each request becomes a group of the same user at the same index, so permissions,
+refusals and revisions match etcd's. A user's group belongs to a *session*, which numbers its
+writes. The replay opens one for all users, and takes the log index as that number.
 
 Invariant: the same entries applied to the same store always yield the same state.
 """

@@ -232,7 +232,10 @@ def _check_record(record: bytes, crc: int) -> tuple[int, bytes, int]:
 
 
 def _is_torn(record: bytes, offset: int) -> bool:
-    """Returns whether a sector of the record at this offset never reached the disk."""
+    """Returns whether a sector of the record at this offset never reached the disk.
+
+    etcd allocates a segment in advance, so such a sector reads as zeros.
+    """
     sectors = range(-(offset % _SECTOR_BYTES), len(record), _SECTOR_BYTES)
     chunks = (record[max(at, 0) : at + _SECTOR_BYTES] for at in sectors)
     return any(chunk and not any(chunk) for chunk in chunks)

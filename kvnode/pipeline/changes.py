@@ -1,4 +1,9 @@
-"""A change of one key, and a summary of many."""
+"""A change of one key, and a summary of many.
+
+A *plan* compares a *source*, such as a folder of files, with the store, and then writes the
+differences. Its result has a *digest*, a hash that goes into the command for undoing it. On another
+cluster the same revisions have another digest, so the command reverts nothing there.
+"""
 
 from __future__ import annotations
 

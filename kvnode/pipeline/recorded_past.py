@@ -1,5 +1,9 @@
 """What the pipeline needs from an archive, to read the past there instead of in a cluster.
 
+A compaction removes a cluster's history, but the backup *archive* still has it. With --archive, the
+commands that compare, export and list changes (the *pipeline*) read through these interfaces. A
+*stamp* is the time, author and message of a revision.
+
 kvnode/backup/pipeline_source implements it.
 """
 

@@ -1,5 +1,8 @@
 """A list of pages that moves to a temporary file when it grows, if any folder is writable.
 
+An import may have more records than fit into memory. A *page* is a short list of them, which is
+encoded and decoded in one call.
+
 The file has no name and mode 0600, so secrets stay private and kill -9 leaves nothing behind.
 """
 
@@ -46,6 +49,7 @@ class Spool(Generic[T]):
             page = items[start : start + size]
             data = msgspec.msgpack.encode(page)
             self._page_items = max(1, len(page) * PIPELINE_PAGE_BYTES // len(data))
+            # A page that is too large is encoded again, with the smaller count from above.
             if len(data) <= 2 * PIPELINE_PAGE_BYTES or len(page) == 1:
                 offset = self._file.seek(0, os.SEEK_END)
                 self._pages.append((offset, len(data)))
@@ -72,6 +76,7 @@ def merge_runs(runs: list[Iterator[list[T]]]) -> Iterator[list[T]]:
     """
     pages = [next(run, []) for run in runs]
     while any(pages):
+        # Unread pages have only keys above this one. The caller sorts each batch.
         last_key = min(key_of(page[-1]) for page in pages if page)
         batch: list[T] = []
         for number, page in enumerate(pages):

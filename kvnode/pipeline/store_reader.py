@@ -1,4 +1,7 @@
-"""Reads a store at one revision, in pages of bounded size."""
+"""Reads a store at one revision, in pages of bounded size.
+
+The store is a cluster, or an `Excerpt`: the keys of one prefix, loaded from a backup archive.
+"""
 
 from __future__ import annotations
 
@@ -103,6 +106,7 @@ class StoreReader(Generic[_Store]):
             except RequestError as error:
                 if error.code != Code.PERMISSION_DENIED or len(keys) == 1:
                     raise
+                # A forbidden key may lie between ours. Halve the range until it is left out.
                 yield from self.pages_around(keys[: len(keys) // 2])
                 keys = keys[len(keys) // 2 :]
                 continue

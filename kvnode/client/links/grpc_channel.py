@@ -3,6 +3,9 @@
 It moves bytes between an asyncio transport and `_core/client/grpc_calls`.
 A channel never reconnects. Once it is lost, its owner has to open a new one.
 
+A *probe* asks the server for a sign of life. It is an empty SETTINGS frame, because gRPC servers
+disconnect a client that sends a PING every second.
+
 Invariants:
   1. Every call gets a final status, even if the connection is lost or silent.
   2. While calls are open, the server gets a probe at each heartbeat, and more inside a long

@@ -1,7 +1,11 @@
 """One call of `put`, `delete` or `txn`. With a time to live or a message, it has several requests.
 
-Only a Publish has a message. It names single keys and returns no old values. So a write with a
-message first reads what it needs, and starts again if the Publish finds that changed.
+A *message* explains a write in the history, as in Git. Only a *Publish*, kvnode's request for an
+atomic set of changes, can carry one. It names single keys and returns no old values. So a write
+with a message first reads what it needs, and starts again if the Publish finds that changed.
+
+A `Guard` is a lock that must be held during the write. A `RangeGuard` is a condition of a Publish:
+a range still has so many keys, and none has changed after the revision `compared_at`.
 
 Invariants:
   1. At most one request changes keys. So an error of any other means that nothing was changed.

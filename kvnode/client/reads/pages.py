@@ -43,5 +43,6 @@ class Pager:
         if page.more:
             size = sum([len(stored.key) + len(stored.value) for stored in page.kvs])
             size += sum([len(stored.stamp.message) for stored in page.kvs if stored.stamp])
+            # Aim at PAGE_BYTES, but at most double, because later values may be much larger.
             self._limit = min(limit * PAGE_BYTES // size + 1, 2 * limit, PAGE_KEYS_MAX)
         return page

@@ -3,6 +3,9 @@
 A watch is an iterator of events that an application, a mirror or a lock reads. All watches of a
 client share one stream to a member. `WatchStream` opens that stream, and reopens it when it ends.
 
+A *progress notification* says that all events up to a revision were sent. An idle watch resumes
+from there, because the revision of its last event may have been compacted.
+
 Invariants:
   1. A watch always knows the revision to resume from, because a read turns "from now" into a
      number. After a lost stream, a fork or a slow reader, the watch is created again from there.
@@ -116,6 +119,7 @@ class WatchStream:
     def on_progress(self, revision: int) -> None:
         """Advances the watches that existed on the member when it sent this notification."""
         for watch in list(self._watches.values()):
+            # A newer watch may still lack old events, and would skip them when it resumes.
             # A watch certainly existed if the store has changed since it was created, or if it is
             # the only one that can have asked.
             if watch.created_at is not None and (watch.created_at < revision or not self._shared):

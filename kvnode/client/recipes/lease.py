@@ -106,6 +106,7 @@ class AsyncLease(AsyncResource, LeaseHandle):
 
         Errors: none. If no member responds in time, the lease expires by itself.
         """
+        # In a forked child, the lease still belongs to the parent.
         if self._link.inherited:
             return
         if self._timer is not None:

@@ -1,5 +1,8 @@
 """The file from which a mirror or `kvnode exec` starts while the store is down.
 
+A *mirror* keeps the keys of a prefix in memory, and follows their changes. The file has its last
+saved contents, so that a program can start with stale settings instead of none.
+
     line 1    "kvnode cache 1", where 1 is the format
     line 2    the CRC-32 of everything after this line, in hexadecimal
     line 3    JSON: prefix, endpoints, revision, and time in seconds since 1970

@@ -3,6 +3,9 @@
 The entry is the key NAME/ADDRESS, which etcd's gRPC resolver reads, and optionally a key for
 CoreDNS. Both have the same JSON value, because each reader ignores the other's fields.
 
+In a restart, the new instance may register the same address before the old one has ended. The new
+one is the *successor*.
+
 Invariants:
   1. An entry is removed only by ending its lease. A successor has moved the keys to its own lease,
      so they stay.

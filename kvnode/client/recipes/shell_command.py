@@ -66,6 +66,7 @@ def reap_orphans() -> None:
     """
     with suppress(ChildProcessError):
         while ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            # This is, or may be, a shell whose status asyncio must get. WNOWAIT has left it.
             if any(pid in (None, ended.si_pid) for pid in _shells.values()):
                 asyncio.get_running_loop().call_later(_REAP_PAUSE_SECONDS, reap_orphans)
                 return

@@ -1,5 +1,6 @@
 """Finds keys that a plan would add, but that someone has deleted.
 
+A *plan* is a set of changes that is reviewed first, and published later.
 Such a key is absent, just as the plan expects. Only the history shows that it has existed since,
 for example because the plan was published and reverted.
 """

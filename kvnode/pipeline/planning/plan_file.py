@@ -1,5 +1,9 @@
 """Writes and reads the file of a saved plan.
 
+`kvnode diff --save` stores a *plan*, so that exactly what was reviewed can be published later. Its
+*records* are the wanted keys and values. Its *reviewed* keys say what the store had at that time,
+so that publishing can notice if someone has changed them since.
+
 It is text inside gzip, whose checksum finds a file that is damaged or cut short:
 
     kvnode plan 2           the version of the format
