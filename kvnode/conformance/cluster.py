@@ -1,4 +1,7 @@
-"""The temporary cluster that the cases share. Its members die with this process."""
+"""The temporary cluster that the cases share. Its members die with this process.
+
+The *cases* test a client library, which reaches these members through a proxy that injects faults.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Native frames in a form that the proxy can change, and that a person can read.
 
+A *frame* is a message of kvnode's ZeroMQ protocol (docs/reference/protocol.md): a header, followed
+by a body or by *items*, which are requests or responses. A long one travels in *pieces*. The proxy
+injects faults between the cluster and a client library under test.
+
 The client's codec is not used here, because it is among the things being tested.
 """
 
@@ -183,6 +187,7 @@ def decode(data: bytes) -> Frame:
             frame.responses.append(ResponseItem(number, kind_or_code, state, body))
     if magic != MAGIC or count or at != len(data):
         raise Violation(Rule.WELL_FORMED, frame, dump(data))
+    # Decoding has skipped the unused fields, and encoding sets them to 0.
     if frame.encode() != data:
         raise Violation(Rule.ZEROS, frame, dump(data))
     return frame

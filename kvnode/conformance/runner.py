@@ -1,4 +1,8 @@
-"""Runs cases one after another, and prints their results."""
+"""Runs cases one after another, and prints their results.
+
+A *case* tests one behaviour of a client library. It gives commands to the *adapter*, a program that
+calls the library, while a proxy injects faults between the library and the cluster.
+"""
 
 from __future__ import annotations
 
@@ -69,6 +73,7 @@ async def run_case(
     adapter = Adapter(transcript)
     async with AsyncExitStack() as cleanup:
         store = await cleanup.enter_async_context(cluster.client())
+        # A new revision is a number that no earlier case has had.
         prefix = b"%d/" % (await store.put("case")).revision
         await adapter.start(command)
         cleanup.push_async_callback(adapter.stop)

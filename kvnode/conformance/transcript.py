@@ -1,4 +1,8 @@
-"""The record of one case: what was sent, and the first failure."""
+"""The record of one case: what was sent, and the first failure.
+
+A *case* tests a client library. If it fails, the last entries show how it got there. Each entry
+also wakes the case, so that it can wait for a condition without polling.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""One run of a case, and the steps that cases are made of."""
+"""One run of a case, and the steps that cases are made of.
+
+A *binding* is the client library under test. A *case* gives commands to the *adapter*, a program
+that calls the binding, and injects faults into the proxy between the binding and the cluster. It
+then compares the adapter's replies with what the store really has.
+"""
 
 from __future__ import annotations
 

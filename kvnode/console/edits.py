@@ -1,5 +1,8 @@
 """Writes and deletes keys. Each public method answers one request of the page.
 
+The page is the web console. A user may explain a change with a *message*, as in Git. *Publish* is
+kvnode's request for an atomic set of changes, which fails if their keys were written meanwhile.
+
 Invariants:
   1. A write names the revision that the user saw, and changes nothing if that is out of date.
   2. Only kvnode's Publish can carry a message. On etcd the write is made without it, and the

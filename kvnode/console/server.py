@@ -235,6 +235,7 @@ class Console:
 async def _arguments(request: Request, signature: inspect.Signature) -> dict[str, Any]:
     """Converts a request's fields to the types of a method's parameters. Errors: CallerError."""
 
+    # A long method calls this as it goes, and so ends when the browser has left.
     def progress(*_: object) -> None:
         if anyio.from_thread.run(request.is_disconnected):
             raise ClientDisconnect

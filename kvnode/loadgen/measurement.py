@@ -1,5 +1,9 @@
 """Runs one workload on one target.
 
+A *workload* describes requests and their rates, and a *target* is a cluster. A load must not fill
+that cluster. So it *claims* a part of the room below the quota (loadgen/quota), renews the claim as
+it writes, and stops when it gets no more.
+
 The send loop has a thread of its own. The caller's thread records its samples and shows them, and a
 third thread talks to the store about the quota and the login. So the loop waits for neither.
 """
@@ -76,8 +80,8 @@ class LoadDriver:
     """Runs the threads of one measurement. The watches start after `revision`.
 
     log_in: renews the target's token.
-    history: that of the key sets.
-    skipped: so many of the workload's first requests are left out.
+    history: the writes to the key sets, against which responses are verified, or None.
+    skipped: so many of the workload's first requests are left out, to continue a preload.
     """
 
     def __init__(
@@ -229,6 +233,8 @@ class LoadDriver:
     def _renew_claim(self) -> None:
         loop = self._loop
         answered = loop.answered_bytes
+        # The store's size will show the answered writes. The claim must still cover those in
+        # flight, and those that the loop is already allowed to send.
         held = max(loop.written_bytes_max, loop.written_bytes) - answered
         room = self._quota.renew(delete_bytes(self._sets), held, self._needed_bytes - answered)
         self._allow(answered, room)

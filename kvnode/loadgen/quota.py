@@ -117,6 +117,7 @@ class QuotaShare:
         others = self._other_claims()
         room = self.fullest().room - kept
         fair = max(room // (len(others) + 2), 0)  # one part stays free for a new run
+        # Waiting can't bring more than the whole room, so such a demand is ignored.
         least = least if least <= room else 0
         unclaimed = room - sum(others)
         available = max(unclaimed // 2, held)
@@ -127,6 +128,7 @@ class QuotaShare:
             if error.code != Code.NO_SPACE:
                 raise
             return 0, True
+        # Another run may have claimed the same room meanwhile, so look again (invariant 2).
         if wanted > held:
             claimed = sum(self._other_claims())
             free = self.fullest().room - kept - claimed

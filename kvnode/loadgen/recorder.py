@@ -1,4 +1,10 @@
-"""Turns the send loop's samples into histograms and a time series, in a fixed amount of memory."""
+"""Turns the send loop's samples into histograms and a time series, in a fixed amount of memory.
+
+A *sample* is a row of a numpy array: when a request ended, its latency, its operation and its
+number of keys. If its field `unanswered` is n > 0, it stands for n requests that timed out or were
+never sent. Those count in the latencies with the time that they waited. Otherwise a store that
+stalls would look fast. The totals called ALL leave out watches and compactions.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +36,10 @@ def _latencies(samples: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     unanswered = samples["unanswered"]
     micros = np.minimum(latencies // 1000, LATENCY_US_MAX)
     shift = np.maximum(np.frexp(micros)[1] - HISTOGRAM_BITS, 0)
+    # Keep the highest HISTOGRAM_BITS bits, so 1,003 becomes 1,000.
     micros = micros >> shift << shift
     values, counts = np.unique(micros[latencies >= 0], return_counts=True)
+    # A sample that stands for several requests has been counted only once so far.
     several = np.flatnonzero(unanswered > 1)
     np.add.at(counts, np.searchsorted(values, micros[several]), unanswered[several] - 1)
     return values, counts

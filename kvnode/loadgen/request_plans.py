@@ -1,5 +1,8 @@
 """Draws the requests of a workload in advance: when each is due, what it does, and on which key.
 
+A *plan* is an array of the next requests. The *mix* is all operations without a rate of their own:
+they share the workload's rate by their weights.
+
 The same seed gives the same plan, so all targets get the same requests.
 """
 

@@ -1,4 +1,9 @@
-"""The results of a run, as they are saved in JSON. Times are in seconds, unless named `ms`."""
+"""The results of a run, as they are saved in JSON. Times are in seconds, unless named `ms`.
+
+A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
+on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
+*objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
+"""
 
 from __future__ import annotations
 

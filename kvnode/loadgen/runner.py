@@ -1,5 +1,8 @@
 """Lets targets alternate: for some rounds of one workload, or in a search for the highest load.
 
+A *target* is a cluster, and its *sandbox* runs loads there under a prefix of its own. The search is
+called a *sweep*. A load passes if it meets the *objectives*, such as p99<10ms.
+
 A machine's speed drifts. So the targets alternate, in the opposite order in every other round.
 """
 

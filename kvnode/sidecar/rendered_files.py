@@ -1,5 +1,9 @@
 """Keeps files current: renders a revision, checks the results, replaces the files, and reloads.
 
+This is `kvnode render`, for programs that read their settings from files. Templates turn keys into
+text. The *check* and the *reload* are the operator's commands, such as `nginx -t -c {file}` and
+`nginx -s reload`.
+
 Invariants:
   1. No file is replaced until all have rendered from one whole revision, and passed the check.
   2. A reload is due from before a file is replaced until the command succeeds. An empty file

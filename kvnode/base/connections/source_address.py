@@ -1,4 +1,8 @@
-"""Says where a connection comes from, so that strangers can be served round-robin."""
+"""Says where a connection comes from, so that strangers can be served round-robin.
+
+A *stranger* is a client that has not proved who it is. Strangers take turns by their source, so
+that one machine with many connections can't keep the others out.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Gives each attempt of a request the fault that was drawn for it.
 
+A proxy applies these faults between the cluster and the *binding*, the client library under test.
+After a code in AGAIN, the binding must retry. After one in MAYBE, the write may have been executed.
+To *evict* a write is to pretend that the cluster has forgotten its outcome.
+
 A *label* names a request through all its attempts. It is the tag in a write's value, such as
 `<17>`, the key of a get, or else the kind. A *script* lists the faults for a label's next attempts.
 

@@ -1,4 +1,7 @@
-"""Several watches that come and go. Each must report exactly the history of its prefix."""
+"""Several watches that come and go. Each must report exactly the history of its prefix.
+
+The *binding*, the client library under test, runs them through a proxy that injects faults.
+"""
 
 from __future__ import annotations
 
@@ -57,6 +60,7 @@ class RandomWatches:
         for watch in self.open:
             if not watch.created:
                 await self.trial.expect(watch.command, created=True)
+                # A watch from now on shows where it began only by its first event.
                 await self.trial.store.put(watch.prefix + b"watched")
                 watch.created = True
 

@@ -1,4 +1,9 @@
-"""The tables and sentences that describe a run, for the terminal and for the report."""
+"""The tables and sentences that describe a run, for the terminal and for the report.
+
+A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
+on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
+*objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
+"""
 
 from __future__ import annotations
 
