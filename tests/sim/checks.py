@@ -4,6 +4,7 @@ At every step:
  - Each term has at most one leader, and it has every entry that was applied in an earlier term.
  - All members apply the same entry at an index, and reach the same state hash.
  - An entry is durable on a member before that member acknowledges or applies it.
+ - An applied entry is durable on a majority of the voters (`majorities`).
  - A read index includes every entry that any member had applied when it was requested.
  - A restart preserves the durable entries, term and vote.
 
@@ -59,6 +60,7 @@ from tests.oracle.requests import (
 )
 from tests.oracle.state_machine import StateMachine
 from tests.sim import watchers
+from tests.sim.majorities import Majorities
 from tests.sim.world import Crashed
 
 if TYPE_CHECKING:
@@ -91,6 +93,7 @@ class Checks:
         self.sim = sim
         self.leaders: dict[int, int] = {}
         self.entries: dict[int, Entry] = {}
+        self.majorities = Majorities(sim)
         self.last_applied = 0
         self.applied_in: dict[int, int] = {}  # the highest index applied in each term
         self.hashes: dict[int, int] = {}
@@ -152,6 +155,7 @@ class Checks:
         A campaign is checked here because the configuration can change before its messages are
         sent.
         """
+        self.majorities.on_ready(member, ready)
         if ready.soft_state is not None:
             self.on_role(member)
         for message in ready.messages_after_persist:
@@ -261,6 +265,7 @@ class Checks:
         known = self.entries.get(entry.index)
         if known is None:
             known = self.entries[entry.index] = entry
+            self.majorities.on_first_apply(entry)
             if entry.type == ENTRY_CONFIGURATION:
                 for row in decode_members(decode_change(entry.data).context):
                     self.published[row.id].append((entry.index, row.incarnation))

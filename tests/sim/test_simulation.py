@@ -17,6 +17,7 @@ from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
 from tests.sim.simulation import Report, Simulation
 from tests.sim.watchers import Watcher
 from tests.sim.world import SECOND, SafetyError
+from tests.unit.raft.seeded_bugs import own_write_counted_before_the_sync
 
 FAST_SEEDS = 2  # .ci/run has these; a seed can take a few seconds
 SLOW_SEEDS = 1700  # these follow the fast seeds
@@ -106,6 +107,12 @@ def test_the_checks_notice_a_lost_event(monkeypatch: Patch, loses: str) -> None:
     with pytest.raises(SafetyError, match=r"watcher \d|clients \[\], watchers at"):
         for seed in range(SEEDS_MAX):
             Simulation(seed, **bugs.aim(8, "kill", founders=1)).run()
+
+
+@pytest.mark.from_source
+def test_an_early_commit_is_noticed_without_a_crash() -> None:
+    caught = catch(own_write_counted_before_the_sync, seeds=3)
+    assert caught is not None and "no majority" in caught[1], caught
 
 
 FAST_BUGS = [
