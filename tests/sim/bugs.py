@@ -619,6 +619,8 @@ def main() -> int:
         found = catch(bug, seeds_max)
         seeds, text = found or (seeds_max, "NOT CAUGHT")
         missed += found is None
+        if found:  # The failure proves nothing if this seed also fails without the bug.
+            Simulation(seeds - 1, **OPTIONS.get(bug, {})).run()
         print(f"| {bug.__name__.replace('_', ' ')} | {seeds} | {text} |", flush=True)
     return 1 if missed else 0
 

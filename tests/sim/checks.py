@@ -30,6 +30,7 @@ from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.raft.codec import encode_message
 from kvnode.raft.configuration import decode_change
+from kvnode.raft.errors import LogCompactedError
 from kvnode.raft.quorum import VoteResult, tally
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import (
@@ -144,7 +145,7 @@ class Checks:
                 self.fail(f"leader {member.id} lacks entry {entry.index}, which was applied")
             try:
                 term = node.log.term(entry.index)
-            except Exception:  # a snapshot covers the entry
+            except LogCompactedError:  # a snapshot covers the entry
                 return
             if term != entry.term:
                 self.fail(f"entry {entry.index} of leader {member.id} differs from the applied one")
