@@ -64,7 +64,7 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
     load(node)
     node.stop()
     node.fsck()
-    found = 0
+    intact = database_file(node).read_bytes()
     for seed in range(5):
         offset = flip(database_file(node), seed)
         done = subprocess.run(
@@ -72,8 +72,9 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
         )
         assert done.returncode == 1, f"byte {offset}: {done.stdout}"
         assert "damaged" in done.stderr and "key/" in done.stderr, done.stderr
-        found += 1
-    print(f"\nflipped bytes of a stopped node's database: {found} of 5 found by verify")
+        # Otherwise the next round would pass by finding this byte again.
+        database_file(node).write_bytes(intact)
+        node.fsck()
 
 
 def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
