@@ -6,7 +6,8 @@ from bench.crowd.habits import Habit
 from bench.crowd.trial import Outcome
 
 CHANCE_FACTOR = 2  # two runs of one product differ by up to this factor
-RACE_PART = 0.1
+RACE_PART = 0.01  # of the attempts; 0.001 is usual
+RACES_BY_CHANCE = 2  # a step with only 60 or 100 attempts can have this many at the usual rate
 CPU_SECONDS_MIN = 0.1  # a shorter time is mostly rounding
 
 
@@ -17,7 +18,7 @@ def errors_beyond(etcd: Outcome, kvnode: Outcome, habit: Habit, size: int) -> li
         for text, count in errors.items():
             allowed: float = CHANCE_FACTOR * etcd.errors.get(step, {}).get(text, 0)
             if any(race in text for race in habit.races):
-                allowed += RACE_PART * kvnode.attempts[step]
+                allowed += max(RACE_PART * kvnode.attempts[step], RACES_BY_CHANCE)
             is_listed = size > habit.refused_above and "too many requests" in text
             if count > allowed and not is_listed:
                 faults.append(f"{step}: {text}")

@@ -32,6 +32,13 @@ def test_errors(error: str, on_etcd: int, on_kvnode: int, size: int, is_fault: b
     assert bool(errors_beyond(*outcomes, habit, size)) == is_fault
 
 
+@pytest.mark.parametrize(("attempts", "allowed"), [(60, 2), (100, 2), (1000, 10)])
+def test_stm_may_lose_few_races(attempts: int, allowed: int) -> None:
+    for count in allowed, allowed + 1:
+        outcome = Outcome({"stm": attempts}, {"stm": {"future revision": count}})
+        assert bool(errors_beyond(Outcome(), outcome, HABITS["stm"], attempts)) == (count > allowed)
+
+
 def test_growth() -> None:
     assert not grows_too_fast(Outcome(cpu_seconds=1), Outcome(cpu_seconds=12), 10)
     assert grows_too_fast(Outcome(cpu_seconds=1), Outcome(cpu_seconds=30), 10)
