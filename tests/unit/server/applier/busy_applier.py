@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import select
+import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -52,6 +53,17 @@ class Busy:
         self.applier = Applier(Mock(config=Config(scrub_period=0)), self.loop, io)
         self.applier.consensus.send = self.on_frame  # type: ignore[method-assign,assignment]
         self.applier.defrag.debt.allowance = ALLOWANCE_BYTES
+
+    def stop(self) -> None:
+        """Stops the applier, and waits for the thread that deletes a former generation.
+
+        In a node, that thread ends with the process. Here it would outlive the test, and then miss
+        its files, because pytest removes the folder.
+        """
+        self.applier.stop()
+        for thread in threading.enumerate():
+            if thread.name == "retired":
+                thread.join()
 
     def waits_for_defrag(self) -> bool:
         self.applier.defrag.update_debt()

@@ -25,7 +25,7 @@ from tests.unit.server.applier.busy_applier import ALLOWANCE_BYTES, Busy, puts
 def busy(tmp_path: Path) -> Iterator[Busy]:
     made = Busy(tmp_path)
     yield made
-    made.applier.stop()
+    made.stop()
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_freeing_goes_on_under_load_after_a_restart(busy: Busy) -> None:
     for _ in range(5):
         busy.write(puts())
     assert 0 < busy.machine.freed_revision < busy.machine.compact_revision
-    busy.applier.stop()
+    busy.stop()
     busy.start()
     for _ in range(35):
         busy.write(puts())

@@ -91,7 +91,7 @@ def flushing(tmp_path: Path) -> Iterator[Busy]:
     yield busy
     disk_responds.set()
     failpoint.put("flush-written", None)
-    busy.applier.stop()
+    busy.stop()
 
 
 def test_a_write_waits_for_the_debt_but_only_briefly(flushing: Busy) -> None:
