@@ -92,6 +92,21 @@ def test_expected_failure(): assert False
     assert "1 failed, 1 xfailed, 1 error" in output and "needs root" in output
 
 
+def test_a_failure_in_a_thread_fails_the_run(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    tests = """
+from threading import Thread
+
+def test():
+    thread = Thread(target=open, args=["missing"])
+    thread.start()
+    thread.join()
+"""
+    filters = "\n  ".join(pytestconfig.getini("filterwarnings"))
+    (tmp_path / "pytest.ini").write_text(f"[pytest]\nfilterwarnings = {filters}\n")
+    output, _ = start(tmp_path, "skips", tests).communicate()
+    assert "1 failed" in output and "FileNotFoundError" in output
+
+
 def test_no_process_survives_a_killed_run(tmp_path: Path) -> None:
     tests = f"""
 import os, signal, subprocess
