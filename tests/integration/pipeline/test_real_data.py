@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -14,14 +12,15 @@ from pathlib import Path
 import pytest
 
 from tests.integration.pipeline.store import StoreUnderTest
-from tests.support.servers.node import ROOT
+from tests.support.files.tarballs import unpack
+from tests.support.paths import DATA, ROOT
 
 APT_INDEX = [sys.executable, str(ROOT / "examples" / "apt_index.py")]
-# Real manifests, found through the environment variable or in a folder next to the repository.
-KUBE_PROMETHEUS = Path(
-    os.environ.get("KUBE_PROMETHEUS_DIR")
-    or next(ROOT.parent.glob("*/data/kube-prometheus"), "kube-prometheus")
-).absolute()
+KUBE_PROMETHEUS = DATA / "kube-prometheus.tar.xz"
+"""95 manifests of github.com/prometheus-operator/kube-prometheus at commit 4d719f1d.
+
+Their licence, Apache-2.0, is in the archive too.
+"""
 
 
 def run_all_commands(
@@ -45,9 +44,8 @@ def run_all_commands(
 
 @pytest.mark.slow(seconds=30)
 def test_kube_prometheus(store: StoreUnderTest) -> None:
-    if not KUBE_PROMETHEUS.is_dir():
-        pytest.skip(f"{KUBE_PROMETHEUS} does not exist; set KUBE_PROMETHEUS_DIR to its path")
-    folder = Path(shutil.copytree(KUBE_PROMETHEUS, "manifests"))
+    unpack(KUBE_PROMETHEUS, Path.cwd())
+    folder = Path("kube-prometheus").rename("manifests")
     big = {
         "apiVersion": "v1",
         "kind": "ConfigMap",
