@@ -106,6 +106,29 @@ def test_a_revoked_intermediate_ca_is_refused(tmp_path: Path, sent: bool) -> Non
             ours.check_allowed(handshake)
 
 
+def test_a_certificate_is_revoked_without_a_restart(tmp_path: Path) -> None:
+    ca = Authority(tmp_path)
+    own = ca.member()
+    crl = ca.revoke(tmp_path / "crl", ca.member("earlier"))
+    config = load(*flags(own, ca.root.cert, "peer-"), f"--peer-crl-file={crl}").config
+    ours = PeerCertificates(config.peer_tls)
+
+    def connect() -> None:
+        incoming = TlsHandshake(ours.context)
+        shake(TlsHandshake(ours.outgoing, "localhost"), incoming)
+        ours.check_allowed(incoming)
+
+    connect()
+    ca.revoke(tmp_path / "next", own).replace(crl)
+    assert ours.renew()
+    with pytest.raises(TlsError, match="revoked"):
+        connect()
+    crl.write_bytes(b"half a list")  # The last readable one stays in force.
+    assert not ours.renew()
+    with pytest.raises(TlsError, match="revoked"):
+        connect()
+
+
 # --- at startup -----------------------------------------------------------------------------------
 
 
