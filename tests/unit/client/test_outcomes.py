@@ -101,6 +101,27 @@ def test_a_sent_write_is_not_repeated_in_a_new_session(code: Code) -> None:
     play(case)
 
 
+@pytest.mark.parametrize("gives_up", [False, True])
+def test_a_queued_write_is_sent_only_while_its_caller_waits(gives_up: bool) -> None:
+    """The session's window holds eight writes, so the ninth waits for the first response."""
+
+    async def case(member: Member) -> None:
+        writes = [await member.put() for _ in range(9)]
+        await member.accept(session=7)
+        member.sent.clear()
+        if gives_up:
+            writes[-1].cancel()
+        await member.settle()
+        response = RESPONSE.pack(1, 0, Code.OK, 0, 0, 0)
+        member.on_message(encode_message(Opcode.RESPONSES, response, count=1))
+        await member.settle()
+        assert member.sent == ([] if gives_up else [Opcode.REQUESTS])
+        for write in writes:
+            write.cancel()
+
+    play(case)
+
+
 def test_a_rate_limit_does_not_fail_a_request_that_is_unsafe_to_repeat() -> None:
     async def case(member: Member) -> None:
         change = asyncio.create_task(member.link.call(Kind.ROLE_ADD, b""))
