@@ -23,11 +23,14 @@ import fcntl
 import functools
 import json
 import os
+import re
 import struct
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
+
+import pytest
 
 from tests.faults.disk.disk_faults import why_not
 from tests.support.faults.switch import Speed
@@ -71,10 +74,11 @@ def names_in(file: Path) -> list[str]:
 def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None) -> str:
     """Runs one test in an isolated network. Returns its output or raises AssertionError.
 
+    If that test is skipped, so is the caller.
     With a `speed`, the test's clusters run on `shared_net`, and all links have that speed.
     """
     words = [
-        *UNSHARE, sys.executable, "-m", "pytest", "-q", "-s", "--timeout", str(seconds),
+        *UNSHARE, sys.executable, "-m", "pytest", "-q", "-s", "-rs", "--timeout", str(seconds),
         f"{file.relative_to(ROOT)}::{name}",
     ]  # fmt: skip
     done = subprocess.run(
@@ -86,6 +90,8 @@ def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None
         env=os.environ | {INSIDE: "1", "no_proxy": "*"} | ({SPEED: str(speed)} if speed else {}),
     )
     assert done.returncode == 0, f"{done.stdout[-6000:]}\n{done.stderr[-2000:]}"
+    if skipped := re.search(r"^SKIPPED .*?: (.*)", done.stdout, re.MULTILINE):
+        pytest.skip(skipped[1])
     return done.stdout
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.faults import netns
 from tests.support.paths import ROOT
 from tests.support.servers import etcd
 
@@ -90,6 +91,19 @@ def test_expected_failure(): assert False
 """
     output, _ = start(tmp_path, "skips", tests, PYTEST_ADDOPTS="--no-skips").communicate()
     assert "1 failed, 1 xfailed, 1 error" in output and "needs root" in output
+
+
+def test_a_skip_in_a_namespace_is_no_success(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "in_it.py"
+    file.write_text("import pytest\ndef test(): pytest.skip('needs cgroups')")
+    monkeypatch.setattr(netns, "ROOT", tmp_path)
+    monkeypatch.setattr(netns, "UNSHARE", [])
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    monkeypatch.setenv("PYTEST_PLUGINS", "pytest_timeout")
+    with pytest.raises(pytest.skip.Exception, match=r"^needs cgroups$"):
+        netns.inside(file, "test")
 
 
 def test_a_failure_in_a_thread_fails_the_run(tmp_path: Path, pytestconfig: pytest.Config) -> None:
