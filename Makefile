@@ -1,36 +1,10 @@
-# make run           builds what a node needs, then starts one on loopback
-# make setup         builds everything, with the tools for tests
-# make check         runs the lint and the unit tests, which start no server: use it after each edit
-# make test          builds, then runs all but the slow tests
-# make explore       tries new random inputs and slow tests for SECONDS (900); SEED repeats a run
-# make test-slow     runs the slow tests: sanitizers, power cuts, kills, long differential runs
-# make test-clients  runs clients in other languages against kvnode and etcd
-# make test-deploy   tests the files in deploy/, and installs the programs that this needs
-# make test-fresh    runs `make run` and `make test` on a bare Debian, as an ordinary user
-# make test-arm64    runs the core's tests, and a cluster with both processors, under emulation
-# make bench         measures the README's figures; ARGS="--against COMMIT" compares two builds
-# make bench-large   measures the other rows of docs/reference/benchmarks.md
-# make bench-publish writes the saved rows into README.md and docs/reference/benchmarks.md
-# make bench-core    runs micro-benchmarks of kvnode/_core and of each stage of a put
-# make sim           replays one seed of the simulated cluster: make sim SEED=7
-# make sim-bugs      checks that the simulator catches a list of injected bugs
-# make sim-many      runs new seeds, or those from FIRST on, for SECONDS (600) and prints them
-# make bench-costs   searches for requests that hold up a node or fill its memory: ARGS=--help
-# make bench-crowd   runs the habits of large, honest installations on kvnode and etcd: ARGS=--help
-# make bench-network runs kvnode and etcd in zones, regions and network faults, as root: ARGS=--help
-# make bench-stores  works on large stores on an imitated cloud disk, as root: ARGS=--help
-# make bench-cleaning checks for 12 minutes that background work keeps up with writes
-# make fuzz          attacks every listener of a running cluster for SECONDS (600): ARGS=--help
-# make soak          uses the whole product for SECONDS (3600) while members are killed and frozen
-# make leaks         repeats each event of the soak 3,000 times, and compares the memory: ARGS=--help
-# make coverage      runs the tests, and lists the lines of Python that no process executed
-# make wheel         builds a source package and a wheel in dist/
-# make release       builds the archive for servers, with its own Python, in dist/; needs micromamba
-# make docs          builds the documentation as a site with search, in build/site
-# make docs-serve    serves that site on http://127.0.0.1:8000, and rebuilds it after each edit
-# make lint          checks style, types and imports
-# make data-rewrite  regenerates expected test outputs and generated tables
-.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel release data-rewrite clean
+# make run          builds what a node needs, then starts one on loopback
+# make check        runs the lint and the unit tests, which start no server: use it after each edit
+# make test         builds, then runs all but the slow tests
+# make bench        compares kvnode with etcd on this machine
+# make docs-serve   shows the documentation on http://127.0.0.1:8000
+#
+# CONTRIBUTING.md explains the other targets.
 
 # Tests start many processes, so cache bytecode even if the environment disables it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -159,3 +133,8 @@ data-rewrite: setup
 clean:
 	rm -rf build kvnode.egg-info $(VENV)
 	find kvnode tests/ext -name '*.so' -delete
+
+.PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
+  bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores \
+  bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel \
+  release data-rewrite clean
