@@ -175,7 +175,7 @@ def node_status() -> dict[str, Any]:
     return {
         "capacity": resources,
         "allocatable": resources,
-        "conditions": [one | {"lastHeartbeatTime": now()} for one in healthy],
+        "conditions": [condition | {"lastHeartbeatTime": now()} for condition in healthy],
         "images": [
             {"names": [f"{image}@sha256:{'0' * 64}", f"{image}:1.0.0"], "sizeBytes": 10**8}
             for image in images

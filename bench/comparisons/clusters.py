@@ -50,9 +50,9 @@ def failover(options: Options) -> Iterator[Row]:
             time.sleep(FAILOVER_SECONDS)
             leader.kill()
 
-        one = side.run_beside(strike, workload, urls=urls, timeout=FAILOVER_SECONDS)
+        metered = side.run_beside(strike, workload, urls=urls, timeout=FAILOVER_SECONDS)
         leader.start(START_SECONDS)
-        return one.measurement.longest_gap * 1000
+        return metered.measurement.longest_gap * 1000
 
     for name, fault in ((KILLED, signal.SIGKILL), (FROZEN, signal.SIGSTOP)):
         yield Row(name, "ms", *pair.measure_both(partial(gap_ms, fault)), higher=False)
@@ -67,14 +67,14 @@ def puts_beside_catch_up(options: Options) -> Iterator[Row]:
         away = next(node for node in side.cluster.followers() if node is not side.node)
         away.kill()
         pair.rewrite(side, options.keys // 2, urls=urls_of([leader]))
-        one = side.run_beside(
+        metered = side.run_beside(
             partial(away.start, START_SECONDS),
             pair.workload(PUTS, rate=500, duration=3 * options.seconds),
             urls=urls_of([leader]),
         )
         while _applied(side, away) < _applied(side, leader):
             time.sleep(0.1)
-        return one
+        return metered
 
     yield latency_row("Puts at 500/s beside a member that catches up", pair.measure_both(measure))
 

@@ -77,8 +77,8 @@ def steady_rows(options: Options, sides: Sequence[Side]) -> Iterator[Row]:
         yield Row(
             f"{STEADY_RATE} puts a second: {name}",
             "ms",
-            [one[name] for one in baseline],
-            [one[name] for one in kvnode],
+            [figures[name] for figures in baseline],
+            [figures[name] for figures in kvnode],
             higher=False,
         )
 

@@ -98,7 +98,7 @@ def _send(caller: subprocess.Popen[str], **load: Any) -> dict[str, dict[str, flo
 
 
 def _figures(reports: list[list[Report]], kind: str, figure: str) -> list[list[float]]:
-    return [[one.kinds[kind][figure] for one in own] for own in reports]
+    return [[report.kinds[kind][figure] for report in own] for own in reports]
 
 
 def _latency_row(name: str, reports: list[list[Report]], kind: str, percentile: int) -> Row:
@@ -107,5 +107,5 @@ def _latency_row(name: str, reports: list[list[Report]], kind: str, percentile: 
 
 
 def _cpu_row(name: str, reports: list[list[Report]]) -> Row:
-    values = ([one.cpu_ms for one in own] for own in reports)
+    values = ([report.cpu_ms for report in own] for own in reports)
     return Row(f"{name}: members' CPU time per request", "ms", *values, higher=False)

@@ -63,7 +63,7 @@ def native_batches(options: Options) -> Iterator[Row]:
         "Txns of 100 puts, 50 in flight, kvnode over ZeroMQ",
         "keys/s",
         filled(options, 3).run({"batch": batch}, native=True, clients=50, watchers=[]),
-        lambda one: one.measurement.operations["batch"].key_rate,
+        lambda metered: metered.measurement.operations["batch"].key_rate,
     )
 
 
@@ -83,7 +83,7 @@ def lists(options: Options) -> Iterator[Row]:
         "One client lists all keys in pages of 500",
         "keys/s",
         results,
-        lambda one: one.measurement.operations["list"].key_rate,
+        lambda metered: metered.measurement.operations["list"].key_rate,
     )
 
 
@@ -99,7 +99,7 @@ def mix(options: Options) -> Iterator[Row]:
     case = Case(
         pair.workload(operations, clients=100, name=f"95% reads of {pair.options.keys:,} keys"),
         {
-            side.name: [one.measurement for one in own]
+            side.name: [metered.measurement for metered in own]
             for side, own in zip(pair.sides, results, strict=True)
         },
     )

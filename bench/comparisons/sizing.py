@@ -21,5 +21,5 @@ def under_limit(options: Options, limit_mib: int) -> Iterator[Row]:
         f"{name}: random puts",
         "/s",
         [],
-        [one.measurement.operations[ALL].rate for one in measurements],
+        [metered.measurement.operations[ALL].rate for metered in measurements],
     )

@@ -50,10 +50,10 @@ def load(options: Options, part: float, value_size: int) -> Iterator[Row]:
     def measure(name: str) -> Loaded:
         with running(options, name) as side:
             before = device_bytes(options.folder)
-            ((one,),) = Pair(options, [side], value_size).loads
+            ((metered,),) = Pair(options, [side], value_size).loads
             used = side.node.memory()
             side.clients.close()
-            seconds = one.measurement.operations["load"].seconds + side.node.stop()
+            seconds = metered.measurement.operations["load"].seconds + side.node.stop()
             return Loaded(
                 options.keys / seconds,
                 (device_bytes(options.folder) - before) / MIB,

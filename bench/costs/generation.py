@@ -80,7 +80,9 @@ def values_of(field: FieldDescriptor, revisions: range) -> Iterator[tuple[str, A
         yield from variants(field.message_type, revisions)
     elif field.enum_type is not None:
         values = field.enum_type.values
-        yield from ((one.name, one.number) for one in values if one.number or field.is_repeated)
+        yield from (
+            (choice.name, choice.number) for choice in values if choice.number or field.is_repeated
+        )
     elif field.type == field.TYPE_BOOL:
         yield "", True
     elif field.type == field.TYPE_STRING:

@@ -162,30 +162,39 @@ class Search:
     def follow_up(self, costs: list[Cost]) -> list[tuple[Case, float]]:
         """Returns further cases for an RPC, each with the CPU time after which it is cut off."""
         accepted = [cost for cost in costs if cost.status in ("OK", "")] or costs
-        case = max(accepted, key=lambda one: (one.seconds > COSTLY_SECONDS, one.turn_seconds)).case
-        everywhere = [case._replace(protocol=one) for one in protocols_of(case.request.rpc)]
+        case = max(
+            accepted, key=lambda cost: (cost.seconds > COSTLY_SECONDS, cost.turn_seconds)
+        ).case
+        everywhere = [
+            case._replace(protocol=protocol) for protocol in protocols_of(case.request.rpc)
+        ]
         cases = []
         if self.shape == "few_keys":
             senders = ["stranger"] + [case.user] * (NEEDS[case.request.rpc] != Need.ROOT)
             cases += [
-                flood(one._replace(user=user), 1, 10_000) for one in everywhere for user in senders
+                flood(variant._replace(user=user), 1, 10_000)
+                for variant in everywhere
+                for user in senders
             ]
             for request in generation.largest_requests(case.request.rpc, self.scale):
                 cases.append(flood(case._replace(request=request), 1, 2))
                 if request.rpc in RPCS:
                     cases.append(Case(request, "stranger", "gRPC"))
-            return [(one, SHORT_SECONDS) for one in cases]
+            return [(variant, SHORT_SECONDS) for variant in cases]
         if max(cost.seconds for cost in costs) < COSTLY_SECONDS * min(self.scale, 1):
             return []
         if case.user == "root":  # a hash goes on after its client has left
             return [(flood(case, 1, 2), SHORT_SECONDS)]
-        cases += [flood(case, 1, 400), *(flood(one, 32, 10) for one in everywhere)]
+        cases += [flood(case, 1, 400), *(flood(variant, 32, 10) for variant in everywhere)]
         # A request that has not answered yet may still change its work, from scanning to sorting.
         silent = [cost.case for cost in costs if not cost.status]
-        longer = [one for one in silent if "sort_target VALUE" in one.request.label] or silent[-1:]
+        longer = [
+            variant for variant in silent if "sort_target VALUE" in variant.request.label
+        ] or silent[-1:]
         if longer:
             longer.append(longer[0]._replace(protocol=everywhere[-1].protocol))
-        return [(one, SHORT_SECONDS) for one in cases] + [(one, LONG_SECONDS) for one in longer]
+        short = [(variant, SHORT_SECONDS) for variant in cases]
+        return short + [(variant, LONG_SECONDS) for variant in longer]
 
     async def measure(self, case: Case, seconds_max: float) -> Cost:
         node = self.node

@@ -44,9 +44,9 @@ def publish(
     numbered = enumerate(keys)
     while some := list(islice(numbered, together)):
         request = kvnodepb.PublishRequest(message=message)
-        for n, one in some:
+        for n, new_key in some:
             value = (b"%d" % (n * 2654435761 % 1_000_003)).rjust(value_bytes)
-            request.puts.add(key=one, value=value, lease=lease)
+            request.puts.add(key=new_key, value=value, lease=lease)
         yield Kind.PUBLISH, request.SerializeToString()
 
 

@@ -86,7 +86,7 @@ def save(name: str, outcomes: Outcomes, conditions: str) -> None:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Prints a table in Markdown. Returns 1 if kvnode has a fault."""
-    habits = (f"  {name:18}{one.description} ({one.size:,})" for name, one in HABITS.items())
+    habits = (f"  {name:18}{habit.description} ({habit.size:,})" for name, habit in HABITS.items())
     parser = argparse.ArgumentParser(
         description=__doc__,
         epilog="\n".join(["habits, with the reported N:", *habits]),

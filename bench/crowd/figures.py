@@ -20,15 +20,21 @@ def crowd_rows(habit: str, size: int, etcd: Outcome | None, kvnode: Outcome) -> 
     name = f"`{habit}`, {size:,}"
     sides = {"baseline": [etcd] if etcd else [], "kvnode": [kvnode]}
     note = "; ".join(
-        f"{side}: {_errors(one)}" for side, own in sides.items() for one in own if one.errors
+        f"{side}: {_errors(outcome)}"
+        for side, own in sides.items()
+        for outcome in own
+        if outcome.errors
     )
-    cpu = ([one.cpu_seconds for one in own] for own in sides.values())
+    cpu = ([outcome.cpu_seconds for outcome in own] for own in sides.values())
     yield Row(name, "s", *cpu, higher=False, note=note, group="crowd_cpu")
-    memory = ([one.member_bytes / MIB for one in own] for own in sides.values())
+    memory = ([outcome.member_bytes / MIB for outcome in own] for own in sides.values())
     yield Row(name, "MiB", *memory, higher=False, note=note, group="crowd_memory")
-    for step in sorted({step for own in sides.values() for one in own for step in one.figures}):
+    for step in sorted(
+        {step for own in sides.values() for outcome in own for step in outcome.figures}
+    ):
         waits = (
-            [one.figures[step] for one in own if step in one.figures] for own in sides.values()
+            [outcome.figures[step] for outcome in own if step in outcome.figures]
+            for own in sides.values()
         )
         yield Row(f"{name}: {step}", "s", *waits, higher=False, note=note, group="crowd_waits")
 

@@ -275,7 +275,9 @@ class Pair:
             {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0
         )
         self.loads = run_rounds(1, sides, lambda side: side.run(workload))
-        if any(one.measurement.operations["load"].keys != options.keys for (one,) in self.loads):
+        if any(
+            metered.measurement.operations["load"].keys != options.keys for (metered,) in self.loads
+        ):
             raise RuntimeError("not all keys were loaded")
 
     def workload(self, operations: dict[str, Any], **fields: Any) -> Workload:
@@ -343,20 +345,23 @@ def row(
     for side, measurements in zip(SIDES, results, strict=True):
         if failed := sum(
             figures.failed
-            for one in measurements
-            for name, figures in one.measurement.operations.items()
+            for metered in measurements
+            for name, figures in metered.measurement.operations.items()
             if name != ALL
         ):
             notes.append(f"{side}: {failed:,} errors")
-        if sum(one.measurement.generator_limited for one in measurements) > len(measurements) / 2:
+        if (
+            sum(metered.measurement.generator_limited for metered in measurements)
+            > len(measurements) / 2
+        ):
             notes.append(f"{side}: the generator was the limit")
-    baseline, kvnode = ([value(one) for one in measurements] for measurements in results)
+    baseline, kvnode = ([value(metered) for metered in measurements] for measurements in results)
     return Row(name, unit, baseline, kvnode, higher, "; ".join(notes))
 
 
 def rate_row(name: str, results: list[list[Metered]], operation: str = ALL) -> Row:
     """Makes a row of requests or events per second."""
-    return row(name, "/s", results, lambda one: one.measurement.operations[operation].rate)
+    return row(name, "/s", results, lambda metered: metered.measurement.operations[operation].rate)
 
 
 def latency_row(
@@ -367,7 +372,7 @@ def latency_row(
         f"{name}: p{percentile}",
         "ms",
         results,
-        lambda one: one.measurement.operations[operation].latency(percentile) * 1000,
+        lambda metered: metered.measurement.operations[operation].latency(percentile) * 1000,
         higher=False,
     )
 
@@ -378,7 +383,7 @@ def cpu_row(results: list[list[Metered]], seconds: float) -> Row:
         "CPU time per second, all members",
         "ms",
         results,
-        lambda one: one.cpu_seconds / seconds * 1000,
+        lambda metered: metered.cpu_seconds / seconds * 1000,
         higher=False,
     )
 

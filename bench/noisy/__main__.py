@@ -93,8 +93,9 @@ class Drill:
             f"its {current.noise.rate} a second.",
             f"Honest clients that are slowed or got errors: {len(harmed)} of {len(current.honest)}",
             *(
-                f"  {one.address}: {one.work.pace():.0%} of its rate, {len(one.work.errors)} errors"
-                for one in harmed
+                f"  {program.address}: {program.work.pace():.0%} of its rate, "
+                f"{len(program.work.errors)} errors"
+                for program in harmed
             ),
         ]
         return int(bool(harmed) or not is_slowed), "\n".join(lines)

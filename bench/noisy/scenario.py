@@ -102,7 +102,11 @@ class Round(NamedTuple):
 
     def harmed(self) -> list[Program]:
         """Returns the honest programs that are slow, or that got an error in this round."""
-        return [one for one in self.honest if one.work.errors or one.work.pace() < FULL_PACE]
+        return [
+            program
+            for program in self.honest
+            if program.work.errors or program.work.pace() < FULL_PACE
+        ]
 
     def is_at_full_pace(self) -> bool:
         return self.noise.pace() >= FULL_PACE and not self.harmed()
