@@ -1,4 +1,4 @@
-"""A distant learner never holds up the voters. bench/features/standby.py measures their speed."""
+"""A distant learner never holds up the voters."""
 
 from __future__ import annotations
 
