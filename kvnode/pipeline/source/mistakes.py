@@ -1,6 +1,6 @@
 """Warns of valid files and options that have another effect than their author is likely to expect.
 
-Each check must stay quiet on ordinary input. `python -m bench.features.real_trees` tries that.
+Each check must stay quiet on ordinary input. `python -m tools.real_trees` tries that.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Counts the warnings for folders of real configuration, and checks their exact round trip.
 
-    python -m bench.features.real_trees FOLDER... [--before PROGRAM] [--endpoints URL]
+    python -m tools.real_trees FOLDER... [--before PROGRAM] [--endpoints URL]
 
 Each folder is imported with --exact, and comes back as YAML, as JSON and from a mirror. Other
 parsers than kvnode's read the files: `pip install ruamel.yaml json5`. Only the first document of
