@@ -45,6 +45,8 @@ def measure(groups: Mapping[str, Group], options: Options, results: Path) -> lis
                     row.group, row.conditions = name, conditions
                     print(row.markdown(), flush=True)
                     save_rows(results, [row])
+                    if row.misses_limit:
+                        failed.append(name)
             except Exception:
                 traceback.print_exc()
                 failed.append(name)
@@ -91,7 +93,9 @@ def main() -> None:
             stop_filled()
     print(f"\nThe rows are saved in {results.relative_to(ROOT)}.")
     if failed:
-        raise SystemExit(f"Rows are missing in: {' '.join(dict.fromkeys(failed))}")
+        raise SystemExit(
+            f"Rows are missing, or miss their goal, in: {' '.join(dict.fromkeys(failed))}"
+        )
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from pathlib import Path
 from statistics import median
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from bench.harness.network import Distance
 from kvnode.loadgen.output.summary import ratios, spread
@@ -53,6 +54,14 @@ class Row(msgspec.Struct):
     note: str = ""
     group: str = ""
     conditions: str = ""
+    limit: float | UnsetType = UNSET
+    """The worst value that kvnode may have in any round. A worse one fails the run."""
+
+    @property
+    def misses_limit(self) -> bool:
+        if self.limit is UNSET:
+            return False
+        return min(self.kvnode) < self.limit if self.higher else max(self.kvnode) > self.limit
 
     @property
     def ratio(self) -> float:
@@ -65,6 +74,9 @@ class Row(msgspec.Struct):
         remarks = [self.note] if self.note else []
         if found and (self.ratio < 1 if self.higher else self.ratio > 1):
             remarks.insert(0, "**baseline ahead**")
+        if self.limit is not UNSET:
+            bound = f"{'at least' if self.higher else 'at most'} {spread([self.limit], self.unit)}"
+            remarks.append(f"**missed**: {bound}" if self.misses_limit else f"goal: {bound}")
         cells = (
             self.name,
             spread(self.baseline, self.unit),
@@ -73,6 +85,13 @@ class Row(msgspec.Struct):
             "; ".join(remarks),
         )
         return f"| {' | '.join(cells)} |"
+
+
+def kvnode_row(
+    name: str, unit: str, value: float, limit: float | UnsetType = UNSET, higher: bool = False
+) -> Row:
+    """Makes a row of a single value that has no baseline."""
+    return Row(name, unit, [], [float(value)], higher, limit=limit)
 
 
 def results_path(keys: int, baseline: str = "etcd") -> Path:

@@ -47,6 +47,25 @@ def test_a_failure_loses_no_other_row(tmp_path: Path) -> None:
     assert [row.name for row in read_rows(tmp_path / "rows")] == ["before", "after"]
 
 
+@pytest.mark.parametrize(
+    ("values", "higher", "remark"),
+    [
+        ([1, 1, 2], False, "goal: at most 2 s"),
+        ([1, 1, 3], False, "**missed**: at most 2 s"),
+        ([3, 3, 2], True, "goal: at least 2 s"),
+        ([3, 3, 1], True, "**missed**: at least 2 s"),
+    ],
+)
+def test_a_round_beyond_the_limit_fails_the_run_and_is_saved(
+    tmp_path: Path, values: list[float], higher: bool, remark: str
+) -> None:
+    groups = {"g": Group("G", [lambda _: [Row("x", "s", [], values, higher, limit=2)]])}
+    failed = measure(groups, Options(1, 1, 1, tmp_path / "files"), tmp_path / "rows")
+    assert bool(failed) == ("missed" in remark)
+    (saved,) = read_rows(tmp_path / "rows")
+    assert saved.markdown().endswith(f"| {remark} |")
+
+
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     """A copy of the pages that get figures."""
