@@ -78,9 +78,6 @@ bench-network: setup
 bench-stores: setup
 	@$(PY) -m bench.large_stores $(ARGS)
 
-bench-cleaning: setup
-	@$(PY) -m bench.features.cleaning $(ARGS)
-
 sim: setup
 	@$(PY) -m tests.sim --seed $(or $(SEED),0) $(ARGS)
 
@@ -136,5 +133,5 @@ clean:
 
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores \
-  bench-cleaning sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel \
+  sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel \
   release data-rewrite clean

@@ -7,15 +7,19 @@ from functools import partial
 from typing import NamedTuple
 
 from bench.comparisons import (
+    archive,
+    cleaning,
     clusters,
     console,
     etcd_benchmark,
     generator,
     light_load,
+    live_move,
     ordinary,
     pipelines,
     production,
     python_clients,
+    quota,
     requests,
     sizing,
     storage,
@@ -104,6 +108,9 @@ LARGE = {
     "pipelines": Group(
         "Configuration pipelines", [pipelines.import_rows, pipelines.puts_beside_publication]
     ),
+    "quota": Group("What a key takes of the quota", [quota.rows]),
+    "archive": Group("One member: the continuous backup", [archive.rows]),
+    "move": Group("The move from a running etcd, with a million keys", [live_move.rows]),
 }
 AT_A_DISTANCE = {
     name: Group(
@@ -139,5 +146,10 @@ FOR_DEVELOPERS = {
     "idle_watches": Group("One member: idle watches", [watches.idle_streams]),
     "watch_events": Group("One member: watches that get every put", [watches.events]),
     "console": Group("The console", [console.rows]),
+    "move_back": Group("The move from etcd, and back", [partial(live_move.rows, goes_back=True)]),
+    "cleaning": Group(
+        "Background work keeps up with writes",
+        [cleaning.freeing, cleaning.defrag, cleaning.leases, cleaning.restarts],
+    ),
 }
 GROUPS = USUAL | LARGE | BUILDS | FOR_DEVELOPERS

@@ -166,6 +166,17 @@ def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
     assert len(rows_of({name: GROUPS[name]}, options)) == count
 
 
+@pytest.mark.slow(seconds=150)
+@pytest.mark.parametrize(
+    ("name", "count"), [("quota", 10), ("archive", 4), ("move_back", 21), ("cleaning", 32)]
+)
+def test_a_group_has_all_its_rows(tmp_path: Path, name: str, count: int) -> None:
+    """The limits are not checked, because most depend on the machine's speed."""
+    require("etcd")
+    measure({name: GROUPS[name]}, Options(10_000, 0.5, 1, tmp_path / "files"), tmp_path / "rows")
+    assert len(read_rows(tmp_path / "rows")) == count
+
+
 @pytest.mark.slow
 def test_the_micro_benchmarks_run() -> None:
     subprocess.run(

@@ -1,30 +1,30 @@
-"""Measures the move from a running etcd: `python -m bench.features.live_move`.
+"""Measures the move from a running etcd, and the way back.
 
 It runs the shell blocks of docs/guides/move-from-etcd.md on three members with mutual TLS and
 users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s.
-It takes about four minutes, and needs 12 GB on the disk.
+With a million keys, it takes about four minutes, and needs 12 GB on the disk.
 """
 
 from __future__ import annotations
 
-import argparse
 import random
-import sys
 import time
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from threading import Event, Thread
 from typing import Self
 
+from msgspec import UNSET
+
+from bench.harness.rows import Options, Row, kvnode_row
 from kvnode import put
 from kvnode.client.client import Client
 from kvnode.live_move.directory import MoveDirectory, MoveProgress
 from tests.support.moves.guide import FOLDER, Machine
-from tests.support.moves.installation import RELEASES, USER, Installation, running_etcd
+from tests.support.moves.installation import USER, Installation, running_etcd
 from tests.support.moves.witness import Witness
 
 VALUE_BYTES = 800  # a million keys then take 1 GB in etcd
@@ -37,6 +37,7 @@ GAP_SECONDS_MAX = 5
 LAG_SECONDS_MAX = 1
 MEMORY_MIB_MAX = 512
 GROWTH_MIB_MAX = 16
+GAP = "Longest gap between acknowledged writes"
 FAULTS = (
     "writes lost",
     "refused writes executed",
@@ -114,36 +115,22 @@ def longest_lag(client: Client, machines: Sequence[Machine], seconds: float) -> 
     return max(at - times[max(0, bisect_right(revisions, known) - 1)] for known, at in notes)
 
 
-def row(name: str, value: float, limit: float | None = None) -> bool:
-    """Prints a row of the table. Returns whether the value is within its limit."""
-    print(f"| {name} | {round(value, 2):,} | {'' if limit is None else limit} |", flush=True)
-    return limit is None or value <= limit
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Prints a table in Markdown. Returns 1 if a figure misses its limit."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--keys", type=int, default=1_000_000, help="of 1 kB (default: 1000000)")
-    parser.add_argument("--seconds", type=float, default=20, help="of following (default: 20)")
-    parser.add_argument("--etcd", choices=RELEASES, default="3.7")
-    parser.add_argument("--back", action="store_true", help="measure the way back too")
-    args = parser.parse_args(argv)
-    print("| measure | result | at most |\n|---|---|---|")
+def rows(options: Options, goes_back: bool = False) -> Iterator[Row]:
+    """Moves once, whatever the number of rounds."""
     settings = {"max-txn-ops": str(TXN_PUTS)}
     with (
-        TemporaryDirectory() as folder,
-        running_etcd(Path(folder), args.etcd, settings=settings) as (site, operator),
+        running_etcd(options.folder, "3.7", settings=settings) as (site, operator),
         site.client("n1") as client,
         MemorySampler(operator.machines) as memory,
     ):
-        fill(site, args.keys)
+        fill(site, options.keys)
         operator.rehearse()
         snapshot = operator.machines[0].path(f"{FOLDER}/etcd.db")
-        row("etcd's database, MB", snapshot.stat().st_size // 10**6)
+        yield kvnode_row("etcd's database", "MB", snapshot.stat().st_size / 1e6)
         with Witness(*site.client_flags, *CLIENT_FLAGS) as witness:
             earlier_writes = witness.wait_for_writes()
             first_sample, begun = len(memory.samples), time.monotonic()
-            lag = longest_lag(client, operator.machines, args.seconds)
+            lag = longest_lag(client, operator.machines, 4 * options.seconds)
             rate = (witness.wait_for_writes() - earlier_writes) / (time.monotonic() - begun)
             steady = memory.samples[first_sample:]
             finish_begun = time.monotonic()
@@ -155,29 +142,23 @@ def main(argv: Sequence[str] | None = None) -> int:
             time.sleep(max(0, moved_at + SESSION_SECONDS - time.monotonic()))
             report = witness.report()
         growth = max(steady) - max(steady[: len(steady) // 2])
-        passed = [
-            row("writes a second", round(rate)) and rate > 0.95 * RATE,
-            row("a migrator's longest lag, s", lag, LAG_SECONDS_MAX),
-            row("a migrator's private memory: peak, MiB", max(memory.samples), MEMORY_MIB_MAX),
-            row("its growth in the second half of following, MiB", growth, GROWTH_MIB_MAX),
-            row("from `--finish` to kvnode's first writes, s", moved_at - finish_begun),
-            row("longest gap between acknowledged writes, s", report.gap_seconds, GAP_SECONDS_MAX),
-            row("writes refused with DATA_LOSS", report.refused),
-            row("watches reopened after `invalid auth token`", report.reopened),
-            *(row(fault, report.faults.get(fault, 0), 0) for fault in FAULTS),
-        ]
-        if args.back:
+        yield kvnode_row("Writes during the move", "/s", rate, 0.95 * RATE, higher=True)
+        yield kvnode_row("A migrator's longest lag", "s", lag, LAG_SECONDS_MAX)
+        yield kvnode_row("Its peak of private memory", "MiB", max(memory.samples), MEMORY_MIB_MAX)
+        yield kvnode_row("Its growth in the second half of the load", "MiB", growth, GROWTH_MIB_MAX)
+        yield kvnode_row("From `--finish` to kvnode's first writes", "s", moved_at - finish_begun)
+        yield kvnode_row(GAP, "s", report.gap_seconds, GAP_SECONDS_MAX)
+        yield kvnode_row("Writes refused with DATA_LOSS", "", report.refused)
+        yield kvnode_row("Watches reopened after `invalid auth token`", "", report.reopened)
+        for fault in FAULTS:
+            yield kvnode_row(fault.capitalize(), "", report.faults.get(fault, 0), limit=0)
+        if goes_back:
             with Witness(*site.client_flags, *CLIENT_FLAGS) as witness:
                 operator.restore_etcd()
                 operator.lift_fence()
                 report = witness.report()
-            row("back: longest gap, s", report.gap_seconds)
-            row("back: watches reopened", report.reopened)
+            yield kvnode_row("Back: longest gap", "s", report.gap_seconds)
+            yield kvnode_row("Back: watches reopened", "", report.reopened)
             for fault in FAULTS:
-                limit = None if fault == "sessions lost" else 0  # etcd's start may take longer
-                passed.append(row(f"back: {fault}", report.faults.get(fault, 0), limit))
-    return int(not all(passed))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+                limit = UNSET if fault == "sessions lost" else 0  # etcd's start may take longer
+                yield kvnode_row(f"Back: {fault}", "", report.faults.get(fault, 0), limit)
