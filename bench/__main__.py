@@ -2,7 +2,7 @@
 
 make bench                                        the README's groups
 make bench-large                                  the others
-make bench ARGS="puts reads --seconds 5"          some groups, in short measurements
+make bench ARGS="quiet idle --seconds 5"          some groups, in short measurements
 make bench ARGS="--against HEAD~3"                compares two builds of kvnode
 make bench-publish                                puts the full-size rows into the documents
 """

@@ -13,9 +13,8 @@ from bench.comparisons import (
     console,
     etcd_benchmark,
     generator,
-    light_load,
+    idle,
     live_move,
-    ordinary,
     pipelines,
     production,
     python_clients,
@@ -48,18 +47,7 @@ USUAL = {
     "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
 }
 LARGE = {
-    "reads": Group(
-        "Without TLS: linearizable reads, beside 100 puts a second",
-        [partial(requests.whole_curve, kind="read")],
-    ),
-    "puts": Group("Without TLS: puts", [partial(requests.whole_curve, kind="put")], continues=True),
-    "idle": Group("An idle cluster", [ordinary.idle_cpu]),
-    "few_clients": Group(
-        "Few clients of etcd's `benchmark`, on an empty store without a watch",
-        [light_load.few_clients],
-    ),
-    "one_client": Group("One client and 10,000 keys, without a watch", [light_load.one_client]),
-    "light": Group("200 requests a second, half of them puts", [ordinary.light_load]),
+    "idle": Group("An idle cluster", [idle.cpu]),
     "requests": Group(
         "Other requests",
         [
@@ -70,27 +58,16 @@ LARGE = {
             requests.leases,
             requests.native_puts,
         ],
-        continues=True,
     ),
     "etcd_benchmark": Group(
         "etcd's own `benchmark`, on an empty store without a watch", [etcd_benchmark.whole_curve]
     ),
-    "tls": Group("TLS between the members", [clusters.tls]),
     "kubernetes": Group("The load of Kubernetes", [clusters.kubernetes]),
-    "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
-    "catch_up": Group("Catching up, with a million keys", [clusters.puts_beside_catch_up]),
     "load": Group(
         "One member: loading",
         [
             partial(storage.load, part=1, value_size=256),
             partial(storage.load, part=0.15, value_size=5000),
-        ],
-    ),
-    "compaction": Group(
-        "One member: writing and cleaning",
-        [
-            partial(storage.compacted_puts, part=1, value_size=256),
-            partial(storage.compacted_puts, part=0.1, value_size=8192),
         ],
     ),
     "maintenance": Group(
@@ -131,6 +108,15 @@ FOR_DEVELOPERS = {
     "single": Group(
         "Production set-up: only one request in flight",
         [partial(production.curves, in_flight=(1,))],
+    ),
+    "puts": Group("Without TLS: puts", [requests.puts]),
+    "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
+    "compaction": Group(
+        "One member: writing and cleaning",
+        [
+            partial(storage.compacted_puts, part=1, value_size=256),
+            partial(storage.compacted_puts, part=0.1, value_size=8192),
+        ],
     ),
     "publication": Group("Only the publication", [pipelines.puts_beside_publication]),
     "many_keys": Group("Many keys", [partial(storage.load, part=5, value_size=256)]),

@@ -1,6 +1,6 @@
 """Writes saved rows into docs/reference/benchmarks.md, and the README's figures and pictures.
 
-Rows of full-size runs are first added to docs/reference/benchmarks.json. So a row that was not
+Rows of full-size runs are first added to docs/reference/benchmarks.json. So a group that was not
 measured again keeps its figures and its conditions.
 """
 
@@ -17,7 +17,7 @@ from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.crowd.figures import TITLES as CROWD_TITLES
 from bench.groups import PUBLISHED
 from bench.harness.chart import chart
-from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, save_rows
+from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, write_rows
 from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
 
@@ -75,18 +75,28 @@ def _cell(row: Row) -> str:
     return f"{row.ratio:.2f} ({row.note})" if row.note else f"{row.ratio:.2f}"
 
 
+def _merge(published: list[Row], measured: list[Row]) -> dict[tuple[str, str], Row]:
+    """Returns the rows to publish, by group and name.
+
+    `make bench` measures whole groups, so their old rows go: a renamed row would otherwise stay
+    for good. Crowds and large stores can be measured in parts, and keep their other rows.
+    """
+    renewed = {row.group for row in measured} & PUBLISHED.keys()
+    kept = [row for row in published if row.group not in renewed]
+    return {(row.group, row.name): row for row in kept + measured if row.group in TITLES}
+
+
 def publish(results: Path, root: Path) -> None:
     """Updates the documents under `root`. If the README lacks a row, it exits without a change."""
     published = root / "docs/reference/benchmarks.json"
-    measured = [row for row in read_rows(results) if row.group in TITLES]
-    rows = {(row.group, row.name): row for row in read_rows(published) + measured}
+    rows = _merge(read_rows(published), read_rows(results))
     usable = {key for key, row in rows.items() if README_PYTHON in row.conditions}
     if missing := sorted({group for group, _ in README_ROWS - usable}):
         raise SystemExit(
             f"The README needs rows from {README_PYTHON}. On Debian, run this in a checkout "
             f'without .venv: PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
         )
-    save_rows(published, measured)
+    write_rows(published, rows.values())
     _replace_figures(root / "docs/reference/benchmarks.md", tables(list(rows.values())))
     _replace_figures(root / "README.md", summary(rows))
     (root / "docs/images/benchmark.svg").write_text(

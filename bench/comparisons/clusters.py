@@ -1,4 +1,4 @@
-"""What only three members show: failover, catching up, the cost of TLS, and Kubernetes' load."""
+"""What only three members show: failover, and Kubernetes' load."""
 
 from __future__ import annotations
 
@@ -11,23 +11,16 @@ from bench.harness.rows import Options, Row
 from bench.harness.servers import (
     PUTS,
     START_SECONDS,
-    Metered,
-    Pair,
     Side,
     both_running,
     cpu_row,
-    filled,
     latency_row,
     production_cluster,
-    rate_row,
     run_rounds,
-    running,
     send_signal,
     urls_of,
 )
 from kvnode.loadgen.workload import read_workload
-from tests.support.servers.authority import Authority
-from tests.support.servers.node import Node
 
 KILLED = "No writes after kill -9 of the leader"
 FROZEN = "No writes after the leader freezes"
@@ -56,43 +49,6 @@ def failover(options: Options) -> Iterator[Row]:
 
     for name, fault in ((KILLED, signal.SIGKILL), (FROZEN, signal.SIGSTOP)):
         yield Row(name, "ms", *pair.measure_both(partial(gap_ms, fault)), higher=False)
-
-
-def puts_beside_catch_up(options: Options) -> Iterator[Row]:
-    """A follower returns after it has missed a new value for half of the keys."""
-    pair = filled(options, 3)
-
-    def measure(side: Side) -> Metered:
-        leader = side.cluster.leader()
-        away = next(node for node in side.cluster.followers() if node is not side.node)
-        away.kill()
-        pair.rewrite(side, options.keys // 2, urls=urls_of([leader]))
-        metered = side.run_beside(
-            partial(away.start, START_SECONDS),
-            pair.workload(PUTS, rate=500, duration=3 * options.seconds),
-            urls=urls_of([leader]),
-        )
-        while _applied(side, away) < _applied(side, leader):
-            time.sleep(0.1)
-        return metered
-
-    yield latency_row("Puts at 500/s beside a member that catches up", pair.measure_both(measure))
-
-
-def _applied(side: Side, node: Node) -> int:
-    return side.cluster.status(node).raftAppliedIndex
-
-
-def tls(options: Options) -> Iterator[Row]:
-    flags = Authority(options.folder).peer_flags()
-    with (
-        running(options, "kvnode", 3) as plain,
-        running(options, "kvnode", 3, flags, "https") as secure,
-    ):
-        yield rate_row(
-            "Puts, 1,000 in flight, against kvnode without TLS",
-            Pair(options.scaled(0.1), [plain, secure]).run(PUTS),
-        )
 
 
 def kubernetes(options: Options) -> Iterator[Row]:

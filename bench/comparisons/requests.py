@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from bench.harness.rows import Options, Row, results_path
 from bench.harness.servers import (
     PUTS,
-    Pair,
     filled,
     latency_row,
     ordinary_cluster,
@@ -27,16 +26,11 @@ def point_name(kind: str, clients: int) -> str:
     return f"{KINDS[kind][0]}, {clients:,} in flight"
 
 
-def curve(pair: Pair, kind: str, in_flight: Sequence[int] = IN_FLIGHT) -> Iterator[Row]:
-    """Yields the throughput and the p99 of one of KINDS, for each number of requests in flight."""
-    for clients in in_flight:
-        results = pair.run(KINDS[kind][1], clients=clients)
-        yield rate_row(point_name(kind, clients), results, kind)
-        yield latency_row(point_name(kind, clients), results, kind)
-
-
-def whole_curve(options: Options, kind: str) -> Iterator[Row]:
-    return curve(ordinary_cluster(options), kind)
+def puts(options: Options) -> Iterator[Row]:
+    for clients in IN_FLIGHT:
+        results = ordinary_cluster(options).run(PUTS, clients=clients)
+        yield rate_row(point_name("put", clients), results, "put")
+        yield latency_row(point_name("put", clients), results, "put")
 
 
 def ends_of_curves(options: Options, members: int) -> Iterator[Row]:

@@ -5,6 +5,7 @@ A measurement is a function that takes `Options` and yields rows.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from math import isfinite
 from pathlib import Path
@@ -109,5 +110,10 @@ def save_rows(path: Path, rows: list[Row]) -> None:
     if not all(isfinite(value) for row in rows for value in (*row.baseline, *row.kvnode)):
         raise ValueError("a round measured nothing, so the row is not saved")
     merged = {(row.group, row.name): row for row in read_rows(path) + rows}
+    write_rows(path, merged.values())
+
+
+def write_rows(path: Path, rows: Iterable[Row]) -> None:
+    """Replaces the file. Each row gets a line, so that Git shows which have changed."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(b"[\n" + b",\n".join(map(msgspec.json.encode, merged.values())) + b"\n]\n")
+    path.write_bytes(b"[\n" + b",\n".join(map(msgspec.json.encode, rows)) + b"\n]\n")

@@ -179,16 +179,13 @@ def unstarted(
     name: str,
     members: int = 1,
     flags: Sequence[str] = (),
-    scheme: str = "http",
     hosts: Hosts = (),
 ) -> Iterator[Cluster]:
     """Yields the members for `running`. Afterwards, it kills them and removes their data."""
     is_etcd = name != "kvnode" and not options.other_build
     kind, own_flags = (EtcdCluster, QUIET_ETCD) if is_etcd else (Cluster, options.node_flags)
     with TemporaryDirectory(dir=options.folder.parent) as folder:
-        cluster = kind(
-            Path(folder), members, QUOTA_FLAG, *flags, *own_flags, scheme=scheme, hosts=hosts
-        )
+        cluster = kind(Path(folder), members, QUOTA_FLAG, *flags, *own_flags, hosts=hosts)
         if build := options.own_build if name == "kvnode" else options.other_build:
             for node in cluster.nodes:
                 other_build.switch_to(build, node)
@@ -204,16 +201,14 @@ def running(
     name: str,
     members: int = 1,
     flags: Sequence[str] = (),
-    scheme: str = "http",
     hosts: Hosts = (),
     mutual_tls: bool = False,
 ) -> Iterator[Side]:
     """Starts an empty "baseline" or "kvnode".
 
-    `scheme` is that of the connections between the members.
-    `mutual_tls` secures those and the clients' connections. `hosts` are those of a `Network`.
+    `mutual_tls` secures the peer port and the client port. `hosts` are those of a `Network`.
     """
-    with unstarted(options, name, members, flags, scheme, hosts) as cluster, ExitStack() as stack:
+    with unstarted(options, name, members, flags, hosts) as cluster, ExitStack() as stack:
         if mutual_tls:
             cluster.use_mutual_tls(Authority(cluster.folder))
         cluster.start()

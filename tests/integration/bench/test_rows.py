@@ -96,6 +96,14 @@ def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
     assert (root / "docs/images/benchmark.svg").read_text().count("<polyline") == 8
 
 
+def test_publishing_drops_the_rows_that_no_group_has_any_more(root: Path) -> None:
+    published, crowd = root / "docs/reference/benchmarks.json", ("crowd_cpu", "earlier")
+    save_rows(published, measured([("gone", "x"), ("failover", "old name"), crowd], 1))
+    new = README_ROWS | {("crowd_cpu", "later")}
+    publish_rows(measured(new, 1), root)
+    assert {(row.group, row.name) for row in read_rows(published)} == new | {crowd}
+
+
 @pytest.mark.parametrize("quiet", [[], measured([QUIET_PUT], 1, "a custom Python")])
 def test_the_readme_needs_all_rows_from_the_python_it_names(root: Path, quiet: list[Row]) -> None:
     with pytest.raises(SystemExit, match='ARGS="quiet"'):
