@@ -57,7 +57,7 @@ bench: setup
 	@$(PY) -m bench $(ARGS)
 
 bench-large: setup
-	@$(PY) -m bench --large $(ARGS)
+	@$(PY) -m bench --large --seconds 5 $(ARGS)
 
 bench-publish: setup
 	@$(PY) -m bench.publish

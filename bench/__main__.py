@@ -5,6 +5,8 @@ make bench-large                                  the others
 make bench ARGS="quiet idle --seconds 5"          some groups, in short measurements
 make bench ARGS="--against HEAD~3"                compares two builds of kvnode
 make bench-publish                                puts the full-size rows into the documents
+
+The groups `zones` and `regions` need root. Without it, a run that names no groups leaves them out.
 """
 
 from __future__ import annotations
@@ -12,17 +14,19 @@ from __future__ import annotations
 import argparse
 import shutil
 import signal
+import sys
 import time
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench.groups import BUILDS, GROUPS, LARGE, USUAL, Group
-from bench.harness import other_build
+from bench.harness import network, other_build
 from bench.harness.conditions import describe_run
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Options, results_path, save_rows
 from bench.harness.servers import stop_filled
+from tests.support.servers import etcd
 
 
 def measure(groups: Mapping[str, Group], options: Options, results: Path) -> list[str]:
@@ -55,7 +59,29 @@ def measure(groups: Mapping[str, Group], options: Options, results: Path) -> lis
     return failed
 
 
-def main() -> None:
+def run(names: Sequence[str], args: argparse.Namespace, other: Path | None, parent: Path) -> int:
+    """Measures the groups, with their data below `parent`. Returns the exit status."""
+    results = results_path(args.keys, "builds" if other else "etcd")
+    with TemporaryDirectory(dir=parent) as folder:
+        options = Options(
+            args.keys,
+            args.seconds,
+            args.rounds,
+            Path(folder, "files"),
+            tuple(args.node_flag),
+            other,
+        )
+        try:
+            failed = measure({name: GROUPS[name] for name in names}, options, results)
+        finally:
+            stop_filled()
+    print(f"\nThe rows are saved in {results.relative_to(ROOT)}.", flush=True)
+    if failed:
+        print("Rows are missing, or miss their goal, in:", *dict.fromkeys(failed), file=sys.stderr)
+    return int(bool(failed))
+
+
+def main() -> int:
     parser = argparse.ArgumentParser(
         "bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -75,28 +101,26 @@ def main() -> None:
     if unknown := set(args.groups) - set(GROUPS):
         parser.error(f"{', '.join(unknown)}: the groups are {', '.join(GROUPS)}")
     names = args.groups or (LARGE if args.large else BUILDS if args.against else USUAL)
+    distant = [name for name in names if GROUPS[name].imitates_network]
+    local = [name for name in names if name not in distant]
     other = other_build.checkout(args.against) if args.against else None
-    results = results_path(args.keys, "builds" if other else "etcd")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # also stops the servers
-    with TemporaryDirectory(dir=args.dir) as folder:
-        options = Options(
-            args.keys,
-            args.seconds,
-            args.rounds,
-            Path(folder, "files"),
-            tuple(args.node_flag),
-            other,
-        )
-        try:
-            failed = measure({name: GROUPS[name] for name in names}, options, results)
-        finally:
-            stop_filled()
-    print(f"\nThe rows are saved in {results.relative_to(ROOT)}.")
-    if failed:
-        raise SystemExit(
-            f"Rows are missing, or miss their goal, in: {' '.join(dict.fromkeys(failed))}"
-        )
+    if network.is_isolated():  # this is the copy that `run_isolated` starts below
+        network.isolate()
+        return run(distant, args, other, network.MEMORY_FOLDER)
+
+    if distant and (reason := network.missing()):
+        if args.groups:
+            parser.error(f"{', '.join(distant)}: the imitated network {reason}")
+        print(f"This run leaves out {', '.join(distant)}: the imitated network {reason}.")
+        distant = []
+    # Building these may need the real network.
+    if distant and not all(map(etcd.find, ("etcd", "caller"))):
+        parser.error(etcd.why_missing())
+    local_status = run(local, args, other, args.dir) if local else 0
+    distant_status = network.run_isolated() if distant else 0
+    return local_status or distant_status
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -1,8 +1,8 @@
-"""The groups of rows, in the order in which they run and are published."""
+"""The groups of rows, in the order in which they are published."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -35,6 +35,18 @@ class Group(NamedTuple):
     measurements: list[Callable[[Options], Iterable[Row]]]
     continues: bool = False
     """It may use the filled servers that the group before it leaves."""
+    imitates_network: bool = False
+    """It needs root, and runs after the other groups, in namespaces."""
+
+
+def _at_a_distance(name: str, in_flight: Sequence[int]) -> Group:
+    distance = DISTANCES[name]
+    return Group(
+        f"Three {name}: a round trip of {distance.round_trip_ms} ms, "
+        f"syncs of {distance.sync_ms} ms",
+        [partial(production.at_a_distance, distance=distance, in_flight=in_flight)],
+        imitates_network=True,
+    )
 
 
 USUAL = {
@@ -45,8 +57,10 @@ USUAL = {
         "Production set-up: linearizable reads, and puts", [production.curves], continues=True
     ),
     "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
+    "zones": _at_a_distance("zones", requests.IN_FLIGHT),
 }
 LARGE = {
+    "regions": _at_a_distance("regions", (1, 1000)),
     "idle": Group("An idle cluster", [idle.cpu]),
     "requests": Group(
         "Other requests",
@@ -89,16 +103,7 @@ LARGE = {
     "archive": Group("One member: the continuous backup", [archive.rows]),
     "move": Group("The move from a running etcd, with a million keys", [live_move.rows]),
 }
-AT_A_DISTANCE = {
-    name: Group(
-        f"Three {name}: a round trip of {distance.round_trip_ms} ms, "
-        f"syncs of {distance.sync_ms} ms",
-        [partial(production.at_a_distance, distance=distance)],
-    )
-    for name, distance in DISTANCES.items()
-}
-"""These need root, and belong to `make bench-network`."""
-PUBLISHED = USUAL | AT_A_DISTANCE | LARGE
+PUBLISHED = USUAL | LARGE
 BUILDS = {
     "builds": Group(
         "Two builds", [partial(requests.ends_of_curves, members=count) for count in (1, 3)]

@@ -50,11 +50,11 @@ def quiet_cluster(options: Options) -> Iterator[Row]:
     yield _cpu_row("Puts and reads", reports)
 
 
-def at_a_distance(options: Options, distance: Distance) -> Iterator[Row]:
-    """Measures a quiet cluster and the ends of the curves, on an imitated network."""
+def at_a_distance(options: Options, distance: Distance, in_flight: Sequence[int]) -> Iterator[Row]:
+    """Measures a quiet cluster and the curves, on an imitated network."""
     options = replace(options, distance=distance)
     yield from quiet_cluster(options)
-    yield from curves(options, (IN_FLIGHT[0], IN_FLIGHT[-1]))
+    yield from curves(options, in_flight)
 
 
 def _run(pair: Pair, seconds: float, **load: Any) -> list[list[Report]]:

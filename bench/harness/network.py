@@ -75,25 +75,33 @@ def missing() -> str:
     return "needs namespaces and /dev/net/tun" if probe.returncode else ""
 
 
+def is_isolated() -> bool:
+    return INSIDE in os.environ
+
+
 def isolate(seconds_max: float | None = None) -> None:
-    """Starts this program again in namespaces of its own, and returns only there.
+    """Returns only in the copy of this program that `run_isolated` starts, and prepares that."""
+    if not is_isolated():
+        sys.exit(run_isolated(seconds_max))
+    run("ip", "link", "set", "lo", "up")
+    run("mount", "-t", "tmpfs", "tmpfs", str(MEMORY_FOLDER))
+    for name in ("wire", "slow_syncs"):
+        source = Path(__file__).with_name(f"{name}.c")
+        run("cc", "-O2", "-o", str(MEMORY_FOLDER / name), str(source), "-lm")
+
+
+def run_isolated(seconds_max: float | None = None) -> int:
+    """Runs this program again in namespaces of its own, and returns its exit status.
 
     No packet can leave them. Their processes and MEMORY_FOLDER vanish however the program ends.
-    It is ended with status 1 after `seconds_max`.
+    Errors: SystemExit if this machine can't do that, or after `seconds_max`.
     """
-    if INSIDE in os.environ:
-        run("ip", "link", "set", "lo", "up")
-        run("mount", "-t", "tmpfs", "tmpfs", str(MEMORY_FOLDER))
-        for name in ("wire", "slow_syncs"):
-            source = Path(__file__).with_name(f"{name}.c")
-            run("cc", "-O2", "-o", str(MEMORY_FOLDER / name), str(source), "-lm")
-        return
     if reason := missing():
         sys.exit(f"The imitated network {reason}.")
     command = ["setpriv", "--pdeathsig=KILL", *UNSHARE, sys.executable, *sys.orig_argv[1:]]
     env = os.environ | {INSIDE: "1", "no_proxy": "*", "NO_PROXY": "*"}
     try:
-        sys.exit(subprocess.call(command, env=env, timeout=seconds_max))
+        return subprocess.call(command, env=env, timeout=seconds_max)
     except subprocess.TimeoutExpired:
         sys.exit(f"The run did not finish within {seconds_max:g} s.")
 
@@ -136,7 +144,7 @@ class Network:
 @contextmanager
 def imitated_network(members: int, distance: Distance, seed: int = 0) -> Iterator[Network]:
     """Yields a new network without faults. `seed` decides which packets a lossy link drops."""
-    assert INSIDE in os.environ, "call isolate() first"
+    assert is_isolated(), "call isolate() first"
     number = next(_numbers)
     subnet = f"10.{77 + number // 256}.{number % 256}"
     slow_syncs = str(MEMORY_FOLDER / "slow_syncs"), str(distance.sync_ms / 1000)

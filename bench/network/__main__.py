@@ -1,14 +1,13 @@
-"""Runs kvnode and etcd through the same network, with mutual TLS and etcd's Go client.
+"""Runs kvnode and etcd through the same network faults, with mutual TLS and etcd's Go client.
 
-    make bench-network                                   everything, in about 15 minutes
-    make bench-network ARGS="--parts zones"              only latency and throughput in three zones
-    make bench-network ARGS="--parts faults --seed 7"    other scenarios
+    make bench-network                                   all faults, in about ten minutes
+    make bench-network ARGS="--seed 7"                   other scenarios
     make bench-network ARGS="--faults mtu --build main"  one fault, on another build of kvnode
 
 It fails on a late write that breaks the guarantee, and on a repeatable outage of over twice etcd's
 plus 2 s. It needs root. docs/design/networks.md has the details.
 
-A run without options, or with only --parts, saves its rows for `make bench-publish`.
+A run without options saves its rows for `make bench-publish`.
 """
 
 from __future__ import annotations
@@ -21,13 +20,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from bench.__main__ import measure
-from bench.groups import AT_A_DISTANCE
 from bench.harness import other_build
 from bench.harness.conditions import describe_run
 from bench.harness.network import MEMORY_FOLDER, isolate
 from bench.harness.rows import FULL_KEYS, ROOT, Options, results_path, save_rows
-from bench.harness.servers import SIDES, stop_filled
+from bench.harness.servers import SIDES
 from bench.network.faults import (
     DEFAULT_TIMERS,
     FAULTS,
@@ -41,7 +38,6 @@ from bench.network.trial import run_trial
 from bench.network.verdict import Round, find_failures, needs_another_round
 from tests.support.servers import etcd
 
-PARTS = (*AT_A_DISTANCE, "faults")
 LOGS = ROOT / "build" / "bench" / "network"
 
 
@@ -91,15 +87,12 @@ def make_parser() -> argparse.ArgumentParser:
     )
     timers = (DEFAULT_TIMERS, *INSTALLERS_TIMERS)
     add = parser.add_argument
-    add("--parts", nargs="+", choices=PARTS, help="default: all, or with --faults only those")
     add("--faults", nargs="+", choices=FAULTS, metavar="FAULT", help=", ".join(FAULTS))
     add("--roles", nargs="+", choices=ROLES, default=ROLES, help="only scenarios with this victim")
     add("--timers", nargs="+", choices=timers, default=timers, help="only scenarios with these")
     add("--seed", type=int, default=0)
     add("--build", metavar="COMMIT|FOLDER", help="runs this build of kvnode instead")
     add("--jobs", type=int, default=3, help="the scenarios that run side by side")
-    add("--seconds", type=float, default=4.0, help="of a measurement of speed, as in `make bench`")
-    add("--rounds", type=int, default=3, help="of each measurement of speed")
     add("--minutes", type=float, default=20, help="the run fails and ends after this time")
     return parser
 
@@ -108,7 +101,6 @@ def main() -> int:
     """Prints tables in Markdown. Returns 1 after a failure."""
     parser = make_parser()
     args = parser.parse_args()
-    parts = args.parts or (["faults"] if args.faults else PARTS)
     scenarios = [
         scenario
         for scenario in draw_scenarios(args.seed)
@@ -119,20 +111,16 @@ def main() -> int:
     if not scenarios:
         parser.error("this seed draws no such scenario: try another one")
     # Building may need the real network.
-    if not all(map(etcd.find, ("etcd", "caller", "prober"))):
+    if not all(map(etcd.find, ("etcd", "prober"))):
         parser.error(etcd.why_missing())
     build = other_build.checkout(args.build) if args.build else None
     isolate(60 * args.minutes)
 
-    is_usual_run = vars(args) | {"parts": None} == vars(parser.parse_args([]))
+    is_usual_run = args == parser.parse_args([])
     results = results_path(FULL_KEYS, "etcd" if is_usual_run else "network-trial")
-    options = Options(FULL_KEYS, args.seconds, args.rounds, MEMORY_FOLDER / "run", own_build=build)
-    failures = []
-    if groups := {name: group for name, group in AT_A_DISTANCE.items() if name in parts}:
-        failures += (f"{name}: rows are missing" for name in measure(groups, options, results))
-        stop_filled()
-    if "faults" in parts:
-        failures += search(scenarios, options, args, results)
+    folder = MEMORY_FOLDER / "run"
+    options = Options(keys=0, seconds=0, rounds=1, folder=folder, own_build=build)
+    failures = search(scenarios, options, args, results)
     print("", *failures, f"Failures: {len(failures)}", sep="\n")
     return int(bool(failures))
 

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import itertools
+import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from bench.__main__ import measure
+from bench.__main__ import main, measure
 from bench.comparisons.storage import snapshots
 from bench.crowd.figures import crowd_rows
 from bench.crowd.trial import Outcome
 from bench.groups import GROUPS, USUAL, Group
+from bench.harness import network
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
 from bench.publish import FAILOVERS, QUIET_PUT, README_PYTHON, README_ROWS, publish
@@ -157,7 +160,37 @@ def rows_of(groups: dict[str, Group], options: Options) -> set[tuple[str, str]]:
 @pytest.mark.slow(seconds=100)
 def test_a_small_run_has_the_rows_of_the_readme(tmp_path: Path) -> None:
     require("etcd")
-    assert rows_of(USUAL, Options(50_000, 0.5, 1, tmp_path / "files")) >= README_ROWS
+    groups = {name: group for name, group in USUAL.items() if not group.imitates_network}
+    needed = {(group, name) for group, name in README_ROWS if group in groups}
+    assert rows_of(groups, Options(50_000, 0.5, 1, tmp_path / "files")) >= needed
+
+
+@pytest.mark.slow(seconds=150)
+def test_one_run_measures_on_loopback_and_in_zones() -> None:
+    if reason := network.missing():
+        pytest.skip(reason)
+    require("etcd")
+    words = "-m bench zones idle --keys 10000 --seconds 0.5 --rounds 1"
+    output = subprocess.check_output([sys.executable, *words.split()], cwd=ROOT, text=True)
+    assert re.findall(r"(?m)^## .*\((\w+), ", output) == ["idle", "zones"]
+    assert all(f"| {name} |" in output for group, name in README_ROWS if group == "production")
+
+
+def test_without_root_zones_are_left_out_unless_they_are_named(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = Mock(return_value=0)
+    monkeypatch.setattr("bench.__main__.run", run)
+    monkeypatch.setattr("bench.__main__.signal", Mock())
+    monkeypatch.setattr(network, "missing", lambda: "needs root")
+    monkeypatch.setattr(sys, "argv", ["bench"])
+    assert main() == 0
+    assert run.call_args.args[0] == ["quiet", "production", "failover"]
+    assert "leaves out zones" in capsys.readouterr().out
+    monkeypatch.setattr(sys, "argv", ["bench", "quiet", "zones"])
+    with pytest.raises(SystemExit):
+        main()
+    assert run.call_count == 1
 
 
 @pytest.mark.slow(seconds=30)
