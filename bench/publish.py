@@ -26,8 +26,8 @@ PANELS = {
     for title, kind, ending in (
         ("Puts per second", "put", ""),
         ("Linearizable reads per second", "read", ""),
-        ("Put latency, p99 in ms", "put", ": p99"),
-        ("Read latency, p99 in ms", "read", ": p99"),
+        ("Put latency, p99 in ms (lower is better)", "put", ": p99"),
+        ("Read latency, p99 in ms (lower is better)", "read", ": p99"),
     )
 }
 """The group and the name of each point of the README's curves."""

@@ -1,17 +1,23 @@
-"""Draws the README's curves as SVG: one panel for each measure, both axes logarithmic."""
+"""Draws the README's figures as SVG: a panel of bars for each measure.
+
+The bars of a panel start at zero and share a linear scale, so four times the value is four times
+the height. Each bar shows its value, because the smallest are only a pixel high.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from math import ceil, floor, log10
+from math import ceil
 from statistics import median
 
 from bench.harness.rows import Row
+from kvnode.loadgen.output.summary import figure
 
 COLOURS = {"etcd": "#b45309", "kvnode": "#2563eb"}
 COLUMNS = 2
 WIDTH, HEIGHT = 400, 230  # pixels of a panel
-LEFT, RIGHT, TOP, BOTTOM = 70, 335, 35, 185  # its plot
+LEFT, RIGHT, TOP, BOTTOM = 20, 380, 50, 185  # its plot
+BAR_WIDTH = 40
 
 
 def chart(panels: Mapping[str, Sequence[Row]], in_flight: Sequence[int]) -> str:
@@ -33,33 +39,25 @@ def chart(panels: Mapping[str, Sequence[Row]], in_flight: Sequence[int]) -> str:
 
 
 def _panel(title: str, rows: Sequence[Row], in_flight: Sequence[int]) -> Iterator[str]:
-    curves = {
-        "etcd": [median(row.baseline) for row in rows],
-        "kvnode": [median(row.kvnode) for row in rows],
-    }
-    values = [value for curve in curves.values() for value in curve]
-    low, high = floor(log10(min(values))), floor(log10(max(values))) + 1
-    xs = [round(LEFT + (RIGHT - LEFT) * log10(count) / log10(in_flight[-1])) for count in in_flight]
-
-    def y(value: float) -> int:
-        return round(BOTTOM - (BOTTOM - TOP) * (log10(value) - low) / (high - low))
-
+    pairs = [(median(row.baseline), median(row.kvnode)) for row in rows]
+    pixels_per_unit = (BOTTOM - TOP) / max(map(max, pairs))
     yield f'<text x="{LEFT}" y="22" font-size="14" font-weight="bold">{title}</text>'
-    for tick in (10**power for power in range(low, high + 1)):
-        yield f'<path d="M{LEFT} {y(tick)}H{RIGHT}" stroke="#e5e7eb"/>'
-        yield f'<text x="{LEFT - 8}" y="{y(tick) + 4}" text-anchor="end">{tick:,}</text>'
-    for x, count in zip(xs, in_flight, strict=True):
-        yield f'<text x="{x}" y="{BOTTOM + 17}" text-anchor="middle">{count:,}</text>'
-    yield (
-        f'<text x="{(LEFT + RIGHT) // 2}" y="{BOTTOM + 33}" text-anchor="middle">'
-        "requests in flight</text>"
-    )
-    for name, curve in curves.items():
-        points = list(zip(xs, map(y, curve), strict=True))
-        yield (
-            f'<polyline points="{" ".join(f"{a},{b}" for a, b in points)}" fill="none" '
-            f'stroke="{COLOURS[name]}" stroke-width="2"/>'
-        )
-        for a, b in points:
-            yield f'<circle cx="{a}" cy="{b}" r="3" fill="{COLOURS[name]}"/>'
-        yield f'<text x="{RIGHT + 8}" y="{y(curve[-1]) + 4}" fill="{COLOURS[name]}">{name}</text>'
+    for line, (name, colour) in enumerate(COLOURS.items()):
+        yield f'<circle cx="{LEFT + 5}" cy="{TOP + 18 * line - 4}" r="5" fill="{colour}"/>'
+        yield f'<text x="{LEFT + 15}" y="{TOP + 18 * line}">{name}</text>'
+    for number, (count, pair) in enumerate(zip(in_flight, pairs, strict=True)):
+        middle = LEFT + (RIGHT - LEFT) * (number + 0.5) / len(pairs)
+        edges = middle - BAR_WIDTH, middle
+        for x, value, colour in zip(edges, pair, COLOURS.values(), strict=True):
+            height = value * pixels_per_unit
+            yield (
+                f'<rect x="{x:g}" y="{BOTTOM - height:.1f}" width="{BAR_WIDTH}" '
+                f'height="{height:.1f}" fill="{colour}"/>'
+            )
+            yield _label(x + BAR_WIDTH / 2, BOTTOM - height - 4, figure(value))
+        yield _label(middle, BOTTOM + 17, f"{count:,}")
+    yield _label(WIDTH / 2, BOTTOM + 33, "requests in flight")
+
+
+def _label(x: float, y: float, text: str) -> str:
+    return f'<text x="{x:.0f}" y="{y:.0f}" font-size="11" text-anchor="middle">{text}</text>'

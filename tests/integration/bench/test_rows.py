@@ -19,6 +19,7 @@ from bench.crowd.figures import crowd_rows
 from bench.crowd.trial import Outcome
 from bench.groups import GROUPS, USUAL, Group
 from bench.harness import network
+from bench.harness.chart import chart
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
 from bench.publish import FAILOVERS, QUIET_PUT, README_PYTHON, README_ROWS, publish
@@ -96,7 +97,15 @@ def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
     assert "88 ms (etcd: 1 ms) after kill -9" in readme and "| 77.00 | 77.00 |" in readme
     assert "a write takes 77.0 ms (etcd: 1.0 ms)" in readme
     assert "| 1 /s | 77 /s | 77 |" in (root / "docs/reference/benchmarks.md").read_text()
-    assert (root / "docs/images/benchmark.svg").read_text().count("<polyline") == 8
+    assert (root / "docs/images/benchmark.svg").read_text().count(">77<") == 16
+
+
+def test_four_times_the_value_is_four_times_the_height() -> None:
+    svg = chart({"Puts": [Row("", "/s", [20], [10]), Row("", "/s", [25], [100])]}, (1, 10))
+    heights = [float(height) for height in re.findall(r'<rect x=.* height="(.*?)"', svg)]
+    assert [100 * height / max(heights) for height in heights] == pytest.approx(
+        [20, 10, 25, 100], abs=0.1
+    )
 
 
 def test_publishing_drops_the_rows_that_no_group_has_any_more(root: Path) -> None:
