@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from statistics import median
 
-from bench.comparisons.clusters import FROZEN, KILLED
 from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.crowd.figures import TITLES as CROWD_TITLES
 from bench.groups import PUBLISHED
@@ -20,6 +19,7 @@ from bench.harness.chart import chart
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, write_rows
 from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
+from bench.summary import FAILOVERS, SUMMARY, Key, short_table
 
 PANELS = {
     title: [("production", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
@@ -31,7 +31,6 @@ PANELS = {
     )
 }
 """The group and the name of each point of the README's curves."""
-FAILOVERS = [("failover", KILLED), ("failover", FROZEN)]
 QUIET_PUT = "quiet", "Put: p50"
 README_ROWS = {QUIET_PUT, *FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
 README_PYTHON = "Debian's Python"
@@ -50,7 +49,7 @@ def tables(rows: list[Row]) -> str:
     return "\n\n".join(sections)
 
 
-def summary(rows: Mapping[tuple[str, str], Row]) -> str:
+def readme_figures(rows: Mapping[Key, Row]) -> str:
     """Returns the README's table of throughput, and its sentences on latency and failover."""
     lines = [["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)]]
     lines.append(["---"] * len(lines[0]))
@@ -75,7 +74,7 @@ def _cell(row: Row) -> str:
     return f"{row.ratio:.2f} ({row.note})" if row.note else f"{row.ratio:.2f}"
 
 
-def _merge(published: list[Row], measured: list[Row]) -> dict[tuple[str, str], Row]:
+def _merge(published: list[Row], measured: list[Row]) -> dict[Key, Row]:
     """Returns the rows to publish, by group and name.
 
     `make bench` measures whole groups, so their old rows go: a renamed row would otherwise stay
@@ -97,8 +96,10 @@ def publish(results: Path, root: Path) -> None:
             f'without .venv: PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
         )
     write_rows(published, rows.values())
-    _replace_figures(root / "docs/reference/benchmarks.md", tables(list(rows.values())))
-    _replace_figures(root / "README.md", summary(rows))
+    page = root / "docs/reference/benchmarks.md"
+    _replace_section(page, "summary", short_table(rows, SUMMARY))
+    _replace_section(page, "figures", tables(list(rows.values())))
+    _replace_section(root / "README.md", "figures", readme_figures(rows))
     (root / "docs/images/benchmark.svg").write_text(
         chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)
     )
@@ -120,8 +121,8 @@ def publish(results: Path, root: Path) -> None:
         )
 
 
-def _replace_figures(page: Path, text: str) -> None:
-    between = r"(?s)(?<=<!-- figures: begin -->\n).*?(?=<!-- figures: end -->)"
+def _replace_section(page: Path, name: str, text: str) -> None:
+    between = rf"(?s)(?<=<!-- {name}: begin -->\n).*?(?=<!-- {name}: end -->)"
     page.write_text(re.sub(between, lambda _: f"{text}\n", page.read_text()))
 
 

@@ -22,7 +22,9 @@ from bench.harness import network
 from bench.harness.chart import chart
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
-from bench.publish import FAILOVERS, QUIET_PUT, README_PYTHON, README_ROWS, publish
+from bench.large_stores import outcomes
+from bench.publish import QUIET_PUT, README_PYTHON, README_ROWS, publish
+from bench.summary import FAILOVERS, SUMMARY, short_table
 from tests.support.servers.etcd import require
 from tests.support.waiting import wait_until
 
@@ -121,6 +123,33 @@ def test_the_readme_needs_all_rows_from_the_python_it_names(root: Path, quiet: l
     with pytest.raises(SystemExit, match='ARGS="quiet"'):
         publish_rows(measured(README_ROWS - {QUIET_PUT}, 1) + quiet, root)
     assert not (root / "docs/reference/benchmarks.json").exists()
+
+
+def test_the_pages_show_the_saved_rows(root: Path) -> None:
+    """If this fails, run `make bench-publish`."""
+    pages = {path: path.read_text() for path in root.rglob("*.*")}
+    publish_rows(read_rows(ROOT / "docs/reference/benchmarks.json"), root)
+    assert [path.name for path, text in pages.items() if path.read_text() != text] == []
+
+
+def test_the_summary_names_rows_that_exist() -> None:
+    store = dict.fromkeys(("cold_start", "lists"), outcomes.Outcome(seconds=1, keys=1))
+    rows = read_rows(ROOT / "docs/reference/benchmarks.json")
+    rows += outcomes.published_rows("beside_etcd", store, store)
+    assert SUMMARY.keys() <= {(row.group, row.name) for row in rows}
+
+
+@pytest.mark.parametrize(
+    ("row", "end"),
+    [
+        (Row("x", "/s", [1, 3], [2, 4]), "| 2 /s | 3 /s | kvnode |"),
+        (Row("x", "s", [1, 3], [2, 4], higher=False), "| **etcd** |"),
+        (Row("x", "/s", [1, 5], [2, 4]), "| varies by round |"),
+        (Row("x", "s", [], [2], note="etcd: killed"), "| - | 2 s | - (etcd: killed) |"),
+    ],
+)
+def test_the_summary_says_who_is_ahead(row: Row, end: str) -> None:
+    assert short_table({("g", "x"): row}, {("g", "x"): "X"}).endswith(end)
 
 
 def test_crowds_are_published_with_their_errors(root: Path) -> None:
