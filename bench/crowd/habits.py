@@ -18,7 +18,7 @@ class Habit(NamedTuple):
     """Errors that etcd also has now and then, although a single run may show none."""
     flags: tuple[str, ...] = ()
     refused_above: float = math.inf
-    """Above this size, "too many requests" is a difference that docs/reference/etcd.md lists."""
+    """Above this size, "too many requests" is a difference in docs/reference/limits.md."""
     is_slow_on_etcd: bool = False
     """etcd needs about a minute or more for ten times the size, and kvnode much less."""
 
