@@ -199,8 +199,8 @@ def _advice(own_verdict: Verdict, record: StageRecord, attempt: Attempt, path: s
             return "the move is decided. The migrator completes it, even without etcd's quorum."
     if harm := record.why_refused or attempt.harm:
         return (
-            f"{harm}. Let all migrators run until they end. If the others then all say `kvnode`, "
-            f"and it serves, replace this member. Otherwise {ask_others}. See "
-            "docs/reference/live-move.md#after-a-failure."
+            f"{harm}. Let all migrators run until they end. If kvnode does not serve on a majority "
+            f"then, {ask_others}. If it does, docs/reference/live-move.md#after-a-failure says "
+            "what to check, and how to replace this member."
         )
     return f"this member's log has no decision. First {ask_others}. If that tells no more, {abort}."
