@@ -75,13 +75,16 @@ def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
     The output for a segment ends at a mark, at zeros, or at a damaged header.
     """
     damaged = 0
+    # A torn write can also leave a whole header with half of its data. Only the rules of recovery
+    # can tell that from damage to a synced record.
+    is_intact = verify(disk, path).ok
     segments = list_segments(disk, path)
     for segment in segments:
         segment.handle = disk.open(segment.path, write=False)
         try:
             last = segment is segments[-1]
             for record in records(disk, segment):
-                is_tail = last and record["kind"] == "end"  # a crash may have torn it
+                is_tail = last and (is_intact or record["kind"] == "end")
                 if "damage" in record and not is_tail:
                     damaged += 1
                 out.write((json.dumps(record) if as_json else _line(record)) + "\n")

@@ -65,6 +65,7 @@ def test_torn_at_every_byte_of_the_last_record() -> None:
             disk.names[path] = MemFile(bytearray(torn), bytearray(torn))
             if torn == whole:
                 continue
+            assert tools.dump(disk, "/wal", io.StringIO()) == 0
             zeros_after = at == end - 1 and whole[at] == 0
             log = reopen(disk.crash(), known_durable_index=5)
             assert log.last_index == 5 or zeros_after
