@@ -173,7 +173,7 @@ class BuildExtensions(build_ext):
 
     def build_extensions(self) -> None:
         destination, self.build_lib = self.build_lib, CACHE
-        built = {one.name: self.get_ext_fullpath(one.name) for one in self.extensions}
+        built = {module.name: self.get_ext_fullpath(module.name) for module in self.extensions}
         self.outdated = {name for name, path in built.items() if not os.path.exists(path)}
         self.numbers = itertools.count(1)
         # The largest go first, so that no core waits for a large one at the end.
