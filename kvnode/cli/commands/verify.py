@@ -108,8 +108,9 @@ def wal_dump(args: Args) -> None:
     from kvnode.storage.disk.real_disk import RealDisk
     from kvnode.storage.log import tools
 
-    folder = str(_wal_folder(_given_directory(args)))
-    damaged = tools.dump(RealDisk(), folder, sys.stdout, args.write_out == "json")
+    folder = _wal_folder(_given_directory(args))
+    as_json = args.write_out == "json"
+    damaged = tools.dump(RealDisk(), str(folder), sys.stdout, as_json, _flushed_index(folder))
     if damaged:
         raise Fault(f"{damaged} damaged places", hint="restore the files from a copy or a backup")
 

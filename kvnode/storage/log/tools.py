@@ -69,15 +69,18 @@ def verify(disk: Disk, path: str, known_durable_index: int = 0) -> LogReport:
     return LogReport(scan)
 
 
-def dump(disk: Disk, path: str, out: TextIO, as_json: bool = False) -> int:
+def dump(
+    disk: Disk, path: str, out: TextIO, as_json: bool = False, known_durable_index: int = 0
+) -> int:
     """Write one line per record, including damaged ones. Return the number of damaged places.
 
     The output for a segment ends at a mark, at zeros, or at a damaged header.
+    `known_durable_index` is as for `verify`.
     """
     damaged = 0
     # A torn write can also leave a whole header with half of its data. Only the rules of recovery
     # can tell that from damage to a synced record.
-    is_intact = verify(disk, path).ok
+    is_intact = verify(disk, path, known_durable_index).ok
     segments = list_segments(disk, path)
     for segment in segments:
         segment.handle = disk.open(segment.path, write=False)
