@@ -229,12 +229,13 @@ def start_counts_not_recorded(patch: Patch) -> None:
 
     def apply(table: MemberTable, change: ConfigurationChange) -> MemberTable:
         moved = original(table, change)
-        return MemberTable.of(
+        stale = MemberTable.of(
             row._replace(
                 incarnation=table.members[row.id].incarnation if row.id in table.members else 0
             )
             for row in moved.members.values()
-        )._replace(removed=moved.removed)
+        )
+        return moved._replace(members=stale.members)
 
     patch.setattr(MemberTable, "apply", apply)
 
