@@ -5,7 +5,7 @@ it, and a response is late if PONGs overtake it. See "Heartbeats" in docs/refere
 
 A slow network delays PONGs as much as responses, because they share a connection. If PONGs return
 promptly and a response does not, the member is the cause: it may be cut off from its leader. The
-request is then resent on a new connection. Its `patience` doubles each time, so a request that is
+request is then resent on a new connection. Its patience doubles each time, so a request that is
 slow on every member still gets done.
 """
 
