@@ -5,8 +5,14 @@
 to `native_streams`. Rare messages (HELLO, administration) become events for Python.
 `native_connections` sends the responses.
 
-One message can hold a million requests. After a share of the work, its rest waits in a backlog,
-and so do the later messages of its connection. The connections with a backlog take turns.
+Two limits bound the memory for a connection. Its *credit* is how many bytes of unanswered requests
+it may have. The client is told that number, and loses the connection if it sends more. Its
+*account* counts the bytes that the gateway holds for it, including responses
+(admission/memory_accounts). An `AccountHolder` adds bytes to an account, and subtracts them again.
+
+One message can hold a million requests, its *items*. Other clients must not wait for all of them.
+So after QUEUE_WORK units of work (shared/work), the remaining items wait in a *backlog*, and so do
+the later messages of their connection. The connections with a backlog take turns.
 
 A rate limit holds single requests back, so pings and keep-alives overtake them.
 
@@ -105,7 +111,7 @@ cdef inline int need_on_arrival(int kind) noexcept nogil:
     """Returns the NEED_* for a request's first check. NEED_WATCH admits a client without login."""
     if is_known_kind(kind):
         return NEED_KEYS if needs_login(kind) else NEED_WATCH
-    # An unknown kind has no row, and is always refused. This only selects the refusal's code.
+    # An unknown kind is always refused. This only selects the refusal's code.
     return NEED_KEYS if kind < KIND_STATUS else NEED_WATCH
 
 
@@ -413,6 +419,7 @@ cdef class NativeRequests:
         elif is_truncated(header.opcode, n):
             connections.fail(conn, CODE_MALFORMED, b"message is truncated")
         elif header.opcode == OP_TAKEN:
+            # The client has consumed bytes of a stream, which may now send that many more.
             self.streams.widen(conn, kv_load_u32(p), kv_load_u32(p + 4))
         elif header.opcode == OP_CANCEL:
             self.on_cancel(conn, kv_load_u32(p))
@@ -496,7 +503,10 @@ cdef class NativeRequests:
         size_t n,
         size_t *position,
     ) except -1:
-        """Takes items from *position on. Returns True if header.count more must wait for a turn."""
+        """Takes items from *position on. Returns True if header.count more must wait for a turn.
+
+        `connections.fail` drops the connection and returns 0, so nothing waits after an error.
+        """
         cdef NativeConnections connections = self.conns
         cdef uint64_t until = work_done() + QUEUE_WORK
         cdef size_t at = position[0]
@@ -551,7 +561,7 @@ cdef class NativeRequests:
         )
         ref.arrived_us = self.conns.now_us
         ref.kind = item.kind
-        # A stream's messages meet the load meter in http2/streams.
+        # A stream runs as a local gRPC call, so http2/streams applies the rate limit to it.
         if is_stream(item.kind) or self.conns.accounts.load.try_start(
             &conn.account.client, conn.user, item.kind, kv_slice(p, item.size)
         ):
@@ -627,7 +637,7 @@ cdef class NativeRequests:
                 b"only a write in a session may have a sequence number: nothing was executed",
             )
         code = self.proposer.take(ref, item.kind, place, p, item.size)
-        if code != CODE_UNKNOWN_KIND:
+        if code != CODE_UNKNOWN_KIND:  # it is a key-value request
             return self.refuse(ref, p, code) if code else 0
         if is_stream(item.kind):
             conn.inflight -= ref.size  # streams have their own limits and use no credit
