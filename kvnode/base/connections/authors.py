@@ -1,7 +1,11 @@
 """Names the client of a connection, for the stamps of its writes and for the node's log.
 
-An author is one byte, the kind of a Stamp in kv.proto, followed by a name in UTF-8. It goes into
-the log with each write. The state machine prefers the request's user (`_core/txn/writer`).
+Each revision has a *stamp*, which says when it was written and by whom (docs/design/stamps.md). The
+writer is its *author*. An author is encoded as one byte, the kind of a Stamp in kv.proto, followed
+by a name in UTF-8. For example, a client without a certificate may be ADDRESS + b"10.0.0.7".
+
+The connection's author goes into the Raft log with each write. If the request has a user, the state
+machine puts that user into the stamp instead (`_core/txn/writer`).
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ USER = b"\1"
 CERTIFICATE = b"\2"
 ADDRESS = b"\3"
 EXPIRY = b"\4"
+"""The author of the deletions when a lease expires."""
 GRANTOR = b"\5"
 """Only for lease grants, which make no stamp: an address, a zero byte, and a certificate's name."""
 
@@ -42,7 +47,11 @@ def author_name(author: bytes) -> bytes:
 
 
 def grantor_of(author: bytes, peer: SocketAddress) -> bytes:
-    """Returns the author for a connection's lease grants. It always has the address."""
+    """Returns the author for a connection's lease grants. It always has the address.
+
+    A lease's owner is stored with both an address and a name (_core/lease/owners), so that an
+    operator can find a client that leaks leases. A CERTIFICATE author has only the name.
+    """
     if not author.startswith(CERTIFICATE):
         return author
     return GRANTOR + author_name(author_of(peer)) + b"\0" + author_name(author)
