@@ -1,4 +1,12 @@
-"""Members that die, stop, fall silent or lose their leader."""
+"""Checks that a binding goes on when members die, stop, fall silent or lose their leader.
+
+A *binding* is the client library under test. Each public function is a *case*, and a *trial* is one
+run of it (conformance/trial). The case calls the binding through a program, the *adapter*, and
+injects faults into a proxy between the binding and a real cluster.
+
+`Trial.connect` creates the binding's client, and names the rule of the protocol that is tested. If
+a later step fails, that rule is reported as broken, together with the case's docstring.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +35,8 @@ async def killed_member(trial: Trial) -> None:
     """The binding's member is killed while puts are pending."""
     await trial.connect(Rule.RECONNECT)
     member = (await _connection_in_use(trial)).member
+    # One put is executed, but gets no response. The binding must resend it to another member in
+    # the same session, so that it is not executed twice.
     lost = OneTimeFault(is_response(Kind.PUT), faults.drop)
     trial.inject(lost)
     puts = [trial.start_put() for _ in range(50)]
@@ -51,9 +61,10 @@ async def no_quorum(trial: Trial) -> None:
     """Only one member runs, and the binding's first request is a serializable read."""
     key = trial.new_key()
     await trial.store.put(key)
-    await trial.cluster.settled_revision()
+    await trial.cluster.settled_revision()  # the remaining member must have the key
     await trial.cluster.kill(1)
     await trial.cluster.kill(2)
+    # Opening a session needs a leader. So the binding must not ask for one until it has a write.
     await trial.connect(Rule.LATE_SESSION)
     await trial.expect(trial.adapter.send("range", prefix=key, serializable=True), keys=[key])
 
@@ -92,7 +103,7 @@ async def silent_member(trial: Trial) -> None:
         await watch.open()
     silent = list(trial.proxy.connections)
     trial.inject(when(lambda message: message.connection in silent, faults.drop))
-    await watch.catch_up()
+    await watch.catch_up()  # writes a key, whose event can only arrive on a new connection
 
 
 async def _connection_in_use(trial: Trial) -> ProxiedConnection:
