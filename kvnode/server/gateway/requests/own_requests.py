@@ -1,4 +1,12 @@
-"""Reads and writes that a gateway's Python code issues, for itself or on behalf of clients."""
+"""Reads and writes that a gateway's Python code issues, for itself or on behalf of clients.
+
+The compiled *proposer* (_core/gateway/proposer) queues these requests with those of the clients.
+The gateway handles its queued requests together, in a *turn* (server/gateway/turns). So each method
+that queues a request also asks for a turn.
+
+Each request gets a number, its *token*, which has nothing to do with a login. The response arrives
+in `OwnResponses` with that token. `OwnRequests.turn` then calls the request's done(code, body).
+"""
 
 from __future__ import annotations
 
@@ -12,6 +20,7 @@ from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.turns import TurnScheduler
 
 TOKEN_MAX = 0xFFFFFFF0
+"""A token must fit into the 32-bit ID of a request. The IDs above this have no special meaning."""
 _ANY_KEY = rpcpb.RangeRequest(key=b"\0", count_only=True).SerializeToString()
 
 
@@ -61,7 +70,9 @@ class OwnRequests:
     ) -> int:
         """Execute a request through the log, and return its token in `pending`.
 
-        It may end with TIMEOUT. If it has a `caller`, it is repeated only while that waits.
+        It may end with TIMEOUT, and still be executed. `caller` is the client for which it is made.
+        A proposal that may be lost is sent again (open_proposals.py), but not for the sake of a
+        caller that has stopped waiting.
         """
         token = self.pending.add(done)
         if caller is not None:
