@@ -183,9 +183,10 @@ def test_the_queue_of_a_rate_limit(site: Site) -> None:
     limit = [*KVNODE, "--endpoints", site.follower.endpoint, "limit"]
     subprocess.run([*limit, "set", "address", HUB, "--rate", "1"], check=True, timeout=60)
     limited.get("large")  # this uses up the rate for a long time
-    must_fail(partial(limited.put, "native", ""))
+    value = bytes(5000)  # a write of up to 4 KiB would not wait for that
+    must_fail(partial(limited.put, "native", value))
     with pytest.raises(grpc.RpcError, match="nothing was executed"):
-        site.raw_put(site.follower)(pb.PutRequest(key=b"grpc"), timeout=60)
+        site.raw_put(site.follower)(pb.PutRequest(key=b"grpc", value=value), timeout=60)
     subprocess.run([*limit, "lift", "address", HUB], check=True, timeout=60)
     limited.put("after", "")
     assert not limited.get("native") and not limited.get("grpc")
