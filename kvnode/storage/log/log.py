@@ -2,7 +2,7 @@
 
 The log is a series of files, its *segments*. Records are encoded in memory, and `submit` hands them
 to a thread that writes and syncs them together. It returns a *ticket*, a rising number by which the
-caller learns that they are durable. After the sync, a *mark* is written behind them. It tells
+caller learns that they are durable. After the sync, the writer appends a *mark*. It tells
 recovery that they were synced, and the next write overwrites it. A *spare* is a file that is ready
 to become the next segment.
 
