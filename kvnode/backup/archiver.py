@@ -328,7 +328,7 @@ class Archiver:
         """Gives the capture more archived revisions to compare with its cluster.
 
         The capture lists only the end of its own timeline. But a copy of the cluster may have added
-        a plain backup or a later timeline, or a slow upload may have arrived after that end.
+        a plain backup or a later timeline, or a slow upload may have added earlier revisions.
         """
         summary = self._summary
         if current.tail.timeline != summary.timeline:
