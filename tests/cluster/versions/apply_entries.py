@@ -1,6 +1,6 @@
 """Applies random logs, and prints a digest of all trees after each entry.
 
-Release 0.1 runs this file too, so it imports only what both versions have. The standard input
+Each release runs this file too, so it imports only what all versions have. The standard input
 is a JSON list of [the work budget, [entries in hex]].
 """
 

@@ -1,4 +1,4 @@
-"""Runs the nodes and the commands of this checkout, or of release 0.1."""
+"""Runs the nodes and the commands of this checkout, or of an earlier release."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ from tests.support.plugins.skips import need_programs
 from tests.support.servers.node import CLI
 from tests.support.servers.process import Server
 
-RELEASE_COMMIT = "b6fca7f8"
+RELEASES = {
+    "0.1.0": ("b6fca7f8", "tests.support.patched_node"),
+    "0.2.0": ("d483f715", "tests.support.servers.patched_node"),
+}
+"""The commit of each release, and the module of its launcher."""
 SomeServer = TypeVar("SomeServer", bound=Server)
 
 
@@ -60,11 +64,11 @@ class Build:
 NEW = Build(__version__, ROOT, CLI)
 
 
-def last_release() -> Build:
-    """Builds the release, which takes minutes the first time. Without its commit, it skips."""
+def build_release(version: str) -> Build:
+    """Builds a release, which takes minutes the first time. Without its commit, it skips."""
+    commit, launcher = RELEASES[version]
     need_programs("git")
-    if subprocess.run(["git", "cat-file", "-e", RELEASE_COMMIT], cwd=ROOT).returncode:
+    if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT).returncode:
         pytest.skip("needs Git's whole history")
-    folder = checkout(RELEASE_COMMIT)
-    cli = [str(folder / PYTHON), "-m", "tests.support.patched_node"]
-    return Build("0.1.0", folder, cli)
+    folder = checkout(commit)
+    return Build(version, folder, [str(folder / PYTHON), "-m", launcher])

@@ -1,4 +1,8 @@
-"""This version beside a real build of release 0.1: its members, its archiver and its commands."""
+"""This version beside real builds of earlier releases: their members, archivers and commands.
+
+Release 0.2 has today's format, so a cluster can always go back to it. Release 0.1 has format 2,
+so only its tests show what `upgrade finish` changes.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ import re
 import subprocess
 from collections import deque
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -24,7 +28,7 @@ from kvnode.cli.fault import EXIT_FEATURE
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial, under_load
 from tests.cluster.versions import apply_entries
-from tests.cluster.versions.builds import NEW, Build, last_release
+from tests.cluster.versions.builds import NEW, Build, build_release
 from tests.cluster.versions.secure_cluster import PASSWORD, SecureCluster
 from tests.cluster.versions.upgrades import refused_untouched
 from tests.ext.memory_store import MemStore
@@ -38,7 +42,9 @@ from tests.support.servers.node import CLI, Node
 from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow(seconds=280)  # the first test builds the release
+pytestmark = pytest.mark.slow(seconds=280)  # a release's first test builds it
+from_0_1 = pytest.mark.parametrize("old", ["0.1.0"], indirect=True)
+from_0_2 = pytest.mark.parametrize("old", ["0.2.0"], indirect=True)
 
 GUIDE = shell_blocks((ROOT / "docs/guides/upgrade.md").read_text())
 PREPARE = GUIDE["1. Save a snapshot, and check that all members are healthy"][0]
@@ -49,9 +55,9 @@ LOWER_A_GRANT = "kvnode role grant-permission app read g --prefix"
 PURGE = "kvnode lease purge user root"
 
 
-@pytest.fixture(scope="module")
-def old() -> Build:
-    return last_release()
+@pytest.fixture
+def old(request: pytest.FixtureRequest) -> Build:
+    return build_release(request.param)
 
 
 # --- the guide ------------------------------------------------------------------------------------
@@ -64,6 +70,8 @@ class Upgrade:
         self.cluster = cluster
         self.trial = trial
         self.old = old
+        with cluster.root_client(cluster.leader()) as root:
+            self.store_id = root.store_identity().store_id
         self.old_archiver = old.adopt(ArchiverProcess("archive", cluster.urls()))
         self.new_archiver = NEW.adopt(ArchiverProcess("archive", cluster.urls()))
 
@@ -93,7 +101,7 @@ class Upgrade:
                 assert root.time_to_live(root.grant(3600).id).granted_ttl == 3600
                 root.role_grant_permission("app", "READ", "g")
                 root.role_grant_permission("app", "READWRITE", "g", prefix=True)
-                assert not root.store_identity().store_id
+                assert root.store_identity().store_id == self.store_id
             revision = min(root.range("r/").header.revision for root in roots)
             assert len({root.hash_kv(revision).hash for root in roots}) == 1
             assert len({len(root.role_get("app").permissions) for root in roots}) == 1
@@ -112,7 +120,61 @@ class Upgrade:
         for build in builds:
             build.output("kvnode backup verify --archive archive --against $KVNODE_ENDPOINTS")
 
+    def go_back(self) -> None:
+        a, b, c = self.cluster.nodes
+        self.replace(a, self.old, lagging=True)
+        b.kill()  # the old version must replay the new one's log
+        self.replace(b, self.old)
+        self.replace(c, self.old)
+        self.new_archiver.stop()
+        self.old_archiver.start()
+        self.check_versions(self.old, self.old, self.old)
+        self.check_archive(self.old)
+
+    @contextmanager
+    def old_tools(self) -> Iterator[None]:
+        """Starts the release's archiver and its watch. The watch must still work at the end."""
+        login = f"--endpoints={self.cluster.endpoints}", f"--user=app:{PASSWORD}"
+        command = [*CLI, *login, "--command-timeout=60s", "watch", "r/", "--prefix"]
+        watch = self.old.adopt(Server(command, bool))
+        with watch, self.old_archiver, ExitStack() as stack:
+            stack.callback(self.new_archiver.stop)
+            yield
+            watch.tail.clear()
+            watch.wait_line("PUT")
+
+    def check_snapshot(self) -> None:
+        """The release restores a snapshot that this version has saved after a defragmentation."""
+        NEW.output("kvnode defrag --cluster; kvnode snapshot save trying.db")
+        self.old.output("kvnode snapshot restore trying.db --data-dir trying")
+
+
+class SameFormatUpgrade(Upgrade):
+    """The steps from release 0.2."""
+
     def go_forward(self) -> None:
+        """Each version leads once in the minority, and once in the majority."""
+        assert self.store_id
+        a, b, c = self.cluster.nodes
+        self.replace(a, NEW, lagging=True)
+        self.check_under_leader(a)
+        self.check_under_leader(b)
+        self.new_archiver.start()
+        b.kill()  # the new version must replay the old one's log
+        self.replace(b, NEW)
+        self.check_versions(NEW, NEW, self.old)
+        self.check_under_leader(c)
+        self.check_under_leader(a)
+        self.replace(c, NEW)
+        self.check_versions(NEW, NEW, NEW)
+        self.old_archiver.stop()
+
+
+class NewFormatUpgrade(Upgrade):
+    """The steps from release 0.1."""
+
+    def go_forward(self) -> None:
+        assert not self.store_id
         a, b, c = self.cluster.nodes
         self.replace(a, NEW, lagging=True)
         self.check_under_leader(a)
@@ -132,20 +194,8 @@ class Upgrade:
         refused = NEW.run(PURGE)
         assert refused.status == EXIT_FEATURE and "kvnode upgrade finish" in refused.err
         assert "kvnode upgrade finish" in NEW.output(LOWER_A_GRANT)
-        NEW.output("kvnode defrag --cluster; kvnode snapshot save trying.db")
-        self.old.output("kvnode snapshot restore trying.db --data-dir trying")
+        self.check_snapshot()
         self.check_archive(self.old, NEW)
-
-    def go_back(self) -> None:
-        a, b, c = self.cluster.nodes
-        self.replace(a, self.old, lagging=True)
-        b.kill()  # the old version must replay the new one's log
-        self.replace(b, self.old)
-        self.replace(c, self.old)
-        self.new_archiver.stop()
-        self.old_archiver.start()
-        self.check_versions(self.old, self.old, self.old)
-        self.check_archive(self.old)
 
     def finish(self) -> None:
         """Forgets the old archiver until after the finish."""
@@ -163,40 +213,54 @@ class Upgrade:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, old: Build) -> Iterator[SecureCluster]:
-    """A running cluster of the release."""
+def cluster(tmp_path: Path, old: Build, monkeypatch: pytest.MonkeyPatch) -> Iterator[SecureCluster]:
+    """A running cluster of the release. Commands run in its folder, and reach it as root."""
     made = SecureCluster(tmp_path)
     for node in made.nodes:
         node.tail = deque()  # keeps the whole log
     try:
         made.start([old.adopt(node) for node in made.nodes])
         made.add_users()
+        monkeypatch.chdir(made.folder)
+        for name, value in made.root_variables().items():
+            monkeypatch.setenv(name, value)
         yield made
     finally:
         made.kill()
 
 
-def test_forward_back_forward_and_finish(
-    cluster: SecureCluster, old: Build, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    login = f"--endpoints={cluster.endpoints}", f"--user=app:{PASSWORD}", "--command-timeout=60s"
-    old_watch = old.adopt(Server([*CLI, *login, "watch", "r/", "--prefix"], bool))
-    monkeypatch.chdir(cluster.folder)
-    for name, value in cluster.root_variables().items():
-        monkeypatch.setenv(name, value)
+def under_app_load(cluster: SecureCluster) -> AbstractContextManager[Trial]:
     app = {"tls": cluster.app_credentials, "user": "app", "password": PASSWORD}
-    with under_load("release", cluster, timeout=60, **app) as trial, ExitStack() as stack:
-        upgrade = Upgrade(cluster, trial, old)
-        stack.enter_context(old_watch)
-        stack.enter_context(upgrade.old_archiver)
-        stack.callback(upgrade.new_archiver.stop)
-        old.output(PREPARE)
-        upgrade.go_forward()
-        upgrade.try_new_features()
-        upgrade.go_back()
-        upgrade.finish()
-        old_watch.tail.clear()
-        old_watch.wait_line("PUT")
+    return under_load("release", cluster, timeout=60, **app)
+
+
+@from_0_2
+def test_forward_finish_and_back(cluster: SecureCluster, old: Build) -> None:
+    with under_app_load(cluster) as trial:
+        upgrade = SameFormatUpgrade(cluster, trial, old)
+        with upgrade.old_tools():
+            old.output(PREPARE)
+            upgrade.go_forward()
+            assert "Format 3 is in force" in NEW.output(FINISH)
+            upgrade.check_snapshot()
+            upgrade.check_archive(old, NEW)
+            upgrade.go_back()
+            upgrade.check_under_leader(cluster.nodes[0])
+    cluster.stop()
+    cluster.fsck()
+    NEW.output("kvnode snapshot restore before.db --data-dir restored")
+
+
+@from_0_1
+def test_forward_back_forward_and_finish(cluster: SecureCluster, old: Build) -> None:
+    with under_app_load(cluster) as trial:
+        upgrade = NewFormatUpgrade(cluster, trial, old)
+        with upgrade.old_tools():
+            old.output(PREPARE)
+            upgrade.go_forward()
+            upgrade.try_new_features()
+            upgrade.go_back()
+            upgrade.finish()
     cluster.stop()
     cluster.fsck()
     refused_untouched(old.adopt(cluster.nodes[0]), TOO_NEW)
@@ -206,23 +270,42 @@ def test_forward_back_forward_and_finish(
 # --- commands -------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("scheme", ["http", "tcp"])
-def test_the_commands_of_both_versions(
-    tmp_path: Path, old: Build, scheme: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture(params=["http", "tcp"])
+def node(
+    request: pytest.FixtureRequest, tmp_path: Path, old: Build, monkeypatch: pytest.MonkeyPatch
+) -> Node:
+    """A stopped node of the release. Commands reach it, and find the file source.json."""
     node = old.adopt(Node(tmp_path / "data"))
     monkeypatch.chdir(tmp_path)
-    url = node.endpoint if scheme == "tcp" else f"http://{node.address}"
+    url = node.endpoint if request.param == "tcp" else f"http://{node.address}"
     monkeypatch.setenv("KVNODE_ENDPOINTS", url)
     monkeypatch.setenv("KVNODE_COMMAND_TIMEOUT", "60s")
     Path("source.json").write_text('{"port": "80"}')
+    return node
 
-    def publish(build: Build, prefix: str) -> str:
-        """Returns the command that undoes it."""
-        printed = build.output(f"kvnode import source.json --prefix {prefix} -m why")
-        assert "why" in build.output(f"kvnode status; kvnode history --prefix {prefix}")
-        return re.findall("To undo: (.*)", printed)[0]
 
+def publish(build: Build, prefix: str) -> str:
+    """Returns the command that undoes it."""
+    printed = build.output(f"kvnode import source.json --prefix {prefix} -m why")
+    assert "why" in build.output(f"kvnode status; kvnode history --prefix {prefix}")
+    return re.findall("To undo: (.*)", printed)[0]
+
+
+@from_0_2
+def test_each_version_accepts_the_plans_undos_and_backups_of_the_other(
+    node: Node, old: Build
+) -> None:
+    for name, writer, reader in ("forward", old, NEW), ("back", NEW, old):
+        with reader.adopt(node):
+            reader.output(publish(writer, f"{name}/undone/"))
+            writer.run(f"kvnode diff source.json --prefix {name}/planned/ --save {name}.plan")
+            assert "1 added" in reader.output(f"kvnode import --plan {name}.plan")
+            writer.output("kvnode top; kvnode backup --archive backups")
+        reader.output(f"kvnode backup restore --archive backups --data-dir {name}")
+
+
+@from_0_1
+def test_the_commands_of_both_versions(node: Node, old: Build) -> None:
     with node:
         old.output(publish(NEW, "a/"))
         NEW.output("kvnode put t v --ttl 600; kvnode ls; kvnode backup --archive backups")
@@ -254,23 +337,24 @@ def random_grant(rng: random.Random) -> Poison:
     return Poison(Kind.ROLE_GRANT_PERMISSION, request.SerializeToString())
 
 
-def random_log(seed: int, work_max: int) -> Iterator[str]:
+def random_log(seed: int, work_max: int, format: int) -> Iterator[str]:
     maker = LogMaker(seed, big=False)
     machine = Machine(MemStore(), 1, 1, work_max=work_max)
     role = Poison(Kind.ROLE_ADD, rpcpb.AuthRoleAddRequest(name="r").SerializeToString())
     groups = [*maker.opening(), Group([role])]
     for index in range(1, 200):
-        entry = encode_entry(index, 1, groups, format=2)
+        entry = encode_entry(index, 1, groups, format=format)
         yield entry.hex()
         machine.apply(entry)
         maker.saw(machine)
         groups = [Group([random_grant(maker.random)])] if maker.flip(0.05) else maker.entry()
 
 
-def test_random_entries_of_format_2_store_the_same_bytes(old: Build) -> None:
+@pytest.mark.parametrize("old, format", [("0.1.0", 2), ("0.2.0", 3)], indirect=["old"])
+def test_random_entries_store_the_same_bytes(old: Build, format: int) -> None:
     """The small budgets make the result depend on each operation's cost."""
     budgets = [*range(50, 4000, 100), *[REQUEST_WORK_MAX] * 10]
-    logs = [(budget, list(random_log(seed, budget))) for seed, budget in enumerate(budgets)]
+    logs = [(budget, list(random_log(seed, budget, format))) for seed, budget in enumerate(budgets)]
     then, now = (
         subprocess.check_output(
             [build.cli[0], apply_entries.__file__],
