@@ -8,9 +8,9 @@ KVNODE_SANITIZE=thread     ThreadSanitizer
 KVNODE_EXT_CACHE=FOLDER    keeps the compiled extensions there, apart from those of other builds
 CFLAGS=-O0                 overrides the flags below, for C and C++
 
-All kinds of builds share build/cython and build/extensions, and compile only the extensions whose
-inputs have changed (tools/build_inputs.py). Remove build/ after you change the flags or the
-directives.
+A build compiles only the extensions whose inputs have changed (tools/build_inputs.py). In-place
+builds use -O1, which compiles faster, and keep their results in build/in_place. Wheels use -O2 and
+build/extensions. Remove build/ after you change the flags or the directives.
 """
 
 import gc
@@ -39,7 +39,7 @@ SANITIZE = {"1": "address,undefined", "thread": "thread"}.get(os.environ.get("KV
 ONLY = set(filter(None, os.environ.get("KVNODE_EXT", "").split(",")))
 CLIENT_ONLY = sys.platform != "linux" or os.environ.get("KVNODE_CLIENT_ONLY") == "1"
 IN_PLACE = "--inplace" in sys.argv or "editable_wheel" in sys.argv
-CACHE = os.environ.get("KVNODE_EXT_CACHE", "build/extensions")
+CACHE = os.environ.get("KVNODE_EXT_CACHE", "build/in_place" if IN_PLACE else "build/extensions")
 ONLY_METADATA = {"dist_info", "egg_info", "sdist"}.intersection(sys.argv)
 FORCE = "--force" in sys.argv or "-f" in sys.argv
 JOBS = runpy.run_path("tools/build_jobs.py")["job_count"]()
@@ -101,7 +101,8 @@ if sys.platform == "darwin":
     else:
         print("If the compiler can't find nghttp2, run: brew install libnghttp2", file=sys.stderr)
 
-flags = ["-O2", "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
+level = "-O1" if IN_PLACE else "-O2"
+flags = [level, "-g1", "-fno-plt", "-fno-strict-aliasing", "-Wno-unused-function"]
 links: list[str] = []
 # Since GCC 11, C++ containers call __throw_bad_array_new_length, which older versions of libstdc++
 # lack. Our callers treat bad_alloc the same way, so substitute it to keep the wheel portable.

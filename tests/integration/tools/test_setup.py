@@ -57,7 +57,8 @@ def compiled_by(tree: Path, *words: str | Path) -> set[str]:
     def built() -> set[tuple[str, int]]:
         return {
             (path.name.partition(".")[0], path.stat().st_mtime_ns)
-            for path in tree.glob("build/extensions/**/*.so")
+            for cache in ("extensions", "in_place")
+            for path in tree.glob(f"build/{cache}/**/*.so")
         }
 
     before = built()
@@ -86,10 +87,12 @@ def test_make_run_builds_only_what_is_needed_and_only_once(tree: Path) -> None:
     os.utime(typed, (1e9, 1e9))  # the content counts, not the time
     assert compiled_by(*setup) == {"proposals"}
 
-    # A wheel reuses the extensions, but nothing else that an earlier build left.
+    # A wheel has its own optimisation, and takes nothing that a build in place left.
     (left,) = tree.glob("build/lib.*/kvnode")
     (left / "deleted.py").touch()
-    assert not compiled_by(*pip, "wheel", "--no-deps", "--no-build-isolation", ".")
+    build_wheel = *pip, "wheel", "--no-deps", "--no-build-isolation", "."
+    assert compiled_by(*build_wheel) == {*SMALL, "_cython_runtime"}
+    assert not compiled_by(*build_wheel)
     with zipfile.ZipFile(*tree.glob("*.whl")) as wheel:
         names = wheel.namelist()
     assert "kvnode/proto/rpc_pb2.py" in names and "kvnode/deleted.py" not in names
