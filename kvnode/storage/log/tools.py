@@ -93,7 +93,8 @@ def dump(
                 out.write((json.dumps(record) if as_json else _line(record)) + "\n")
         finally:
             close_segments(disk, [segment])
-    return damaged
+    # Some damage shows in no record, such as a missing segment.
+    return damaged if is_intact else max(damaged, 1)
 
 
 def records(disk: Disk, segment: Segment) -> Iterator[dict[str, Any]]:

@@ -389,6 +389,7 @@ def assert_refused_and_unchanged(disk: MemDisk, text: str | None = None) -> None
     before = {path: bytes(disk.names[path].data) for path in files(disk)}
     with pytest.raises(CorruptionError, match=text):
         reopen(disk)
+    assert tools.dump(disk, "/wal", io.StringIO()) >= 1
     assert {path: bytes(disk.names[path].data) for path in files(disk)} == before
 
 
