@@ -9,6 +9,7 @@ see.
 from __future__ import annotations
 
 import base64
+import re
 from typing import Any
 
 from google.protobuf.message import Message
@@ -24,6 +25,7 @@ ROOT = "root"
 ROOT_PERMISSION = authpb.Permission(permType=authpb.Permission.READWRITE, range_end=b"\0")
 CHANGES = [kind for kind in Kind if kind.request.changes_auth]
 """The kinds of requests that go through the log."""
+BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")  # its length must also be a multiple of 4
 
 
 def propose(kind: int, node: NodeInterface, request: Message, reply: Reply) -> None:
@@ -44,6 +46,17 @@ def propose_hashed(kind: int, node: NodeInterface, request: Any, reply: Reply) -
         raise Refused(Grpc.UNKNOWN, str(error), Code.AUTH_FAILED) from None
 
 
+def propose_given_hash(kind: int, node: NodeInterface, request: Any, reply: Reply) -> None:
+    """Propose a request with the client's own hash, which every member must decode alike.
+
+    Python 3.11 ignores excess padding, as in `AAAA=`, and Python 3.13 refuses it. So a malformed
+    hash is replaced with text that all refuse. The applier gives the error, in etcd's order.
+    """
+    if len(request.hashedPassword) % 4 or not BASE64.fullmatch(request.hashedPassword):
+        request.hashedPassword = "not base64"
+    propose(kind, node, request, reply)
+
+
 def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Reply) -> None:
     """Add a user. With `no_password`, it can authenticate only with a certificate.
 
@@ -51,7 +64,7 @@ def user_add(node: NodeInterface, request: rpcpb.AuthUserAddRequest, reply: Repl
     """
     if request.options.no_password or (request.hashedPassword and not request.password):
         request.ClearField("password")
-        propose(Kind.USER_ADD, node, request, reply)
+        propose_given_hash(Kind.USER_ADD, node, request, reply)
     else:
         propose_hashed(Kind.USER_ADD, node, request, reply)
 
@@ -60,7 +73,7 @@ def user_change_password(
     node: NodeInterface, request: rpcpb.AuthUserChangePasswordRequest, reply: Reply
 ) -> None:
     """Change a password, which logs out all clients of that user."""
-    submit = propose_hashed if request.password else propose
+    submit = propose_hashed if request.password else propose_given_hash
     submit(Kind.USER_CHANGE_PASSWORD, node, request, reply)
 
 

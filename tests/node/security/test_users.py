@@ -99,6 +99,14 @@ def test_a_malformed_hash_lets_nobody_in(server: AuthNode, hashed: str) -> None:
         assert server.log_in(hashed, guess) == STATUS[Code.AUTH_FAILED]
 
 
+@pytest.mark.parametrize("hashed", ["AAAA=", "AAAA==", "AAAA====", "AAA==", "=", "AAAA\n="])
+def test_excess_padding_is_refused_whatever_python_accepts(server: AuthNode, hashed: str) -> None:
+    add = pb.AuthUserAddRequest(name=f"padded {hashed}", hashedPassword=hashed)
+    assert server.call("Auth/UserAdd", add, "root") == STATUS[Code.NO_PASSWORD_USER]
+    change = pb.AuthUserChangePasswordRequest(name="al", hashedPassword=hashed)
+    assert server.call("Auth/UserChangePassword", change, "root") == STATUS[Code.NO_PASSWORD_USER]
+
+
 @pytest.mark.parametrize(
     ("offered", "chosen", "text"),
     [
