@@ -77,5 +77,7 @@ def test_deleting_a_million_keys_disturbs_nobody(tmp_path: Path) -> None:
             begun = time.monotonic()
             assert client.delete("/registry/", prefix=True).deleted == 1_000_000
             print(f"\nthe delete took {time.monotonic() - begun:.1f} s")
+        # A watch that has yet to read past the delete would end when its records are freed.
+        with undisturbed(cluster):
             client.compact(client.put("k", "v").revision, physical=True)
             client.defragment()

@@ -135,8 +135,9 @@ class Upgrade:
     def old_tools(self) -> Iterator[None]:
         """Starts the release's archiver and its watch. The watch must still work at the end."""
         login = f"--endpoints={self.cluster.endpoints}", f"--user=app:{PASSWORD}"
-        command = [*CLI, *login, "--command-timeout=60s", "watch", "r/", "--prefix"]
-        watch = self.old.adopt(Server(command, bool))
+        without_tls = "--cacert=", "--cert=", "--key="  # the variables have root's certificate
+        command = [*CLI, *login, *without_tls, "watch", "r/", "--prefix"]
+        watch = self.old.adopt(Server(command, lambda line: "PUT" in line))
         with watch, self.old_archiver, ExitStack() as stack:
             stack.callback(self.new_archiver.stop)
             yield
