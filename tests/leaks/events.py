@@ -5,6 +5,7 @@ A step gets a new number each time. It returns only when it has seen the event h
 
 from __future__ import annotations
 
+import os
 import ssl
 import time
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from kvnode import put, version
 from kvnode.backup.files.changes import MERGED, folder_of
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
+from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_MAX
 from kvnode.base.wire import protos
 from kvnode.client.load import fetch_load
 from kvnode.storage.layout import current_generation
@@ -330,6 +332,14 @@ def catch_up(site: Installation) -> Step:
     return step
 
 
+def large_catch_up(site: Installation) -> Step:
+    """As `catch_up`, with twice as many chunks as the leader sends without an acknowledgement."""
+    for number in range(2 * SNAPSHOT_CHUNKS_MAX):
+        site.root.put(f"/large/{number}", os.urandom(SNAPSHOT_CHUNK_BYTES))
+    site.callback(site.root.delete, "/large/", prefix=True)
+    return catch_up(site)
+
+
 EVENTS: dict[str, Callable[[Installation], Step]] = {
     "requests": requests,
     "expiry": expiry,
@@ -351,4 +361,5 @@ EVENTS: dict[str, Callable[[Installation], Step]] = {
     "catch-up": catch_up,
     **{f"killed-{role}": partial(killed_process, role) for role in ALL_ROLES},
     "killed-members": killed_members,
+    "large-catch-up": large_catch_up,  # last, because the databases stay large
 }

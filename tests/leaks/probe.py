@@ -33,9 +33,13 @@ class _Mallinfo(ctypes.Structure):
     _fields_ = [(name, ctypes.c_size_t) for name in _MALLINFO_FIELDS.split()]
 
 
-def _heap_kib() -> int:
+def _mallinfo() -> _Mallinfo:
     _libc.mallinfo2.restype = _Mallinfo
-    info = _libc.mallinfo2()
+    return _libc.mallinfo2()
+
+
+def _heap_kib() -> int:
+    info = _mallinfo()
     return (info.uordblks + info.hblkhd) >> 10
 
 
@@ -46,6 +50,7 @@ def own_usage() -> Usage:
     heap = _heap_kib()
     levels = {
         "heap KiB": heap,
+        "free KiB": _mallinfo().fordblks >> 10,
         "garbage KiB": max(0, with_garbage - heap),
         "objects": sys.getallocatedblocks(),
     }
