@@ -218,7 +218,9 @@ cdef class NativeRequests:
             return False
         if size >= COSTLY_BYTES:
             return True
-        return self.proposer.held_bytes() >= COSTLY_BYTES and self.is_moving()
+        # `held_bytes` lacks the writes that wait for the write window.
+        is_crowded = self.proposer.held_clients > 0 or self.proposer.held_bytes() >= COSTLY_BYTES
+        return is_crowded and self.is_moving()
 
     @property
     def wants_turn(self) -> bool:

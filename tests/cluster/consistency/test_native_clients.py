@@ -15,6 +15,7 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import UnavailableError, UncertainError
 from kvnode.base.wire.protocol import Opcode
 from kvnode.client.client import Client
+from kvnode.proto.kvnodepb_pb2 import PublishRequest
 from tests.support.clients.binding import Binding, put
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import Node
@@ -74,6 +75,7 @@ def test_writes_that_are_large_together_do_not_become_late(tmp_path: Path) -> No
 def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> None:
     """With so little memory, one write of 6 MB stops the reading until it has been replicated."""
     flags = "--election-timeout=3000", "--memory-limit-bytes=160MiB"
+    large = PublishRequest(puts=[{"key": b"%d" % n, "value": bytes(10**6)} for n in range(6)])
     with serving(Cluster(tmp_path, 2, *flags)) as cluster:
         leader, (follower,) = cluster.leader(), cluster.followers()
         with (
@@ -84,7 +86,7 @@ def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> 
             unread.hello()
             follower.signal_processes(signal.SIGSTOP, "consensus")
             try:
-                first.request(*((n, Kind.PUT, 0, put(b"k", bytes(10**6))) for n in range(6)))
+                first.request((1, Kind.PUBLISH, 0, large.SerializeToString()))
                 assert first.receive()[0] == Opcode.RECEIVING
                 unread.request((1, Kind.PUT, 0, put(b"k", bytes(300_000))))
                 assert unread.receive()[0] == Opcode.RECEIVING
