@@ -135,6 +135,7 @@ def test_the_browser_gets_no_token_on_its_command_line(url: str, tmp_path: Path)
         page = Path(urlsplit(opened.read_text().strip()).path)
         assert ui.host == f"127.0.0.1:{port}" and ui.token not in opened.read_text()
         assert ui.url in page.read_text() and page.parent.stat().st_mode & 0o077 == 0
+        ui.get("session")  # Python prints a warning if the stop interrupts the event loop's start.
     assert not page.exists() and len(ui.tail) == 1
 
 

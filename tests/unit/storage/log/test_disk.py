@@ -181,7 +181,8 @@ def test_kill_9_keeps_vote_and_entries(tmp_path: Path, lines: int) -> None:
     assert log.last_index >= acknowledged
     got = log.entries(log.first_index, log.last_index + 1, 1 << 30)
     assert all(e[1:] == (5, 0, b"v" * 900) for e in got)
-    assert len(list(Path(path).iterdir())) <= 6, "segments must be recycled"
+    # The child has at most six files between its rounds, but the kill can come during one.
+    assert len(list(Path(path).iterdir())) < 10, "segments must be recycled"
     log.close()
 
 
