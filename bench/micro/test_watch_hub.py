@@ -27,7 +27,7 @@ class Bench:
         self.revision = 1
         self.calls = LocalCalls(1 << 40, discard=True)
         self.hub = WatchHub(self.calls, seed=SEED)
-        self.watches = WatchCalls(self.hub, inbox_max=1 << 30)
+        self.watches = WatchCalls(self.hub)
         self.reader = RangeReader(self.store)
 
     def put(self, keys: list[bytes], size: int = 64) -> None:
