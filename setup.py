@@ -111,8 +111,8 @@ if SANITIZE:
     links = [f"-fsanitize={SANITIZE}"]
     flags = ["-O1", "-g", "-fno-omit-frame-pointer", *links]
 user_flags = shlex.split(os.environ.get("CFLAGS", ""))
-# Typed modules have no inner loops that -O2 would speed up. Cython generates a wrong pointer if a
-# cpdef method is passed as a callback.
+# Typed modules get -O1 in wheels too, because they have no inner loops that -O2 would speed up.
+# Cython generates a wrong pointer if a cpdef method is passed as a callback.
 typed_flags = [*flags, "-O1", "-Werror=incompatible-pointer-types"]
 if not SANITIZE:
     typed_flags.append("-g0")  # saves time; their errors come with Python's traceback
