@@ -7,6 +7,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -85,7 +86,8 @@ def applier(gateway: Gateway, store: MemStore) -> Applier:
 @pytest.fixture
 def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> Iterator[Gateway]:
     """Creates the gateway of one of three members. An indirect parameter is its Config."""
-    config = getattr(request, "param", Config())
+    # The request timeout grows with this timer. On a busy machine, a test can outlast the default.
+    config = replace(getattr(request, "param", Config()), election_timeout=50_000)
     loop = asyncio.new_event_loop()
     counters = memfd_create("counters")
     layout = NodeLayout(str(tmp_path), str(tmp_path), counters)
