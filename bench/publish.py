@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Mapping
+from itertools import chain
 from pathlib import Path
-from statistics import median
 
 from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.crowd.figures import TITLES as CROWD_TITLES
@@ -19,10 +19,10 @@ from bench.harness.chart import chart
 from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_path, write_rows
 from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
-from bench.summary import FAILOVERS, SUMMARY, Key, short_table
+from bench.summary import FAILOVERS, LARGE_STORE, PLACES, QUIET_WRITES, SUMMARY, Key, short_table
 
 PANELS = {
-    title: [("production", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
+    title: [("zones", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
     for title, kind, ending in (
         ("Puts per second", "put", ""),
         ("Linearizable reads per second", "read", ""),
@@ -30,9 +30,15 @@ PANELS = {
         ("Read latency, p99 in ms (lower is better)", "read", ": p99"),
     )
 }
-"""The group and the name of each point of the README's curves."""
-QUIET_PUT = "quiet", "Put: p50"
-README_ROWS = {QUIET_PUT, *FAILOVERS, *(key for keys in PANELS.values() for key in keys)}
+"""The rows of each panel in the README's picture."""
+RATIOS = {
+    f"{place}: {kind}s": [(group, point_name(kind, clients)) for clients in IN_FLIGHT]
+    for group, place in PLACES.items()
+    for kind in ("put", "read")
+}
+"""The rows of each line in the README's table of throughput."""
+README_ROWS = set(chain(QUIET_WRITES, FAILOVERS, *PANELS.values(), *RATIOS.values()))
+"""The rows that the README needs from `make bench`."""
 README_PYTHON = "Debian's Python"
 """The container image has this build."""
 TITLES = {name: group.title for name, group in PUBLISHED.items()}
@@ -50,24 +56,13 @@ def tables(rows: list[Row]) -> str:
 
 
 def readme_figures(rows: Mapping[Key, Row]) -> str:
-    """Returns the README's table of throughput, and its sentences on latency and failover."""
+    """Returns the README's tables: throughput, and then latency, failover and a large store."""
     lines = [["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)]]
     lines.append(["---"] * len(lines[0]))
-    for title, keys in PANELS.items():
-        if rows[keys[0]].higher:
-            lines.append([f"{title}, ratio to etcd", *(_cell(rows[key]) for key in keys)])
-    killed, frozen = (_milliseconds(rows[key], digits=0) for key in FAILOVERS)
-    return (
-        f"Set-up: mutual TLS, etcd's Go client, a watch on each member, {README_PYTHON}.\n\n"
-        + "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
-        + f"\nIn a quiet cluster, a write takes {_milliseconds(rows[QUIET_PUT], digits=1)}. "
-        f"Writes pause for {killed}\n"
-        f"after kill -9 of the leader, and for {frozen} if it freezes."
-    )
-
-
-def _milliseconds(row: Row, digits: int) -> str:
-    return f"{median(row.kvnode):,.{digits}f} ms (etcd: {median(row.baseline):,.{digits}f} ms)"
+    for label, keys in RATIOS.items():
+        lines.append([label, *(_cell(rows[key]) for key in keys)])
+    throughput = "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+    return f"{throughput}\n\n{short_table(rows, QUIET_WRITES | FAILOVERS | LARGE_STORE)}"
 
 
 def _cell(row: Row) -> str:
@@ -92,8 +87,9 @@ def publish(results: Path, root: Path) -> None:
     usable = {key for key, row in rows.items() if README_PYTHON in row.conditions}
     if missing := sorted({group for group, _ in README_ROWS - usable}):
         raise SystemExit(
-            f"The README needs rows from {README_PYTHON}. On Debian, run this in a checkout "
-            f'without .venv: PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
+            f"The README needs rows from {README_PYTHON}. On Debian, run this as root in a "
+            "checkout without .venv: "
+            f'PYTHON=/usr/bin/python3 make bench ARGS="{" ".join(missing)}"'
         )
     write_rows(published, rows.values())
     page = root / "docs/reference/benchmarks.md"

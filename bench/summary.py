@@ -13,6 +13,8 @@ from kvnode.loadgen.output.summary import figure
 Key = tuple[str, str]
 """The group and the name of a row. The tables below give each a label that stands on its own."""
 
+PLACES = {"zones": "Three zones", "production": "Loopback"}
+"""The groups that measure throughput, and where their members are."""
 QUIET_WRITES = {
     ("zones", "Put: p50"): "Three zones: a write in a quiet cluster",
     ("quiet", "Put: p50"): "Loopback: a write in a quiet cluster",
@@ -20,7 +22,7 @@ QUIET_WRITES = {
 THROUGHPUT = {
     (group, name): f"{place}: {name.lower()}"
     for name in ("Puts, 1 in flight", "Puts, 1,000 in flight", "Reads, 1,000 in flight")
-    for group, place in (("zones", "Three zones"), ("production", "Loopback"))
+    for group, place in PLACES.items()
 }
 QUIET_CPU = {
     ("quiet", "Puts and reads: members' CPU time per request"): (

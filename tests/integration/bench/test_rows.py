@@ -23,10 +23,12 @@ from bench.harness.chart import chart
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
 from bench.large_stores import outcomes
-from bench.publish import QUIET_PUT, README_PYTHON, README_ROWS, publish
+from bench.publish import README_PYTHON, README_ROWS, publish
 from bench.summary import FAILOVERS, SUMMARY, short_table
 from tests.support.servers.etcd import require
 from tests.support.waiting import wait_until
+
+QUIET_PUT = "quiet", "Put: p50"
 
 
 @pytest.mark.parametrize(
@@ -95,10 +97,17 @@ def publish_rows(rows: list[Row], root: Path) -> None:
 def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
     publish_rows(measured(README_ROWS, 77), root)
     publish_rows(measured(FAILOVERS, 88), root)
-    readme = " ".join((root / "README.md").read_text().split())
-    assert "88 ms (etcd: 1 ms) after kill -9" in readme and "| 77.00 | 77.00 |" in readme
-    assert "a write takes 77.0 ms (etcd: 1.0 ms)" in readme
+    readme = (root / "README.md").read_text()
+    assert "after kill -9 of the leader | 1 /s | 88 /s |" in readme
+    assert "a write in a quiet cluster | 1 /s | 77 /s |" in readme
     assert "| 1 /s | 77 /s | 77 |" in (root / "docs/reference/benchmarks.md").read_text()
+
+
+def test_the_readme_draws_the_zones_and_lists_loopback_too(root: Path) -> None:
+    zones = {(group, name) for group, name in README_ROWS if group == "zones"}
+    publish_rows(measured(zones, 77) + measured(README_ROWS - zones, 88), root)
+    readme = (root / "README.md").read_text()
+    assert "| Three zones: puts | 77.00 |" in readme and "| Loopback: puts | 88.00 |" in readme
     assert (root / "docs/images/benchmark.svg").read_text().count(">77<") == 16
 
 
@@ -211,7 +220,7 @@ def test_one_run_measures_on_loopback_and_in_zones() -> None:
     words = "-m bench zones idle --keys 10000 --seconds 0.5 --rounds 1"
     output = subprocess.check_output([sys.executable, *words.split()], cwd=ROOT, text=True)
     assert re.findall(r"(?m)^## .*\((\w+), ", output) == ["idle", "zones"]
-    assert all(f"| {name} |" in output for group, name in README_ROWS if group == "production")
+    assert all(f"| {name} |" in output for group, name in README_ROWS if group == "zones")
 
 
 def test_without_root_zones_are_left_out_unless_they_are_named(
