@@ -1,6 +1,6 @@
 """Runs kvnode and etcd through the same network faults, with mutual TLS and etcd's Go client.
 
-    make bench-network                                   all faults, in about ten minutes
+    make bench-network                                   all faults, in about 15 minutes
     make bench-network ARGS="--seed 7"                   other scenarios
     make bench-network ARGS="--faults mtu --build main"  one fault, on another build of kvnode
 
@@ -92,8 +92,8 @@ def make_parser() -> argparse.ArgumentParser:
     add("--timers", nargs="+", choices=timers, default=timers, help="only scenarios with these")
     add("--seed", type=int, default=0)
     add("--build", metavar="COMMIT|FOLDER", help="runs this build of kvnode instead")
-    add("--jobs", type=int, default=3, help="the scenarios that run side by side")
-    add("--minutes", type=float, default=20, help="the run fails and ends after this time")
+    add("--jobs", type=int, default=2, help="the scenarios that run at once; each needs a core")
+    add("--minutes", type=float, default=30, help="the run fails and ends after this time")
     return parser
 
 
