@@ -576,6 +576,10 @@ cdef class AccountHolder:
             totals.bytes_out += response_bytes
             totals.work += WORK_PYTHON
 
+    def count_as_new(self) -> None:
+        """Restarts the time that its client has for a first call, before it counts as idle."""
+        self.opened_ns = meter_now_ns()
+
     cdef bint give_way(self) except -1:
         """Ends its connection if that is idle. Returns whether it did.
 

@@ -84,6 +84,12 @@ def shut_down(sock: socket.socket) -> None:
         sock.shutdown(socket.SHUT_RDWR)
 
 
+def has_unread_input(sock: socket.socket) -> bool:
+    with suppress(OSError):
+        return bool(sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
+    return False
+
+
 class ProtocolSniffer(asyncio.BufferedProtocol):
     """Handles a new connection until its first bytes reveal the protocol."""
 
@@ -160,14 +166,20 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         shut_down(self.sock)
 
     def _end_if_idle(self) -> bool:
-        """Give way to a new connection, unless a handshake is under way. Return whether it did."""
-        if not self.in_handshake:
+        """Give way to a new connection if the client is silent. Return whether it did.
+
+        A busy gateway may not have read the first bytes yet, even of a probe that is a second old.
+        """
+        is_idle = not (self.in_handshake or has_unread_input(self.sock))
+        if is_idle:
             self.abort()
-        return not self.in_handshake
+        return is_idle
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
         self.in_handshake = False
+        # In a crowd, a handshake takes many seconds. Only now can the client send its first call.
+        self.holder.count_as_new()
         self.timer = self.listener.loop.call_later(FIRST_BYTES_SECONDS, self._on_silence)
 
     def _on_silence(self) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvnode._core.admission import memory_accounts
 from kvnode.base.errors import ConfigError
 from kvnode.net.tls import handshake
 from kvnode.net.tls.certificates import Certificates
@@ -20,6 +21,7 @@ from kvnode.server.gateway.etcd_port.listener import PREFACE
 from tests.support.clients.h2_client import message
 from tests.support.config import load
 from tests.support.servers.authority import Authority, client_context
+from tests.support.waiting import wait_until
 from tests.unit.server.gateway.listener import Running
 
 
@@ -313,3 +315,51 @@ def test_client_that_stops_reading(running: Running) -> None:
         assert running.in_loop(lambda: running.http2.accounts.out_bytes) < 40 << 20
     running.wait(lambda: running.http2.open_streams == 0)
     assert running.in_loop(lambda: running.http2.accounts.out_bytes) == 0
+
+
+def fill_with_a_silent_client(running: Running, monkeypatch: pytest.MonkeyPatch) -> socket.socket:
+    """Adds a second connection. When that one counts as idle, the first is old enough too."""
+    silent = socket.create_connection(("127.0.0.1", running.port))
+    running.wait(lambda: len(running.listener.sniffers) == 2)
+    monkeypatch.setattr(memory_accounts, "has_room_for_client", lambda: False)
+    return silent
+
+
+def test_a_request_that_arrives_in_a_long_turn_is_not_idle(
+    running: Running, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def long_turn() -> None:
+        probe.sendall(b"GET /livez HTTP/1.1\r\n\r\n")
+        wait_until(running.http2.accounts.make_room)
+
+    with (
+        socket.create_connection(("127.0.0.1", running.port), 20) as probe,
+        fill_with_a_silent_client(running, monkeypatch) as silent,
+    ):
+        running.in_loop(long_turn)
+        assert probe.recv(100).startswith(b"HTTP/1.1 204")
+        assert closed(silent)
+
+
+def test_a_client_is_not_idle_just_after_a_long_handshake(
+    secure: Running, certificate: tuple[Path, Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connection_made = listener.ProtocolSniffer.connection_made
+    gave_way = []
+
+    def then_make_room(sniffer: listener.ProtocolSniffer, transport: object) -> None:
+        connection_made(sniffer, transport)
+        gave_way.append(secure.http2.accounts.make_room())
+
+    monkeypatch.setattr(listener.ProtocolSniffer, "connection_made", then_make_room)
+    client = handshake.TlsHandshake(client_context(certificate[0]), "localhost")
+    with socket.create_connection(("127.0.0.1", secure.port), 20) as sock:
+        data = b""
+        while not client.step(data):
+            sock.sendall(client.output())
+            data = sock.recv(65536)
+        with fill_with_a_silent_client(secure, monkeypatch):
+            secure.wait(secure.http2.accounts.make_room)
+        sock.sendall(client.output())  # the handshake's last message
+        secure.wait(lambda: bool(gave_way))
+    assert gave_way == [False]
