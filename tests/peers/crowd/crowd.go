@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -130,7 +131,11 @@ func (c *crowd) restart() time.Time {
 
 // startBystander keeps writing to the first member, and probes it as the kubelet and Prometheus do.
 func (c *crowd) startBystander() {
-	web := &http.Client{Timeout: probeTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	// The probes have their own address. The crowd can delay this program's request for seconds,
+	// and a full node closes such a silent connection if its address has the most.
+	dialer := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	transport := &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}
+	web := &http.Client{Timeout: probeTimeout, Transport: transport}
 	stopProbes := repeat(time.Second, func() {
 		for _, path := range []string{"/livez", "/metrics"} {
 			c.ok(path, errorOf(bodyOf(web.Get(c.metrics+path))))
