@@ -98,3 +98,16 @@ def _listen(family: int, kind: int, proto: int, target: Any) -> socket.socket:
         sock.close()
         raise
     return sock
+
+
+def peek(connection: socket.socket) -> bytes | None:
+    """Returns the next byte of an accepted connection, and leaves it unread. It never waits.
+
+    The result is empty if the connection has ended, and None if nothing has arrived.
+    """
+    try:
+        return connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        return None
+    except OSError:
+        return b""

@@ -28,6 +28,7 @@ from kvnode.base.connections.certificate_errors import REMEDIES, VERIFY_REMEDIES
 from kvnode.base.connections.peer_certificate import Certificate
 from kvnode.base.connections.source_address import host_of, source_of
 from kvnode.base.limits import HANDSHAKE_BYTES_MAX, HANDSHAKE_THREADS
+from kvnode.net.listening_sockets import peek
 from kvnode.net.tls.certificate_names import UNREADABLE, names_of
 from kvnode.net.tls.contexts import ServerContext, reason_of
 
@@ -243,9 +244,17 @@ class TlsHandshake:
             before_step()
             return data
 
+        def first_step(hello: bytes) -> bool:
+            # A gRPC client gives up after 20 s, and dials again. In a large crowd, the answers to
+            # its abandoned hellos would make the new ones wait too long as well.
+            if not self.server and peek(sock) == b"":
+                raise ConnectionResetError("the connection was closed before its TLS handshake")
+            return self._advance(hello)
+
         async def answer(data: bytes, has_begun: bool) -> bool:
+            step = partial(self._advance if has_begun else first_step, data)
             try:
-                finished = await threads.run(partial(self._advance, data), source, has_begun)
+                finished = await threads.run(step, source, has_begun)
             except TlsError:
                 with suppress(OSError):
                     sock.send(self.output())

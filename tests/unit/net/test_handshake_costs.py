@@ -112,6 +112,20 @@ def test_costly_handshakes_hold_up_neither_the_loop_nor_other_addresses(tmp_path
         uvloop.run(run(port, opened))
 
 
+def test_a_client_that_has_given_up_costs_no_handshake(tmp_path: Path) -> None:
+    ca = Authority(tmp_path)
+    client, server = both_sides(ca, ca.member())
+    client.step(b"")
+    theirs, ours = socket.socketpair()
+    with theirs:
+        theirs.sendall(client.output())
+        theirs.shutdown(socket.SHUT_WR)
+        ours.setblocking(False)
+        with ours, pytest.raises(ConnectionResetError):
+            uvloop.run(server.run(ours, HandshakeThreads()))
+        assert theirs.recv(1) == b""
+
+
 @pytest.mark.parametrize("sources", ["aaaa", "abcd"])
 def test_a_handshake_that_has_begun_goes_first(
     sources: str, monkeypatch: pytest.MonkeyPatch

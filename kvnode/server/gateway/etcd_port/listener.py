@@ -38,6 +38,7 @@ from kvnode.base.connections.ports import has_tls
 from kvnode.base.connections.source_address import host_of
 from kvnode.base.limits import CONNECTION_BYTES, RESERVED_CONNECTIONS, TLS_CONNECTION_BYTES
 from kvnode.base.system.repeats import Repeats
+from kvnode.net.listening_sockets import peek
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
@@ -82,12 +83,6 @@ def shut_down(sock: socket.socket) -> None:
     """End a connection. Whoever reads the socket notices that, and closes it."""
     with suppress(OSError):
         sock.shutdown(socket.SHUT_RDWR)
-
-
-def has_unread_input(sock: socket.socket) -> bool:
-    with suppress(OSError):
-        return bool(sock.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
-    return False
 
 
 class ProtocolSniffer(asyncio.BufferedProtocol):
@@ -170,7 +165,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
         A busy gateway may not have read the first bytes yet, even of a probe that is a second old.
         """
-        is_idle = not (self.in_handshake or has_unread_input(self.sock))
+        is_idle = not (self.in_handshake or peek(self.sock))
         if is_idle:
             self.abort()
         return is_idle
