@@ -99,7 +99,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     add("--products", nargs="+", default=["etcd", "kvnode"], help="also a built checkout's path")
     add("--flag", action="append", default=[], help="for kvnode, as in --flag=--gateways=2")
     add("--bcrypt-cost", type=int, default=4, help="at the usual 10, etcd needs minutes")
-    add("--patience", type=float, default=300, help="the seconds after which a trial hangs")
+    add("--patience", type=float, default=600, help="the seconds after which a trial hangs")
     args = parser.parse_args(argv)
     if not etcd.find("crowd"):
         parser.error(etcd.why_missing())
