@@ -1,4 +1,4 @@
-"""Opens the listening sockets for client and peer URLs."""
+"""Opens the listening sockets for client and peer URLs, and peeks into their connections."""
 
 from __future__ import annotations
 
