@@ -247,7 +247,8 @@ class TlsHandshake:
         def first_step(hello: bytes) -> bool:
             # A gRPC client gives up after 20 s, and dials again. In a large crowd, the answers to
             # its abandoned hellos would make the new ones wait too long as well.
-            if not self.server and peek(sock) == b"":
+            is_incoming = not self.server
+            if is_incoming and peek(sock) == b"":
                 raise ConnectionResetError("the connection was closed before its TLS handshake")
             return self._advance(hello)
 
