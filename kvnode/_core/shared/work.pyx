@@ -41,6 +41,7 @@ cdef enum:
     WORK_PER_READING = 16  # reading the time would add a tenth to each step of a cursor
 
 cdef bint uses_real_time = False
+cdef object replaced_time = None
 
 SLICE_SHARE = SLICE_WORK
 QUEUE_SHARE = QUEUE_WORK
@@ -56,10 +57,16 @@ cpdef uint64_t work_done() noexcept nogil:
     return kv_work
 
 
+cdef uint64_t read_replaced_time() noexcept with gil:
+    return replaced_time()
+
+
 cdef uint64_t read_time() noexcept nogil:
     global kv_time_read_at
     cdef timespec now
     kv_time_read_at = kv_work
+    if replaced_time is not None:
+        return read_replaced_time()
     if not uses_real_time:
         return kv_time
     clock_gettime(CLOCK_MONOTONIC_COARSE, &now)
@@ -86,6 +93,15 @@ def use_real_time(bint enabled=True):
     """Makes the work clock of this process advance with real time too. Call it between turns."""
     global uses_real_time
     uses_real_time = enabled
+
+
+def replace_time(clock):
+    """Makes the work clock read `clock()`, in units, instead of the real time. None undoes that.
+
+    Tests use it to choose where operations pause. Call it between turns.
+    """
+    global replaced_time
+    replaced_time = clock
 
 
 def count_python_call(size_t request_bytes):

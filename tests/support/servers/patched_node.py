@@ -13,6 +13,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
 | KVNODE_TEST_EARLY_CUT=1 | the log is cut below the applied index, not below the last flush |
 | KVNODE_TEST_HEARTBEAT_SPEED=N | a process counts as stalled or hung N times sooner |
+| KVNODE_TEST_JUMPING_CLOCK=SEED | the work clock jumps at random, so long operations pause often |
 | KVNODE_TEST_LEASE_CHECKPOINT_SECONDS | how often remaining lease TTLs are written to the log |
 | KVNODE_TEST_LOG_KEPT_BYTES | how much of the log is kept for members that are behind |
 | KVNODE_TEST_MAP_BYTES | address space reserved for the database |
@@ -139,6 +140,13 @@ def heartbeat_speed(text: str) -> None:
     }
 
 
+def jumping_clock(seed: str) -> None:
+    from kvnode._core.shared.work import replace_time
+    from tests.support.faults.work_clocks import randomly_jumping
+
+    replace_time(randomly_jumping(int(seed)))
+
+
 def lease_checkpoint_seconds(text: str) -> None:
     from kvnode.server.consensus.leases import expiry
 
@@ -227,6 +235,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         export_stall_seconds,
         format,
         heartbeat_speed,
+        jumping_clock,
         lease_checkpoint_seconds,
         log_kept_bytes,
         map_bytes,
