@@ -9,7 +9,7 @@ from kvnode._core.codec.request_checks cimport check_range
 from kvnode._core.mvcc.go_sort cimport Sorter, go_sort
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.ranges cimport (
-    RANGE_MORE,
+    RANGE_PAUSED,
     RangeState,
     range_execute,
     range_free,
@@ -81,10 +81,10 @@ cdef class SlicedRange:
             bytes_max,
             &self.out,
         )
-        if rc != RANGE_MORE and not exists(rc):
+        if rc != RANGE_PAUSED and not exists(rc):
             self.code = CODE_COMPACTED
             self.out.n = 0
-        self.done = rc != RANGE_MORE
+        self.done = rc != RANGE_PAUSED
         return self.done
 
     def take(self):

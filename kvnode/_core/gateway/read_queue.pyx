@@ -30,7 +30,13 @@ from kvnode._core.codec.kv_messages cimport decode_range
 from kvnode._core.admission.memory_accounts cimport GO, NODE_ACCOUNT, READS, Account, WaitingRequest
 from kvnode._core.gateway.long_reads cimport read_code, read_slice
 from kvnode._core.mvcc.range_reader cimport reader_serve
-from kvnode._core.mvcc.ranges cimport RANGE_MORE, RangeState, needs_sorting, range_free, range_init
+from kvnode._core.mvcc.ranges cimport (
+    RANGE_PAUSED,
+    RangeState,
+    needs_sorting,
+    range_free,
+    range_init,
+)
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.meters cimport meter_now_ns
 from kvnode._core.shared.request_meters cimport (
@@ -44,6 +50,7 @@ from kvnode._core.shared.work cimport (
     QUEUE_WORK,
     count_work,
     work_clock,
+    work_clock_reached,
     work_done,
 )
 
@@ -226,12 +233,13 @@ cdef class ReadQueue:
         cdef ResponseWriter writer
         cdef const uint8_t *p
         cdef bint had_share
-        cdef uint64_t before, started, until = work_clock() + QUEUE_WORK
+        cdef uint64_t before, started
         if reads.items.empty():
             return 0
         self.queued_ns = reads.since_ns
         self.started_ns = meter_now_ns()
         self.admission.use_snapshot(reader)
+        cdef uint64_t until = work_clock() + QUEUE_WORK
         for item in reads.items:
             writer = self.writers.of(&item.ref)
             p = reads.bodies.p + item.at
@@ -239,12 +247,12 @@ cdef class ReadQueue:
                 self.note_end(&item, kv_slice(p, item.n), CODE_CANCELLED, size=0)
                 continue
             account = self.accounts.of(&item.ref)
-            before = work_done()
-            started = work_clock()
-            had_share = self.accounts.used_allowance(account) or started >= until
+            had_share = self.accounts.used_allowance(account) or work_clock_reached(until)
             if had_share or self.accounts.for_read(account) != GO:
                 self.postpone(&item.ref, item.flags, p, item.n)
                 continue
+            before = work_done()
+            started = work_clock()
             count_work(item.n // DECODED_PER_WORK)
             if item.flags & READ_TXN:
                 self.serve_txn(reader, &item, p)
@@ -333,7 +341,7 @@ cdef class ReadQueue:
             phase = state.phase
             state.items_bytes_max = self.longs.sort_space()
             rc = read_slice(reader, &state, out, self.longs.first_work(needs_sorting(req)))
-            if rc == RANGE_MORE:
+            if rc == RANGE_PAUSED:
                 done = kv_slice(out.p + base, out.n - base)
                 self.longs.take(self.start_of(item, body), &state, phase, done)
                 return writer.undo_response(&item.ref)

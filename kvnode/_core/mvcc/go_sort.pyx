@@ -22,7 +22,7 @@ The sort is a state machine, so that it can pause. One comparison may read two v
 """
 
 from kvnode._core.bytes.buf cimport kv_put_bytes
-from kvnode._core.shared.work cimport WORK_STEP, count_work, work_clock
+from kvnode._core.shared.work cimport WORK_STEP, count_work, work_clock_reached
 
 cdef enum:
     INSERTION_MAX = 12
@@ -301,5 +301,5 @@ cdef bint go_sort(
             if sorter.phase == CHOOSE or sorter.phase == HEAP:  # these make dozens of comparisons
                 break
         count_work(WORK_STEP)
-        if sorter.phase == DONE or work_clock() >= until:
+        if sorter.phase == DONE or work_clock_reached(until):
             return sorter.phase == DONE

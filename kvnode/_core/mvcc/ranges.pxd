@@ -14,7 +14,8 @@ from kvnode._core.mvcc.tombstone_gaps cimport Gaps
 from kvnode._core.storage.store cimport kv_store
 
 cdef enum:
-    RANGE_MORE = 16  # range_step: the budget is spent, call again
+    RANGE_PAUSED = 16  # the result is incomplete: call again
+    RANGE_TOO_LARGE = 17  # the result is incomplete, and would exceed the caller's bound: drop it
 
 cdef enum RangePhase:
     PHASE_DONE = 0
@@ -100,7 +101,7 @@ cdef int range_init(
 ) noexcept nogil
 
 # Appends to `out` until about work_max units (shared/work) or bytes_max are spent; 0 = unbounded.
-# Returns REC_OK when the response is complete, or RANGE_MORE; the next call may use a newer
+# Returns REC_OK when the response is complete, or RANGE_PAUSED; the next call may use a newer
 # snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
 # result is REC_NONE, and the caller responds with CODE_COMPACTED.
 cdef int range_step(
@@ -122,7 +123,8 @@ cdef int range_back(RangeState *state, const RangePosition *saved) noexcept nogi
 # Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
 # refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
 # written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
-# It gives up with RANGE_MORE once the keys have taken bytes_max; 0 = unbounded.
+# It never pauses. It gives up with RANGE_TOO_LARGE once the keys have taken bytes_max, unless
+# that is 0.
 cdef int range_execute(
     const kv_store *ops,
     void *txn,

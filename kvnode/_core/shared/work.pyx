@@ -11,7 +11,7 @@ The count can't know that a page is on a slow disk, where a lookup takes 3,000 t
 turns and slices end by the *work clock*, which advances with the count and with real time:
 
     until = work_clock() + QUEUE_WORK
-    while queue and work_clock() < until:
+    while queue and not work_clock_reached(until):
         serve(queue.popleft())
 
 For example, a slice has 10,000 units. With cached pages, the count ends it after about 1 ms. If
@@ -21,6 +21,9 @@ Invariants:
   1. The count and the clock decide only when work is done, never its result. They differ between
      members. The verdicts on requests in the log come from txn/work_budget.
   2. Until `use_real_time`, the clock equals the count. So the simulator is deterministic.
+  3. Work without a deadline never reads the clock. That includes the execution of a log entry.
+  4. `work_clock_reached` reads the time only after some work. So the loop above serves at least
+     one request, even if the process is frozen right after it has computed `until`.
 """
 
 from posix.time cimport CLOCK_MONOTONIC_COARSE, clock_gettime, timespec
@@ -81,6 +84,8 @@ cpdef uint64_t work_clock() noexcept nogil:
 
 
 cdef bint work_clock_reached(uint64_t until) noexcept nogil:
+    if until == UINT64_MAX:  # no deadline
+        return False
     # The coarse clock may jump by 4 ms during a read of 0.3 ms. Those 8,000 units would end its
     # slice, although it has not waited. So real time counts only once it amounts to a whole slice,
     # which takes two such jumps.

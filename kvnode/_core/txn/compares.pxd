@@ -28,7 +28,7 @@ ctypedef struct CompareRun:
 
 # Compares until it has spent `cost_max` (txn/work_budget) or `work_max` (shared/work); 0 =
 # unbounded. Only the cost is the same on all members. Returns REC_OK when run.holds is known,
-# RANGE_MORE if it must be called again, or a failure (records.pxd).
+# RANGE_TOO_LARGE at `cost_max`, RANGE_PAUSED at `work_max`, or a failure (records.pxd).
 cdef int compare_step(
     CompareRun *run,
     const CompareView *view,

@@ -37,7 +37,7 @@ from kvnode._core.mvcc.key_index cimport (
     iter_next,
     iter_use_gaps,
 )
-from kvnode._core.mvcc.ranges cimport RANGE_MORE
+from kvnode._core.mvcc.ranges cimport RANGE_PAUSED, RANGE_TOO_LARGE
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_NOMEM,
@@ -158,8 +158,11 @@ cdef int compare_step(
         rc = iter_next(&index_iter)
         if rc != REC_OK:
             break
-        if (cost_max and run.work >= cost_max) or (run.work and work_clock_reached(until)):
-            rc = RANGE_MORE
+        if cost_max and run.work >= cost_max:
+            rc = RANGE_TOO_LARGE
+            break
+        if run.work and work_clock_reached(until):
+            rc = RANGE_PAUSED
             break
         key_work = step_cost(&index_iter, view.uncounted)
         rc = load_key(view, &index_iter, compare.target == TARGET_VALUE, &kv, &key_work)
@@ -175,7 +178,7 @@ cdef int compare_step(
     else:
         pass_end_early(run.passes, compare.key, compare.range_end, index_iter.key)
     kv_buf_clear(&run.at)
-    if rc == RANGE_MORE:
+    if rc == RANGE_PAUSED:
         kv_put_bytes(&run.at, index_iter.key.p, index_iter.key.n)
     iter_close(&index_iter)
     if not run.any_key:

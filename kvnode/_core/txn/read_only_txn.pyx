@@ -36,7 +36,7 @@ from kvnode._core.codec.kv_messages cimport (
     txn_begin,
 )
 from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED, StoredCompaction, read_compaction
-from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_free, range_init, range_step
+from kvnode._core.mvcc.ranges cimport RANGE_PAUSED, range_free, range_init, range_step
 from kvnode._core.mvcc.records cimport REC_NOMEM, REC_NONE, REC_OK
 from kvnode._core.mvcc.revision_set cimport revisions_bytes
 from kvnode._core.shared.work cimport WORK_REQUEST, count_work, work_clock
@@ -126,10 +126,10 @@ cdef int step_range(
     cdef int rc = range_step(
         &txn.range, &reader.store.ops, reader.txn, reader.heads.freed, work_max, bytes_max, out
     )
-    if rc == RANGE_MORE and txn.range.stopped:
+    if rc == RANGE_PAUSED and txn.range.stopped:
         range_finish(out, txn.part.op.body.range_req, txn.part.more, txn.part.count)
         rc = REC_OK
-    txn.in_range = rc == RANGE_MORE
+    txn.in_range = rc == RANGE_PAUSED
     return rc
 
 
@@ -190,7 +190,7 @@ cdef int decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noexcep
     if rc != REC_OK:
         return rc
     txn.compares_done += 1
-    return RANGE_MORE if txn.compare.holds else choose_branch(txn, succeeded=False)
+    return RANGE_PAUSED if txn.compare.holds else choose_branch(txn, succeeded=False)
 
 
 cdef int measure(
@@ -246,7 +246,7 @@ cdef int read_txn_step(
     cdef uint64_t until = now + work_max
     while txn.part != NULL and not txn.code:
         if now >= until or out.n >= out_max:
-            return RANGE_MORE
+            return RANGE_PAUSED
         if txn.measured:
             rc = emit(txn, reader, until - now, out_max - out.n, out)
         elif txn.part.op.kind == OP_TXN:
@@ -259,7 +259,7 @@ cdef int read_txn_step(
             return REC_NOMEM
         if rc == REC_OK:
             txn.part = txn.part.next
-        elif rc != RANGE_MORE:
+        elif rc != RANGE_PAUSED:
             return rc
     txn.measured = True
     txn.part = &txn.whole

@@ -25,7 +25,6 @@ from libc.string cimport memset
 
 from kvnode._core.bytes.buf cimport (
     kv_buf_clear,
-    kv_buf_free,
     kv_put_bytes,
     kv_put_u8,
     kv_put_varint,
@@ -47,7 +46,7 @@ from kvnode._core.codec.kv_messages cimport (
     op_open,
     txn_begin,
 )
-from kvnode._core.mvcc.ranges cimport RANGE_MORE
+from kvnode._core.mvcc.ranges cimport RANGE_TOO_LARGE
 from kvnode._core.mvcc.records cimport check_memory, must
 from kvnode._core.shared.codes cimport (
     CODE_KEY_NOT_FOUND,
@@ -197,9 +196,7 @@ cdef int decide(TxnRun *run, const TxnReq *request, bint *taken) except -1 nogil
     while code == CODE_OK and taken[0] and i < request.compare_n:
         compare.passes = passes_for(run.budget, request.compare[i].range_end)
         rc = compare_step(&compare, &view, &request.compare[i], scan_limit(run.budget), work_max=0)
-        if rc == RANGE_MORE:  # it needs too much work, so `charge` refuses it below
-            kv_buf_free(&compare.at)
-        else:
+        if rc != RANGE_TOO_LARGE:  # `charge` refuses such a compare below
             must(rc)
         code = charge(run, start_cost(request.compare[i].range_end) + compare.work)
         taken[0] = compare.holds

@@ -48,7 +48,7 @@ from kvnode._core.mvcc.key_index cimport (
 )
 from kvnode._core.mvcc.lease_keys cimport lease_attach, lease_detach
 from kvnode._core.mvcc.meta_values cimport NEVER_COMPACTED
-from kvnode._core.mvcc.ranges cimport RANGE_MORE, range_execute
+from kvnode._core.mvcc.ranges cimport RANGE_TOO_LARGE, range_execute
 from kvnode._core.mvcc.records cimport (
     REC_CORRUPT,
     REC_TOMBSTONE,
@@ -142,9 +142,9 @@ cdef int read_range(
         out=out,
         code=&code,
     )
-    # RANGE_MORE: the Range has stopped just past `out_max`. The caller sees that from the size of
-    # `out`, and drops the response.
-    if rc != RANGE_MORE:
+    # A Range that is too large has stopped just past `out_max`. The caller sees that from the size
+    # of `out`, and drops the response.
+    if rc != RANGE_TOO_LARGE:
         must(rc)
     if code != CODE_OK:
         raise_for(REC_CORRUPT)  # the caller has checked the revision
