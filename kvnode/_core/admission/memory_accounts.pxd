@@ -71,6 +71,7 @@ cdef struct DeleteEstimate:
     size_t batch_at  # where the current Txn of a batch starts
     vector[uint64_t] scans  # the bytes so far for each delete or Range of that Txn, depth first
     vector[uint8_t] next_key  # of the last of those; empty if it is complete
+    uint64_t keys_left  # until that one reaches its limit
 
 # A request that waits for memory, or for its client's turn.
 cdef struct WaitingRequest:

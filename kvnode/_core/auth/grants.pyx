@@ -357,8 +357,10 @@ cdef bint note_lease(Grants *grants, int64_t lease) noexcept nogil:
 
 cdef int check_put(PermissionCheck *check, const PutReq *request) noexcept nogil:
     cdef int code = check_keys(check.rights, request.key, NO_END, WRITE)
-    # A user who may not revoke the lease must not attach a key to it.
-    if code == CODE_OK and request.lease and note_lease(check.grants, request.lease):
+    # A user who may not revoke the lease must not attach a key to it. A gateway leaves that check
+    # to the applier. Its own could pause, and its verdict would then depend on the clock.
+    cdef bint checks_lease = request.lease != 0 and check.grants.work_max == 0
+    if code == CODE_OK and checks_lease and note_lease(check.grants, request.lease):
         code = check_lease(check, request.lease, WRITE)
     if code == CODE_OK and request.prev_kv:
         code = check_keys(check.rights, request.key, NO_END, READ)

@@ -19,6 +19,7 @@ Invariants:
 1. What has not been counted never counts as zero. The write waits for it, or is refused.
 2. Each slice makes progress. It decodes the current Txn again, but visits no key again.
 3. Counting stops once the write is known not to fit.
+4. The estimate does not depend on where the slices end.
 """
 
 from libc.stdint cimport UINT32_MAX, UINT64_MAX, int64_t, uint8_t
@@ -112,8 +113,7 @@ cdef struct Scan:
     kv_slice range_end
     bint deletes
     bint returns_values
-    # The limit of a Range. Each slice counts from 0 again, so a large limit is overestimated.
-    uint64_t keys_max
+    uint64_t keys_max  # the limit of a Range
 
 
 cdef void start_message(Estimator *estimator, kv_slice body) noexcept:
@@ -177,15 +177,14 @@ cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except
     """Adds the scan's keys from `next_key` on. It leaves `next_key` empty at their end."""
     cdef DeleteEstimate *estimate = estimator.estimate
     cdef kv_slice start = kv_slice(estimate.next_key.data(), estimate.next_key.size())
-    cdef uint64_t keys = 0
     cdef IndexIter index_iter
     iter_init(&index_iter, estimator.ops, estimator.txn, start, scan.range_end)
     cdef int rc = iter_next(&index_iter)
     while rc == REC_OK:
         if entry_is_live(&index_iter.entry):
             rc = measure_key(estimator, &index_iter, scan, size)
-            keys += 1
-        rc = rc or (iter_next(&index_iter) if keys < scan.keys_max else <int>REC_NONE)
+            estimate.keys_left -= 1
+        rc = rc or (iter_next(&index_iter) if estimate.keys_left else <int>REC_NONE)
         if work_clock() >= estimator.until:
             break
     estimate.next_key.clear()
@@ -210,6 +209,7 @@ cdef int add_scan(Estimator *estimator, const Scan *scan, uint64_t *size) except
     estimator.scans_seen += 1
     if index == estimate.scans.size():  # no slice has got this far
         estimate.scans.push_back(0)
+        estimate.keys_left = scan.keys_max
         estimate.next_key.assign(scan.key.p, scan.key.p + scan.key.n)
     if index == estimate.scans.size() - 1 and not estimate.next_key.empty():
         code = add_keys(estimator, scan, &estimate.scans[index])

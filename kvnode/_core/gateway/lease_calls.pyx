@@ -65,7 +65,14 @@ from kvnode._core.shared.codes cimport (
     KIND_LEASE_TIME_TO_LIVE,
     USER_NODE,
 )
-from kvnode._core.shared.work cimport CLIENT_WORK, QUEUE_WORK, WORK_PYTHON, count_work, work_clock
+from kvnode._core.shared.work cimport (
+    CLIENT_WORK,
+    QUEUE_WORK,
+    WORK_PYTHON,
+    count_work,
+    work_clock,
+    work_clock_reached,
+)
 
 from kvnode.base.errors import DecodeError
 
@@ -351,7 +358,7 @@ cdef class LeaseCalls(MethodHandler):
             while (
                 code == GRANTS_UNDECIDED
                 and work[request.user] < CLIENT_WORK
-                and work_clock() < until
+                and not work_clock_reached(until)
             ):
                 before = work_clock()
                 code = self.admission.admit_lease(reader, request.user, request.lease, write=True)
@@ -477,7 +484,7 @@ cdef class LeaseCalls(MethodHandler):
 
     cdef int run_jobs(self, RangeReader reader) except -1:
         cdef uint64_t until = work_clock() + CLIENT_WORK
-        while self.jobs and work_clock() < until:
+        while self.jobs and not work_clock_reached(until):
             count_work(WORK_PYTHON)
             user, jobs = next(iter(self.jobs.items()))
             self.jobs.move_to_end(user)

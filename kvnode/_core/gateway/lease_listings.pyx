@@ -18,7 +18,14 @@ from kvnode._core.mvcc.go_sort cimport go_sort
 from kvnode._core.mvcc.records cimport check_memory, must
 from kvnode._core.txn.writer cimport next_key, push_key
 from kvnode._core.shared.codes cimport CODE_OK, CODE_REQUEST_TOO_LARGE
-from kvnode._core.shared.work cimport BYTES_PER_WORK, SLICE_WORK, WORK_STEP, count_work, work_clock
+from kvnode._core.shared.work cimport (
+    BYTES_PER_WORK,
+    SLICE_WORK,
+    WORK_STEP,
+    count_work,
+    work_clock,
+    work_clock_reached,
+)
 
 from kvnode._core.shared.refusals import report_refused_call
 from kvnode.base.limits import LEASE_KEYS_BYTES_MAX
@@ -71,7 +78,7 @@ cdef class KeyListing(Listing):
         """Returns False if the slice has ended."""
         kv_put_u32(&self.order, self.keys.n)
         push_key(&self.keys, key)
-        if work_clock() >= self.until:
+        if work_clock_reached(self.until):
             self.gathered = False
             return False
         return True
@@ -110,7 +117,7 @@ cdef class KeyListing(Listing):
         if not go_sort(&self.sorter, listing, count, key_less, swap_keys, self.until):
             return False
         while self.listed < count:
-            if work_clock() >= self.until:
+            if work_clock_reached(self.until):
                 return False
             key = key_at(listing, self.listed)
             # A key that was put between two slices has been gathered twice.
@@ -134,7 +141,7 @@ cdef class IdListing(Listing):
         cdef int64_t lease
         self.until = work_clock() + SLICE_WORK
         while self.listed < <size_t> self.ids.shape[0] // 8:
-            if work_clock() >= self.until:
+            if work_clock_reached(self.until):
                 return False
             lease = kv_load_u64(&self.ids[8 * self.listed])
             self.code = admission.admit_lease(reader, user, lease, write=False)
