@@ -1,7 +1,8 @@
 """Looks for unknown bugs with inputs that no run has tried: `make explore`.
 
 One seed decides all that is random: the fuzzer's cases, the simulator's seeds, the examples of
-hypothesis, and which slow tests run. Each stage prints the command that repeats its failure.
+hypothesis, the inputs of the searches, and which other slow tests run. Each stage prints the
+command that repeats its failure.
 """
 
 from __future__ import annotations
@@ -15,6 +16,11 @@ import sys
 import time
 
 FUZZER_SHARE = SIMULATOR_SHARE = 0.12  # of the time; the slow tests get what is left
+# These slow tests search with the seed, so every run begins with them. They add to its time.
+SEARCHES = (
+    "tests/unit/core/shared/test_pauses.py",
+    "tests/differential/test_large_store.py",
+)
 
 
 def main() -> int:
@@ -24,7 +30,6 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 30))
     options = parser.parse_args()
     seed, seconds = options.seed, options.seconds
-    deadline = time.monotonic() + seconds
     cores = len(os.sched_getaffinity(0))
     failed = []
 
@@ -37,6 +42,8 @@ def main() -> int:
         if done.returncode != 0:
             failed.append(name)
 
+    stage("searches", f"pytest -p tools.again -m slow -n {cores + 1} {' '.join(SEARCHES)}")
+    deadline = time.monotonic() + seconds
     stage("fuzzer", f"tests.fuzz.cluster --seed {seed} --seconds {FUZZER_SHARE * seconds}")
     stage(
         "simulator",

@@ -200,15 +200,22 @@ def compare(
     reference: Target,
     subject: Target,
     observe: Callable[[int], None] = lambda revision: None,
+    known_refusal: str | None = None,
 ) -> Report:
-    """Sends the steps to both targets and stops at the first mismatch."""
+    """Sends the steps to both targets and stops at the first mismatch.
+
+    If the subject refuses a whole step with the text `known_refusal`, the reference does not get
+    that step. The later responses then show that the refusal has changed nothing.
+    """
     sent: list[Step] = []
     texts: dict[str, int] = {}
     requests = 0
     for number, step in enumerate(steps):
         sent.append(step)
         requests += len(step)
-        expected, found = reference.send(step), subject.send(step)
+        found = subject.send(step)
+        is_refused = all(answer.text == known_refusal for answer in found)
+        expected = found if is_refused else reference.send(step)
         for at, (op, left, right) in enumerate(zip(step, expected, found, strict=True)):
             if left.response is not None and right.response is not None:
                 copy_omitted_leases(op.message, left.response, right.response)

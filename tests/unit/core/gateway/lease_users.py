@@ -18,7 +18,7 @@ from tests.support.in_memory.state_machine import run
 from tests.unit.core.gateway.one_member import CLUSTER
 
 LARGE, EMPTY, FORBIDDEN = 7, 8, 9  # leases
-AL, BO = 1, 2
+AL, BO, ROOT = 1, 2, 3
 
 
 def work_of(turn: Callable[[], object]) -> int:
