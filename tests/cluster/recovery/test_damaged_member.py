@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import random
 import shutil
-import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,16 +19,23 @@ import pytest
 from kvnode import Client
 from kvnode.base.errors import KvnodeError
 from kvnode.storage.disk.files import InUseError, read_numbers, write_checked
+from tests.cluster.recovery.corruption_search import (
+    DATABASE,
+    WAL,
+    Trial,
+    fill_every_tree,
+    names_a_remedy,
+    verifies,
+)
 from tests.cluster.versions.upgrades import kvnode
 from tests.support.faults.corruption import database_file
 from tests.support.faults.flipped_bits import PAGE_BYTES, break_page_headers, flip, regions
 from tests.support.servers.cluster import Cluster, MemberNode, serving
 from tests.support.servers.membership import add, remove, voter
-from tests.support.servers.node import CLI, Node
+from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 FLAGS = "--scrub-period=1s", "--wal-segment-bytes=64KiB", "--bcrypt-cost=4"
-REMEDIES = "kvnode member remove", "remove the member and add it again"
 OTHER_FILES = (
     "lock",
     "member/format",
@@ -43,11 +49,10 @@ OTHER_FILES = (
     "member/state/*/lock.mdb",
     "member/state/*/use.lock",
 )
-LOG, DATABASE = "member/wal/*.wal", "member/state/*/data.mdb"
 WAYS = "flip", "truncate", "delete"
 CASES = {
     "other files": [(pattern, way) for pattern in OTHER_FILES for way in WAYS],
-    "log": [(LOG, way) for way in WAYS] * 5,
+    "log": [(WAL, way) for way in WAYS] * 5,
     "database": [(DATABASE, way) for way in ["flip"] * 17 + ["truncate"] * 2 + ["delete"]],
 }
 
@@ -74,12 +79,8 @@ class Search:
         self.rng = rng
         self.acknowledged: dict[bytes, bytes] = {}
         self.replacements = 0
-        with Client(cluster.endpoints, timeout=60) as client:  # something for every tree
-            client.role_add("guest")
-            client.role_grant_permission("guest", "READ", "/public/", prefix=True)
-            client.put("leased", "v", lease=client.grant(100_000).id)
-            client.put_batch([("hot", str(number)) for number in range(70)])
-            client.publish({"l" * 600 + end: "v" for end in "ab"}, message="long keys")
+        with Client(cluster.endpoints, timeout=60) as client:
+            fill_every_tree(client)
         for node in cluster.nodes:
             node.stop()  # which flushes
             node.start()
@@ -122,7 +123,7 @@ class Search:
         wait_until(victim.fsck, retry_on=InUseError)  # a killed thread may still hold a lock
         files = {path for path in victim.data_dir.glob("member/**/*") if path.is_file()}
         assert all(
-            any(map(path.match, (*OTHER_FILES, LOG, DATABASE, "*.part", "outgoing/*/*")))
+            any(map(path.match, (*OTHER_FILES, WAL, DATABASE, "*.part", "outgoing/*/*")))
             for path in files
         ), f"the search must know all of {files}"
         before = database_file(victim)
@@ -149,7 +150,7 @@ class Search:
             self.cluster.settle()
             return "repaired" if is_found else "unharmed"
         said = f"status {victim.wait_end()}\n" + "\n".join(victim.tail)
-        assert any(remedy in said for remedy in REMEDIES), said
+        assert names_a_remedy(victim), said
         self.replace(victim, member)
         return "stopped"
 
@@ -162,13 +163,6 @@ class Search:
         grow(self.cluster, f"new{self.replacements}")
 
 
-def verifies(node: Node) -> bool:
-    """Runs `kvnode verify` in another process, which a damaged page may end."""
-    done = subprocess.run([*CLI, "verify", node.data_dir], env=node.env, capture_output=True)
-    assert done.returncode in (0, 1) and b"Traceback" not in done.stderr, done
-    return done.returncode == 0
-
-
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize("files", CASES)
 def test_search(grown: Cluster, files: str) -> None:
@@ -176,6 +170,15 @@ def test_search(grown: Cluster, files: str) -> None:
     print(f"KVNODE_SEED={seed}")
     search = Search(grown, random.Random(seed + files))
     print(files, Counter(search.run(*case) for case in CASES[files]))
+
+
+@pytest.mark.slow(seconds=60)
+@pytest.mark.parametrize("files", ["database", "wal", "other"])
+@pytest.mark.parametrize("number", range(int(os.environ.get("KVNODE_CORRUPTION_TRIALS", "2"))))
+def test_search_with_events(tmp_path: Path, files: str, number: int) -> None:
+    seed = os.environ.get("KVNODE_SEED", "1")
+    print(f"KVNODE_SEED={seed}")
+    print("outcome:", Trial(tmp_path, f"{seed} {files} {number}", files).run())
 
 
 @pytest.mark.slow(seconds=15)
