@@ -6,6 +6,7 @@ from kvnode._core.bytes.buf cimport kv_buf
 
 cpdef enum:
     HEADER_BYTES = 48
+    BLOCK_BYTES = 4096  # the unit in which a disk is expected to lose or corrupt data
     MAGIC = 0x4c4b
     # Kinds of records.
     SEGMENT_HEAD = 1
@@ -33,6 +34,8 @@ ctypedef struct EntryRow:
     uint32_t offset8  # the file offset divided by 8
     uint32_t length
     uint32_t kind
+
+cpdef uint64_t mark_copy_offset(uint64_t end) noexcept nogil
 
 cdef class EncodedRecords:
     cdef kv_buf buf

@@ -34,6 +34,8 @@ Invariants
  2. header_crc covers data_crc and prev_crc, so a record's CRC covers the whole log before it.
  3. A mark follows the last synced record as proof of that sync. It is written after the sync and
     needs none of its own. It is not part of the CRC chain: the next record overwrites it.
+    The next block starts with a copy of the mark, so that one corrupt block can't destroy both the
+    last records and their proof.
  4. An entry with an existing index replaces that entry and all later ones. An index above
     last + 1 is a gap.
 
@@ -157,6 +159,11 @@ def decode_vote(data):
 def record_bytes(length):
     """Return the size on disk of a record with `length` bytes of data."""
     return HEADER_BYTES + padded(length)
+
+
+cpdef uint64_t mark_copy_offset(uint64_t end) noexcept nogil:
+    """Return the file offset for the copy of a mark that is at the offset `end` (invariant 3)."""
+    return (end + HEADER_BYTES + BLOCK_BYTES - 1) & ~<uint64_t>(BLOCK_BYTES - 1)
 
 
 cdef class EncodedRecords:
@@ -563,6 +570,7 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
     Return (proof, durable, end). `proof` is the offset of the first header whose durable_offset
     (`durable`) is above `start`, or -1. Such a header proves that damage at `start` is not a torn
     tail. `end` is the end of the last intact header, or `start`. A repair must zero up to there.
+    Copies of marks don't count for `end`, because they remain true and can't pass for records.
     """
     cdef size_t n = data.shape[0]
     cdef size_t at = padded(start)
@@ -577,7 +585,8 @@ def find_proof(const uint8_t[::1] data not None, uint64_t start, uint32_t seed):
                 if proof < 0 and header.durable_offset > start:
                     proof = <Py_ssize_t>at
                     durable = header.durable_offset
-                end = at + HEADER_BYTES
+                if header.kind != MARK or header.durable_offset == at:
+                    end = at + HEADER_BYTES
             at += 8
     return proof, durable, end
 

@@ -4,7 +4,8 @@ A *torn tail* is a write that a crash has interrupted. Nothing in it was acknowl
 dropped. A damaged record that was once synced looks the same, but dropping it could lose a
 committed entry. So recovery looks for proof of a sync. Each header has a *durable offset*: how far
 its file, the *segment*, was synced when the record was encoded. After each sync of a *group* of
-records, the writer adds a *mark*, which is a header that only carries this proof.
+records, the writer adds a *mark*, which is a header that only carries this proof. A copy of the
+mark is in a later block than the records, so one corrupt block can't destroy both.
 
 `scan_log` only reads, and `repair` then prepares the log for writing. `known_durable_index` is the
 highest index that is known to have been durable here, such as the applied or flushed index.
@@ -18,23 +19,24 @@ Let X be the end of the last good record of the last segment.
  3. If the log ends below `known_durable_index`, or starts after the data in the database,
     acknowledged entries are missing. That is corruption.
  4. Otherwise nothing shows that the bytes at X were synced, so they are a torn tail. Every intact
-    header after X is zeroed and synced before anything is appended.
+    header after X, except copies of marks, is zeroed and synced before anything is appended.
 
 One of three things proves that an acknowledged record was synced: a later record that was encoded
-after the sync, the mark after it, or `known_durable_index`. The mark is written before the
-acknowledgement unless newer writes are queued. It survives a crash of the process, and a clean stop
-also syncs it.
+after the sync, the mark or its copy, or `known_durable_index`. The mark and its copy are written
+before the acknowledgement. They survive a crash of the process, and the next sync or a clean stop
+makes the copy durable.
 
-One kind of loss is mistaken for a torn tail. It needs a disk that loses the last one or two groups
-*after* syncing them, before a flush covers them. The mark must be lost too, through a power
-cut or a crash while the next group overwrites it.
+One kind of loss is mistaken for a torn tail. It needs a disk that loses the last records *after*
+syncing them, before a flush covers them. The copy of the mark must be lost too, through a power cut
+or a second corrupt block. So `repair` warns whenever the log ends without a mark.
 """
 
 import itertools
+import logging
 from dataclasses import dataclass
 
 from kvnode._core.log import log_records
-from kvnode._core.log.log_records import CLOSED, HEADER_BYTES, EntryTable, Scanner
+from kvnode._core.log.log_records import BLOCK_BYTES, CLOSED, HEADER_BYTES, EntryTable, Scanner
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.storage.log.disk import Disk
 from kvnode.storage.log.state import (
@@ -47,6 +49,8 @@ from kvnode.storage.log.state import (
     decode_snapshot,
     parse_name,
 )
+
+log = logging.getLogger("storage")
 
 BAD_HEAD = "the segment's head is damaged"
 
@@ -65,6 +69,7 @@ class LogScan:
     unproven: bytes = b""  # the checked bytes from there to `end`
     reason: int = CLOSED  # why the scan ended
     zero_end: int = 0  # the end of the last intact header after `end`
+    has_mark_copy: bool = False  # whether the mark at `end`, if there is one, has its copy
     headless: Segment | None = None  # a final segment whose head was never synced
     records: int = 0
     bytes: int = 0
@@ -222,6 +227,8 @@ def _replay(disk: Disk, segments: list[Segment], heads: list[SegmentHead]) -> Lo
                 raise _corrupt("the segment's file was truncated", segment.path, len(data))
             scan.unproven = data[scan.durable_offset : scan.end].tobytes()
             scan.zero_end = _check_never_synced(segment, data, scan.end, problem)
+            copy = data[log_records.mark_copy_offset(scan.end) :][:HEADER_BYTES]
+            scan.has_mark_copy = copy == data[scan.end :][:HEADER_BYTES]
         elif (scan.end, scan.crc) != (following.previous_end, following.previous_crc):  # rule 1
             problem += ", though the next segment proves that records were synced here"
             raise _corrupt(problem, segment.path, scan.end)
@@ -294,18 +301,31 @@ def repair(disk: Disk, folder: str, scan: LogScan) -> None:
     # The previous process may also have crashed between a rename and the folder's sync.
     disk.fsync_dir(folder)
     active = scan.segments[-1]
-    if scan.reason == CLOSED and scan.zero_end <= scan.end + HEADER_BYTES:
+    if scan.reason != CLOSED or scan.headless is not None:
+        log.warning(
+            "the WAL ends without a sync mark, and any incomplete write is discarded. That is "
+            "expected after a crash or a power cut. After a clean stop, check the disk",
+            extra={"fields": {"path": active.path, "offset": scan.end, "index": scan.table.last}},
+        )
+    if scan.reason != CLOSED or scan.zero_end > scan.end + HEADER_BYTES:
+        if scan.unproven:
+            disk.pwrite(active.handle, scan.durable_offset, scan.unproven)
+        if scan.zero_end > scan.end:
+            disk.pwrite(active.handle, scan.end, bytes(scan.zero_end - scan.end))
+        disk.fdatasync(active.handle)
+    elif scan.has_mark_copy:
         return
-    if scan.unproven:
-        disk.pwrite(active.handle, scan.durable_offset, scan.unproven)
-    if scan.zero_end > scan.end:
-        disk.pwrite(active.handle, scan.end, bytes(scan.zero_end - scan.end))
-    disk.fdatasync(active.handle)
     write_mark(disk, active, scan.crc, scan.end)
 
 
 def write_mark(disk: Disk, segment: Segment, crc: int, end: int) -> None:
-    """Write the durable mark at `end`. The caller must have synced the segment up to there."""
+    """Write the mark at `end` and its copy. The segment must be synced up to there."""
     encoder = log_records.Encoder()
     encoder.begin(segment.seed, crc, end, durable_offset=end)
-    disk.pwrite(segment.handle, end, encoder.take())
+    mark = bytes(encoder.take())
+    disk.pwrite(segment.handle, end, mark)
+    # Write the whole block. The kernel would first read the rest of it, and ext4 may refuse to read
+    # a block whose first write has failed.
+    offset = log_records.mark_copy_offset(end)
+    size = min(BLOCK_BYTES, disk.size(segment.handle) - offset)
+    disk.pwrite(segment.handle, offset, mark.ljust(size, b"\0"))

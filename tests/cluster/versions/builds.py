@@ -22,6 +22,7 @@ from tests.support.servers.process import Server
 RELEASES = {
     "0.1.0": ("b6fca7f8", "tests.support.patched_node"),
     "0.2.0": ("d483f715", "tests.support.servers.patched_node"),
+    "0.3.0": ("07a24513", "tests.support.servers.patched_node"),
 }
 """The commit of each release, and the module of its launcher."""
 SomeServer = TypeVar("SomeServer", bound=Server)

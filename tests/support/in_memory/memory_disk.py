@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
+from kvnode._core.log.log_records import mark_copy_offset
+
 SECTOR = 512
 
 
@@ -91,14 +93,18 @@ class MemWriter:
                     if other[0] != "write" or other[1] != op[1]:
                         break
                     run.append(other)
+                _, handle, offset, data, tail, _ = run[-1]
+                start, end = op[2], offset + len(data) - tail
+                mark, copy_at = bytes(data[len(data) - tail :]), mark_copy_offset(end)
+                if mark and start and copy_at != mark_copy_offset(start):
+                    self.disk.pwrite(handle, copy_at, self.disk.read(handle, start, tail))
                 for _, handle, offset, data, tail, _ in run:
                     self.disk.pwrite(handle, offset, data[: len(data) - tail])
                 if not sync:
                     return
                 self.disk.fdatasync(op[1])
-                if len(run) == len(self.queue):
-                    _, handle, offset, data, tail, _ = run[-1]
-                    self.disk.pwrite(handle, offset + len(data) - tail, data[len(data) - tail :])
+                if mark:
+                    self.disk.pwrite(handle, end, mark.ljust(copy_at - end, b"\0") + mark)
                 del self.queue[: len(run)]
                 self.done = run[-1][-1]
             except OSError as e:

@@ -63,7 +63,7 @@ def test_torn_at_every_byte_of_the_last_record() -> None:
             whole[:start] + bytes(at - start) + whole[at:],
         ):
             disk.names[path] = MemFile(bytearray(torn), bytearray(torn))
-            if torn == whole:
+            if torn[:end] == whole[:end]:
                 continue
             assert tools.dump(disk, "/wal", io.StringIO()) == 0
             zeros_after = at == end - 1 and whole[at] == 0
