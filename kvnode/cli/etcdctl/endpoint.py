@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kvnode.base.codes import Code
@@ -161,7 +162,9 @@ def health(args: Args) -> None:
     ask_for_missing_password(args)
     urls = all_endpoints(args)
     with ThreadPoolExecutor(len(urls)) as pool:
-        rows, hints = zip(*pool.map(lambda url: _check_health(args, url), urls), strict=True)
+        results = pool.map(lambda url: _check_health(args, url), urls)
+        rows, hints, cluster_ids = zip(*results, strict=True)
+    _warn_of_different_clusters(zip(urls, cluster_ids, strict=True))
     if out.name == "json":
         objects = [
             {name: cell for name, cell in row._asdict().items() if cell != ""} for row in rows
@@ -183,11 +186,14 @@ def health(args: Args) -> None:
         raise Fault("unhealthy cluster", hint="\nHint: ".join(distinct_hints))
 
 
-def _check_health(args: Args, url: str) -> tuple[_HealthRow, str]:
-    """Returns a row and a hint."""
+def _check_health(args: Args, url: str) -> tuple[_HealthRow, str, int]:
+    """Returns a row, a hint, and the endpoint's cluster ID or 0."""
+    cluster_id = 0
     started = time.monotonic()
     try:
         with connect(args, url) as client:
+            with suppress(RequestError):  # A member responds to this even without a quorum.
+                cluster_id = client.member_list(serializable=True).header.cluster_id
             try:
                 client.get("health")
             except RequestError as error:
@@ -198,9 +204,25 @@ def _check_health(args: Args, url: str) -> tuple[_HealthRow, str]:
             alarms = "".join(f"{alarm.alarm} " for alarm in client.alarms().alarms)
     except KvnodeError as error:
         took = duration(time.monotonic() - started)
-        return _HealthRow(url, health=False, took=took, error=str(error)), hint_for(error)
+        row = _HealthRow(url, health=False, took=took, error=str(error))
+        return row, hint_for(error), cluster_id
     problem = f"Active Alarm(s): {alarms}" if alarms else ""
-    return _HealthRow(url, health=not alarms, took=took, error=problem), ""
+    return _HealthRow(url, health=not alarms, took=took, error=problem), "", cluster_id
+
+
+def _warn_of_different_clusters(cluster_ids: Iterable[tuple[str, int]]) -> None:
+    """Takes each endpoint with its cluster ID, which is 0 if it is unknown."""
+    clusters: dict[int, list[str]] = {}
+    for url, cluster_id in cluster_ids:
+        if cluster_id:
+            clusters.setdefault(cluster_id, []).append(url)
+    if len(clusters) > 1:
+        listed = ", ".join(f"{id:x} ({', '.join(urls)})" for id, urls in clusters.items())
+        report(
+            f"Warning: the endpoints belong to different clusters: {listed}",
+            "find out which one has your data before you replace a member: see "
+            "docs/guides/operations.md#a-member-belongs-to-another-cluster",
+        )
 
 
 @client_command("", number("rev", "Maximum revision to hash  [the latest]"), CLUSTER)
@@ -244,6 +266,7 @@ def _ask_each(args: Args, what: str, call: _Call) -> tuple[list[tuple[str, Any]]
         except KvnodeError as error:
             last_error = str(error) or repr(error)
             report(f"Failed to get the {what} of endpoint {url} ({error})", hint_for(error))
+    _warn_of_different_clusters((url, response.header.cluster_id) for url, response in responses)
     return responses, last_error
 
 

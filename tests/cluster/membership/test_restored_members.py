@@ -12,6 +12,8 @@ import pytest
 from kvnode.cli.etcdctl.snapshot import restore
 from kvnode.client.client import Client
 from kvnode.client.reads.snapshot_download import save
+from kvnode.server.bootstrap.identity import maybe_route
+from tests.cluster.versions.upgrades import kvnode, refused
 from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.clients.http_requests import ask
 from tests.support.files.etcd_databases import database
@@ -52,12 +54,12 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def restore_with_usual_flags(node: MemberNode, snapshot: Path) -> None:
+def restore_with_usual_flags(node: MemberNode, snapshot: Path, *more: str) -> None:
     node.kill()
     shutil.rmtree(node.data_dir)
     names = "--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"
     flags = [f"{name}={node.argv[node.argv.index(name) + 1]}" for name in names]
-    restore("restore", [str(snapshot), *flags])
+    restore("restore", [str(snapshot), *flags, *more])
 
 
 def check_refused(node: MemberNode, by: MemberNode) -> None:
@@ -88,3 +90,65 @@ def test_only_members_of_the_same_snapshot_form_a_cluster(cluster: Cluster, tmp_
     third.start()
     with Client(third.endpoint, timeout=30) as client:
         assert client.get("k").value == b"old"
+
+
+def reinstall_two_of_three(cluster: Cluster, snapshot: Path, *flags: str) -> None:
+    """Restores the cluster. Then only its first member keeps its data, and keeps running."""
+    for node in cluster.nodes:
+        restore_with_usual_flags(node, snapshot, *flags)
+    cluster.start()
+    for node in cluster.nodes[1:]:
+        node.kill()
+        shutil.rmtree(node.data_dir)
+
+
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("token", ["etcd-cluster", "other-member-ids"])
+def test_reinstalled_members_do_not_bootstrap_beside_the_only_copy(
+    cluster: Cluster, tmp_path: Path, token: str
+) -> None:
+    survivor, *reinstalled = cluster.nodes
+    reinstall_two_of_three(cluster, tmp_path / "new", f"--initial-cluster-token={token}")
+    for node in reinstalled:
+        refused(node, "has already been bootstrapped")
+        node.argv.append("--initial-cluster-token=new")
+        refused(node, "stop all old members")
+        node.argv.pop()
+    survivor.stop()
+    for node in reinstalled:
+        refused(node, "has already been bootstrapped")
+        node.argv.append("--initial-cluster-token=new")
+    cluster.nodes = reinstalled
+    cluster.start()
+
+
+@pytest.mark.slow(seconds=15)
+def test_empty_members_do_not_bootstrap_beside_an_unfinished_restore(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    restored, empty, _ = cluster.nodes
+    cluster.kill()
+    restore_with_usual_flags(restored, tmp_path / "new")
+    restored.begin()
+    wait_until(lambda: maybe_route(restored.peer_url), "the peer port")
+    shutil.rmtree(empty.data_dir)
+    refused(empty, "has already been bootstrapped")
+    for node in cluster.nodes[1:]:
+        restore_with_usual_flags(node, tmp_path / "new")
+    cluster.start(cluster.nodes[1:])
+    wait_until(lambda: restored.ready_seconds)
+
+
+@pytest.mark.slow(seconds=20)
+def test_commands_warn_of_different_clusters(cluster: Cluster, tmp_path: Path) -> None:
+    """The member with the data has no quorum, and only the empty cluster is healthy."""
+    survivor, *lost = cluster.nodes
+    for node in lost:
+        node.kill()
+    with serving(Cluster(tmp_path / "empty", 2)) as empty:
+        for command in ["status"], ["endpoint", "status"], ["endpoint", "health"]:
+            assert not kvnode(*command, f"--endpoints={empty.endpoints}").err
+            for url in survivor.endpoint, f"http://{survivor.address}":
+                said = kvnode(*command, f"--endpoints={empty.endpoints},{url}").err
+                assert "belong to different clusters" in said and f"({url})" in said
+    cluster.start(lost)
