@@ -205,7 +205,8 @@ class OptionValues:
     auto_join: bool = _own(
         False,
         "With an empty data directory and --initial-cluster-state existing, wait for a "
-        "quorum and join in place of the member that has these peer URLs. Set it on all members.",
+        "quorum and join in place of the member that has these peer URLs. A member with a corrupt "
+        "WAL also replaces itself. Set it on all members.",
     )
     founding_configmap: str = _own(
         "",

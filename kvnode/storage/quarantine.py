@@ -56,6 +56,11 @@ def write_quarantine(root: str | Path, index: int, why: str, members: bytes = b"
     layout.restore_current(Path(root))
     with suppress(OSError, DiskError):
         index = max(index, flushed_index(root))
+    write_exact_quarantine(root, index, why, members)
+
+
+def write_exact_quarantine(root: str | Path, index: int, why: str, members: bytes = b"") -> None:
+    """Like `write_quarantine`, but does not raise `index` to that of the database's last flush."""
     generation = layout.current_generation(root) or layout.NO_GENERATION
     text = f"{generation} {index}\n{' '.join(why.split())}\n{members.hex()}"
     write_checked(Path(root, QUARANTINE_FILE), text)

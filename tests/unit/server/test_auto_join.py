@@ -1,12 +1,14 @@
-"""Tests when an empty data directory may found a cluster.
+"""Tests when an empty data directory may found a cluster, and when a member may replace itself.
 
 A dictionary stands for the founding record here. tests/deploy uses a real API server.
 """
 
 from __future__ import annotations
 
+import errno
 import uuid
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -14,11 +16,14 @@ from kvnode.base.errors import UnavailableError
 from kvnode.config.loader import load_config
 from kvnode.config.node_config import Config
 from kvnode.net.members import Member
-from kvnode.server.bootstrap import auto_join, founding_record
+from kvnode.server.bootstrap import auto_join, corrupt_wal, founding_record
 from kvnode.server.bootstrap.auto_join import NotYetError
 from kvnode.server.bootstrap.identity import Identity, PeerClusterView, PeerRoute
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
+from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.log.log import Log
+from kvnode.storage.log.state import LogState
 
 
 class Record:
@@ -179,3 +184,22 @@ def test_only_an_empty_directory_needs_the_record(
     assert auto_join.open_member(*node(tmp_path / "0", 0)).member == first.member
     with pytest.raises(UnavailableError):
         found(tmp_path / "1", 1)
+
+
+def test_a_member_with_the_url_of_another_does_not_replace_that_one(tmp_path: Path) -> None:
+    own = found(tmp_path, 1)
+    view = view_of(own, starts=1)
+    (right, _), (wrong, _) = node(tmp_path, 1), node(tmp_path, 2)
+    auto_join.check_may_replace(right, own, view.table, view)
+    with pytest.raises(NotYetError, match="has no member"):
+        auto_join.check_may_replace(wrong, own, view.table, view)
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.EACCES, errno.ENOMEM])
+def test_of_all_read_errors_only_eio_counts_as_corruption(tmp_path: Path, code: int) -> None:
+    own, (_, layout) = found(tmp_path, 0), node(tmp_path, 0)
+    state = LogState(own.cluster, own.member)
+    Log.create(RealDisk(), layout.wal, state, segment_bytes=8192).close()
+    assert not corrupt_wal.find_corruption(layout, own)
+    with mock.patch.object(RealDisk, "read", side_effect=OSError(code, "failed")):
+        assert bool(corrupt_wal.find_corruption(layout, own)) == (code == errno.EIO)
