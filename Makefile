@@ -90,6 +90,14 @@ sim-bugs: setup
 fuzz: setup
 	@$(PY) -m tests.fuzz.cluster --seconds $(or $(SECONDS),600) --seed $(or $(SEED),0) $(ARGS)
 
+fuzz-sanitized:
+	@sh tools/setup.sh fuzz
+	@$(MAKE) -s fuzz ARGS="--sanitized $(ARGS)"
+
+fuzz-guided:
+	@sh tools/setup.sh fuzz
+	@$(PY) -m tests.fuzz.guided --seconds $(or $(SECONDS),180) --seed $(or $(SEED),0) $(ARGS)
+
 leaks: setup
 	@$(PY) -m tests.leaks $(ARGS)
 
@@ -133,5 +141,5 @@ clean:
 
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores \
-  sim sim-many sim-bugs fuzz soak leaks coverage docs docs-serve lint wheel \
-  release data-rewrite clean
+  sim sim-many sim-bugs fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs docs-serve \
+  lint wheel release data-rewrite clean

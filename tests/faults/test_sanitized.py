@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 import os
-import shutil
 import subprocess
 import sys
 from importlib.machinery import EXTENSION_SUFFIXES
@@ -19,6 +18,7 @@ import pytest
 
 from kvnode.base import typed_modules
 from tests.support.paths import ROOT
+from tests.support.sanitizers import SETTINGS, build_copy
 
 TESTS = [
     *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("tests/unit/core/**/test_*.py")),
@@ -32,14 +32,6 @@ TESTS = [
     "tests/unit/server/consensus/test_entry_path.py",
 ]
 TEST_PARTS, EXTENSION_PARTS = 4, 5
-SKIPPED = ("build", ".git", ".venv", "bin", ".hypothesis", ".*_cache", "__pycache__")
-GENERATED_C = "build/cython"
-SETTINGS = {
-    "KVNODE_SANITIZE": "1",
-    "PYTHONMALLOC": "malloc",
-    "ASAN_OPTIONS": "detect_leaks=0:halt_on_error=1:abort_on_error=1",
-    "UBSAN_OPTIONS": "halt_on_error=1:print_stacktrace=1",
-}
 
 
 def _library(name: str) -> str:
@@ -61,27 +53,12 @@ def libraries() -> str:
 def tree(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A copy of the repository in which one part of the extensions is sanitized."""
     copy = tmp_path_factory.mktemp("sanitized") / "tree"
-    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(*SKIPPED))
-    if (ROOT / GENERATED_C).exists():
-        shutil.copytree(ROOT / GENERATED_C, copy / GENERATED_C)
-    sources = sorted(copy.glob("kvnode/**/*.pyx")) + sorted(copy.glob("tests/ext/*.pyx"))
-    sources += [copy / path.relative_to(ROOT) for path in typed_modules.sources()]
+    sources = sorted(ROOT.glob("kvnode/**/*.pyx")) + sorted(ROOT.glob("tests/ext/*.pyx"))
+    sources = [copy / path.relative_to(ROOT) for path in (*sources, *typed_modules.sources())]
     # Neighbours stay together, because they pass each other buffers on the stack.
     size = math.ceil(len(sources) / EXTENSION_PARTS)
     sources = sources[request.param * size :][:size]
-    environment = {
-        **os.environ,
-        **SETTINGS,
-        "KVNODE_EXT": ",".join(source.stem for source in sources),
-        "PYTHONPATH": str(copy),
-    }
-    subprocess.run(
-        [sys.executable, "setup.py", "-q", "build_ext", "--inplace", "-j", "2"],
-        cwd=copy,
-        env=environment,
-        check=True,
-        capture_output=True,
-    )
+    build_copy(copy, {"KVNODE_EXT": ",".join(source.stem for source in sources)})
     for source in sources:
         assert b"__asan_init" in source.with_suffix(EXTENSION_SUFFIXES[0]).read_bytes(), source
     return copy

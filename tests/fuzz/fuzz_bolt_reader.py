@@ -1,19 +1,16 @@
-"""Fuzzes the etcd database reader, which must yield sorted entries or raise CorruptionError.
-
-Run by the tests with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_bolt_reader`.
-"""
+"""Fuzzes the etcd database reader, which must yield sorted entries or raise CorruptionError."""
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
 import os
-import sys
 from collections.abc import Iterator
 
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CorruptionError
 from kvnode.base.system.system_calls import memfd_create
+from tests.support.files.etcd_databases import database
 
 
 @contextlib.contextmanager
@@ -32,6 +29,10 @@ def with_checksum(data: bytes) -> bytes:
     return data + hashlib.sha256(data).digest()
 
 
+def seeds() -> list[bytes]:
+    return [database(), database(keys=150)]
+
+
 def fuzz(data: bytes) -> None:
     try:
         with opened(data) as file:
@@ -40,10 +41,3 @@ def fuzz(data: bytes) -> None:
                 assert keys == sorted(set(keys))
     except CorruptionError:
         return
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

@@ -1,12 +1,9 @@
 """Fuzzes Raft configurations and their changes: the input must round-trip or raise DecodeError.
 
-The first byte selects the decoder. Run by tests/unit/raft with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_configuration CORPUS`.
+The first byte selects the decoder.
 """
 
 from __future__ import annotations
-
-import sys
 
 from kvnode.base.errors import DecodeError
 from kvnode.raft.configuration import (
@@ -28,10 +25,3 @@ def fuzz(data: bytes) -> None:
             assert encode_configuration(decode_configuration(body)) == body
     except DecodeError:
         pass
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

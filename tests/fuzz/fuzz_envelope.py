@@ -1,19 +1,19 @@
 """Fuzzes the batch and result parsers, which must agree with the reference implementation.
 
-The first byte selects the parser. Run by the tests with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_envelope CORPUS`.
+The first byte selects the parser.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
 from kvnode._core.codec import envelope
 from kvnode.base.errors import DecodeError
+from kvnode.net.frames import ENTRY
 from tests.ext import codec_probe
 from tests.oracle import envelope as oracle
+from tests.support.in_memory.state_machine import LogMaker, encode_entry
 
 
 def outcome(parse: Callable[[bytes], Any], data: bytes) -> Any:
@@ -21,6 +21,11 @@ def outcome(parse: Callable[[bytes], Any], data: bytes) -> Any:
         return parse(data)
     except DecodeError:
         return None
+
+
+def seeds() -> list[bytes]:
+    maker = LogMaker(5, big=False)
+    return [b"\0" + encode_entry(1, 1, maker.entry())[ENTRY.size :] for _ in range(20)]
 
 
 def fuzz(data: bytes) -> None:
@@ -43,10 +48,3 @@ def fuzz(data: bytes) -> None:
         requests = sum(len(g["requests"]) for g in groups)
         assert codec_probe.check_batch(body) == (len(groups), requests)
     outcome(lambda part: envelope.merge([part, part]), body)
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

@@ -70,6 +70,10 @@ def session() -> bytes:
     return bytes(sent)
 
 
+def seeds() -> list[bytes]:
+    return [session()]
+
+
 def fuzz(data: bytes, chunk: int = 0) -> None:
     """Feeds `data` to a new connection, all at once or `chunk` bytes at a time."""
     server = new_server()

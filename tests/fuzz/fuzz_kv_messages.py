@@ -1,12 +1,9 @@
 """Fuzzes the request codec, which must agree with the reference implementation and never raise.
 
-The first byte chooses the kind. Run by the tests with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_kv_messages CORPUS`.
+The first byte chooses the kind.
 """
 
 from __future__ import annotations
-
-import sys
 
 from kvnode.base.codes import Code, Kind
 from tests.ext import codec_probe
@@ -30,10 +27,3 @@ def fuzz(data: bytes) -> None:
         assert (code, fields) == (expected, expected_fields)
         assert checked == oracle.check(kind, body)
     codec_probe.decode_keyvalue(body)
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

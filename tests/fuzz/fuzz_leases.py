@@ -1,13 +1,11 @@
 """Fuzzes the lease request decoders against google.protobuf.
 
-The first byte chooses the message. Run by the tests with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_leases CORPUS`.
+The first byte chooses the message.
 """
 
 from __future__ import annotations
 
 import re
-import sys
 
 from google.protobuf.message import DecodeError
 
@@ -52,10 +50,3 @@ def fuzz(data: bytes) -> None:
         assert found[0] == message.ID
         if kind == Kind.LEASE_TIME_TO_LIVE:
             assert found[2] == message.keys
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

@@ -2,22 +2,20 @@
 
 Two machines with separate stores apply the same entries, and only one builds responses. Both must
 reach the same hash, and must reject malformed input without raising. The first byte selects how the
-rest is interpreted. Run by the tests with seeded mutations, or under atheris:
-`python -m tests.fuzz.fuzz_machine CORPUS`.
+rest is interpreted.
 """
 
 from __future__ import annotations
 
 import contextlib
 import struct
-import sys
 
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import NewerFormatError
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Poison, Put, PutBatch, SessionOpen, decode_results
-from tests.support.in_memory.state_machine import encode_entry
+from tests.support.in_memory.state_machine import LogMaker, encode_entry
 
 END = 0xE0D
 KINDS = [*Kind, 0, 99, 255]
@@ -37,6 +35,21 @@ def entries_of(data: bytes) -> bytes:
         poison = Group([Poison(int(kind), data[1:]), Put(b"after")], 7, 1, client=True)
         whole = encode_entry(2, 1, [poison, poison])
     return opening + whole + encode_entry(3, 1, [Group([Put(b"end")], incarnation=END)])
+
+
+def seeds() -> list[bytes]:
+    """Returns valid request bodies and entries to mutate."""
+    maker = LogMaker(5, big=False)
+    out = []
+    for i in range(len(Kind)):
+        for _ in range(4):
+            request = maker.request()
+            number = list(Kind).index(Kind(request.kind)) if request.kind in list(Kind) else i
+            out.append(bytes([number << 1]) + request.encode())
+        out.append(bytes([i << 1]) + maker.txn().encode())
+    for _ in range(20):
+        out.append(b"\x01" + encode_entry(2, 1, maker.entry())[24:])
+    return out
 
 
 def fuzz(data: bytes) -> None:
@@ -61,10 +74,3 @@ def fuzz(data: bytes) -> None:
         assert (executed.state, repeated.state) == (0, 1)
         assert executed.results[1][0] in STORED
         assert repeated.results[0][0] in (executed.results[0][0], Code.APPLIED)
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

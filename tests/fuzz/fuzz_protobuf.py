@@ -2,13 +2,11 @@
 
 The first byte selects the message. `_core` may be stricter than protobuf (it has Go's limits on
 varints and nesting), but never more lenient. If both accept the input, the fields must match.
-fuzz_watch covers watch requests. Run by the tests, or under atheris: `python -m
-tests.fuzz.fuzz_protobuf CORPUS`.
+fuzz_watch covers watch requests.
 """
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 from unittest.mock import ANY
 
@@ -93,10 +91,3 @@ def fuzz(data: bytes) -> None:
     if data:
         compare(KINDS[data[0] % len(KINDS)], data[1:])
         compare_keyvalue(data[1:])
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

@@ -1,8 +1,4 @@
-"""Fuzzes stored records and index entries. Reading them may raise only CorruptionError.
-
-`fuzz(data)` is the target; run with atheris where it is installed, and by
-tests/unit/core/mvcc/test_records over seeded mutations of real records.
-"""
+"""Fuzzes stored records and index entries. Reading them may raise only CorruptionError."""
 
 from __future__ import annotations
 
@@ -17,6 +13,19 @@ from tests.ext.memory_store import MemStore
 
 REVS, KEYS, TAILS = 1, 2, 9
 LONG = b"k" * 600
+
+
+def stored_values() -> list[bytes]:
+    with MemStore().begin_write() as txn:
+        key_index_probe.write(txn, 2, 0, b"a", b"x" * 70_000)
+        key_index_probe.write(txn, 3, 0, LONG, b"y", lease=3)
+        key_index_probe.write(txn, 3, 1, LONG * 2, b"y")
+        key_index_probe.write(txn, 4, 0, b"a", b"z")
+        return [value for tree in (REVS, KEYS, TAILS) for _, value in txn.items(tree)]
+
+
+def seeds() -> list[bytes]:
+    return [bytes([0x80 | target]) + value for value in stored_values() for target in range(8)]
 
 
 def fuzz(data: bytes) -> None:
@@ -63,15 +72,9 @@ def fuzz(data: bytes) -> None:
 
 def run(seed: int, rounds: int) -> None:
     """Runs the target on seeded mutations of real records and index entries."""
-    rng = random.Random(seed)
-    with MemStore().begin_write() as txn:
-        key_index_probe.write(txn, 2, 0, b"a", b"x" * 70_000)
-        key_index_probe.write(txn, 3, 0, LONG, b"y", lease=3)
-        key_index_probe.write(txn, 3, 1, LONG * 2, b"y")
-        key_index_probe.write(txn, 4, 0, b"a", b"z")
-        seeds = [value for tree in (REVS, KEYS, TAILS) for _, value in txn.items(tree)]
+    rng, values = random.Random(seed), stored_values()
     for _ in range(rounds):
-        data = bytearray(rng.choice(seeds))
+        data = bytearray(rng.choice(values))
         for _ in range(rng.choice((0, 1, 1, 2, 8))):
             at = rng.randrange(min(len(data), 64))
             data[at] = rng.choice((0, 1, 0x7F, 0x80, 0xFF, rng.randrange(256)))
@@ -80,12 +83,3 @@ def run(seed: int, rounds: int) -> None:
         if rng.random() < 0.1:
             data += rng.randbytes(rng.randrange(100))
         fuzz(bytes([rng.choice((0, 0x80)) | rng.randrange(8)]) + bytes(data))
-
-
-if __name__ == "__main__":
-    import sys
-
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

@@ -1,11 +1,6 @@
-"""Fuzzes WatchRequest: it must decode as in protobuf or be MALFORMED, and never crash the hub.
-
-Run by the tests with seeded mutations, or under atheris: `python -m tests.fuzz.fuzz_watch CORPUS`.
-"""
+"""Fuzzes WatchRequest: it must decode as in protobuf or be MALFORMED, and never crash the hub."""
 
 from __future__ import annotations
-
-import sys
 
 from google.protobuf.message import DecodeError
 
@@ -57,10 +52,3 @@ def fuzz(data: bytes) -> None:
     assert (ended is not None) == (code == Code.MALFORMED)
     for body in site.calls.take(handle):
         rpc_pb2.WatchResponse.FromString(body)
-
-
-if __name__ == "__main__":
-    import atheris
-
-    atheris.Setup(sys.argv, fuzz)
-    atheris.Fuzz()

@@ -14,12 +14,14 @@ import tempfile
 import time
 import traceback
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from random import Random
 
 from tests.fuzz.cluster import requests, web, zeromq
 from tests.fuzz.cluster.target import MIB, Target
+from tests.fuzz.guided.build import sanitized_tree
 from tests.support.servers.node import ROOT
 
 ATTACKS = {
@@ -34,11 +36,11 @@ ATTACKS = {
 CASES_PER_PUT = 100
 
 
-def run(options: argparse.Namespace, name: str) -> bool:
+def run(options: argparse.Namespace, checkout: Path, variables: dict[str, str], name: str) -> bool:
     """Runs one attack, prints its outcome, and returns whether the cluster survived."""
     case = options.first
     with tempfile.TemporaryDirectory(prefix="kvnode-fuzz-") as folder:
-        target = Target(Path(folder), options.checkout)
+        target = Target(Path(folder), checkout, variables)
         try:
             target.start()
             end = time.monotonic() + options.seconds
@@ -52,8 +54,9 @@ def run(options: argparse.Namespace, name: str) -> bool:
         except Exception:
             target.close()  # this waits for the last lines of the logs
             first = max(0, case - CASES_PER_PUT)
+            goal = "fuzz-sanitized" if options.sanitized else "fuzz"
             print(
-                f"{name}: FAILED at case {case}. Repeat it with: make fuzz SEED={options.seed} "
+                f"{name}: FAILED at case {case}. Repeat it with: make {goal} SEED={options.seed} "
                 f"ARGS='{name} --first {first}'",
                 *target.faults()[:1] or [traceback.format_exc()],
                 sep="\n",
@@ -83,13 +86,18 @@ def main() -> int:
         default=ROOT,
         help="the built checkout of kvnode to attack  [this one]",
     )
+    parser.add_argument("--sanitized", action="store_true", help="attack a sanitized build instead")
     options = parser.parse_args()
     names = options.attacks or list(ATTACKS)
     if unknown := set(names) - ATTACKS.keys():
         parser.error(f"there is no attack {unknown.pop()}: choose from {', '.join(ATTACKS)}")
     context = multiprocessing.get_context("fork")
-    with ProcessPoolExecutor(options.jobs or len(names), context) as pool:
-        return 0 if all(list(pool.map(partial(run, options), names))) else 1
+    build = sanitized_tree() if options.sanitized else nullcontext((options.checkout, {}))
+    with (
+        build as (checkout, variables),
+        ProcessPoolExecutor(options.jobs or len(names), context) as pool,
+    ):
+        return 0 if all(list(pool.map(partial(run, options, checkout, variables), names))) else 1
 
 
 if __name__ == "__main__":

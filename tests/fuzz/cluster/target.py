@@ -26,7 +26,10 @@ CLIENTS_BYTES = 128 * MIB
 GROWTH_BYTES_MAX = CLIENTS_BYTES * 1.2
 HELD_MAX = 200
 PUT_SECONDS = 60
-FAULT = re.compile("Traceback|Exception ignored|Assertion failed|a process died|the node stops")
+FAULT = re.compile(
+    "Traceback|Exception ignored|Assertion failed|a process died|the node stops"
+    "|ERROR: AddressSanitizer|runtime error:"
+)
 
 
 class Output(deque[str]):
@@ -51,7 +54,7 @@ def private_bytes(pid: int) -> int:
 class Target:
     """Three members with every kind of listener. The user `al` may read and write all keys."""
 
-    def __init__(self, folder: Path, checkout: Path) -> None:
+    def __init__(self, folder: Path, checkout: Path, variables: dict[str, str]) -> None:
         self.is_this_checkout = checkout.resolve() == ROOT
         authority = Authority(folder)
         self.certificate = own = authority.member()
@@ -68,7 +71,7 @@ class Target:
             "--max-learners=4",
             "--election-timeout=3000",
             "--auto-compaction-retention=10s",
-            env={"PYTHONPATH": str(checkout)},
+            env=variables | {"PYTHONPATH": str(checkout)},
         )
         self.ports = [self._add_listeners(node) for node in self.cluster.nodes]
         self.outputs = [Output() for _ in self.cluster.nodes]

@@ -294,18 +294,9 @@ def test_arbitrary_bytes_are_accepted_or_refused(body: bytes | str) -> None:
 
 def test_mutated_bodies() -> None:
     rng = random.Random(7)
-    seeds = [
-        b'{"key":"Zm9v","value":"_-8","lease":"-5","prev_kv":true,"ignoreLease":false}',
-        b'{"key":"Zg","range_end":"AA==","limit":1e2,"sort_order":"DESCEND","sortTarget":3}',
-        b'{"compare":[{"result":"EQUAL","target":"VERSION","key":"Zg==","version":"3"}],'
-        b'"success":[{"request_put":{"key":"YQ=="}},{"requestRange":{"key":"YQ=="}}],'
-        b'"failure":[{"request_txn":{"success":[{"request_delete_range":{"key":"YQ=="}}]}}]}',
-        b'{"create_request":{"key":"Zg==","start_revision":"5","filters":["NOPUT",1]}}',
-        b'{"peerURLs":["http:\\/\\/a","\\u00e9\\ud83d\\ude00"],"is_learner":true}',
-    ]
     chunks = [b'"', b"{", b"}", b"[", b"]", b",", b":", b"null", b"1.5", b"\\u0000", b"\xff", b" "]
     for _ in range(4000):
-        data = bytearray(rng.choice(seeds))
+        data = bytearray(rng.choice(fuzz_json_mapping.BODIES))
         for _ in range(rng.randrange(4)):
             at = rng.randrange(len(data) + 1)
             cut = at + rng.choice((0, 0, 1, 3, 20))

@@ -9,30 +9,14 @@ import pytest
 
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.base.codes import Kind
 from kvnode.base.errors import CorruptionError, DiskError, NewerFormatError
 from kvnode.base.trees import TREE_KEYS, TREE_META, TREE_REVS, TREE_SESSIONS
 from kvnode.base.versions import FORMAT
 from tests.ext.memory_store import MemStore
-from tests.fuzz.fuzz_machine import fuzz
+from tests.fuzz.fuzz_machine import fuzz, seeds
 from tests.oracle.requests import Compare, Delete, Group, Put, PutBatch, SessionOpen, Txn
 from tests.support.checkers.fsck import check_state
-from tests.support.in_memory.state_machine import LogMaker, Pair, contents, encode_entry
-
-
-def seeds() -> list[bytes]:
-    """Returns valid request bodies and entries to mutate."""
-    maker = LogMaker(5, big=False)
-    out = []
-    for i in range(len(Kind)):
-        for _ in range(4):
-            request = maker.request()
-            number = list(Kind).index(Kind(request.kind)) if request.kind in list(Kind) else i
-            out.append(bytes([number << 1]) + request.encode())
-        out.append(bytes([i << 1]) + maker.txn().encode())
-    for _ in range(20):
-        out.append(b"\x01" + encode_entry(2, 1, maker.entry())[24:])
-    return out
+from tests.support.in_memory.state_machine import Pair, contents, encode_entry
 
 
 def mutate(rng: random.Random, data: bytes) -> bytes:

@@ -1,0 +1,1 @@
+"""`make fuzz-guided`: coverage-guided fuzzing under the sanitizers, with atheris."""
