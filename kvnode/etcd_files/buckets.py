@@ -28,7 +28,10 @@ from google.protobuf.message import DecodeError
 
 from kvnode._core.auth.records import (
     NEXT,
+    NUMBER,
+    OLDEST,
     ROLE,
+    TOKEN,
     USER,
     decode_next,
     decode_user,
@@ -138,6 +141,8 @@ def auth_buckets(txn: ReadTxn) -> dict[bytes, dict[bytes, bytes]]:
             numbers[key], users[name] = decode_user(value)
         elif kind == ROLE:
             roles[name] = value
+        elif kind not in (NUMBER, TOKEN, OLDEST):
+            raise CorruptionError("the database is corrupt: the tree auth has a foreign entry")
     return {
         b"auth": {
             b"authEnabled": bytes([is_enabled_in(epoch)]),
