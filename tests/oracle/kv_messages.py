@@ -10,7 +10,9 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import TXN_DEPTH_MAX
+from kvnode.base.limits import MESSAGE_BYTES_MAX, TXN_DEPTH_MAX
+
+PATTERNS_MAX, PATTERN_PARTS_MAX = 128, 16
 
 Fields = dict[str, Any]
 
@@ -85,6 +87,7 @@ SCHEMA: dict[str, dict[int, tuple[str, Any, bool]]] = {
         3: ("revision", "int", False),
         4: ("guards", ["Guard"], False),
         5: ("excluded", ["KeyPattern"], False),
+        6: ("message", "bytes", False),
     },
     "Guard": {1: ("key", "bytes", False), 2: ("range_end", "bytes", False)},
     "KeyPattern": {1: ("parts", ["bytes"], False)},
@@ -351,12 +354,36 @@ def check_intervals(ops: list[Fields]) -> tuple[set[bytes], list[tuple[bytes, by
     return puts, deletes
 
 
-def check_publication(data: bytes) -> None:
-    """It omits the limits on the numbers of changes and patterns."""
+def decode_publication(data: bytes) -> Fields:
+    """Checks the limits after each field, because the first fault decides the code."""
+    request, at = decode_message("Publish", b""), 0
     try:
-        request = decode_message("Publish", data)
-    except Malformed:
+        while at < len(data):
+            number, wire, value, end = read_field(data, at)
+            if (number, wire) == (5, 2):
+                patterns = [pattern for pattern in request["excluded"] if pattern["parts"]]
+                refuse_if(len(patterns) == PATTERNS_MAX, Code.TOO_MANY_OPS)
+                check_pattern(value)
+            decode_message("Publish", data[at:end], into=request)
+            refuse_if(len(request["message"]) > MESSAGE_BYTES_MAX, Code.MESSAGE_TOO_LONG)
+            request["message"].decode()
+            at = end
+    except (Malformed, UnicodeDecodeError):
         raise Refused(Code.MALFORMED) from None
+    return request
+
+
+def check_pattern(data: bytes) -> None:
+    parts = at = 0
+    while at < len(data):
+        number, wire, _, at = read_field(data, at)
+        parts += (number, wire) == (1, 2)
+        refuse_if(parts > PATTERN_PARTS_MAX, Code.TOO_MANY_OPS)
+
+
+def check_publication(data: bytes) -> None:
+    """It omits the limit on the number of changes."""
+    request = decode_publication(data)
     revision, guards = request["revision"], request["guards"]
     refuse_if(revision < 0 or (revision == 0 and bool(guards)), Code.MALFORMED)
     seen = set()

@@ -559,6 +559,9 @@ CHECKS = [
     (Kind.PUBLISH, messages.encode_put_batch([b"a", b"a"], [b""] * 2), Code.DUPLICATE_KEY),
     (Kind.PUBLISH, messages.encode_put_batch([b"a", b""], [b""] * 2), Code.EMPTY_KEY),
     (Kind.PUBLISH, b"", Code.OK),
+    (Kind.PUBLISH, b"\x32\x01\xff", Code.MALFORMED),  # a message that is not UTF-8
+    (Kind.PUBLISH, b"\x2a\x20" + b"\x0a\x00" * 16, Code.OK),  # the parts of a pattern
+    (Kind.PUBLISH, b"\x2a\x22" + b"\x0a\x00" * 17, Code.TOO_MANY_OPS),
     (Kind.PUT_BATCH, b"\x0a\x02\x0a", Code.MALFORMED),
     (Kind.TXN_BATCH, messages.encode_batch([txn([put(b"")])]), Code.OK),
     (Kind.TXN_BATCH, b"\x0a\x01\x0a", Code.MALFORMED),
