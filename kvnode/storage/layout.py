@@ -69,14 +69,24 @@ def current_generation(root: str | Path) -> int | None:
 
 
 def restore_current(root: Path) -> None:
-    """Writes CURRENT again if it is missing or damaged, and only one generation is complete.
+    """Writes CURRENT again if it is missing or damaged. Errors: those of `find_current`."""
+    with suppress(CorruptionError):
+        if current_generation(root) is not None:
+            return
+    if generation := find_current(root):
+        log.warning(f"{root / CURRENT} was missing or damaged, and is written again")
+        set_current(root, generation)
+
+
+def find_current(root: Path) -> int | None:
+    """Returns the generation that CURRENT names, or else the only complete one, or None.
 
     That one was current, because a generation stays complete until CURRENT names another.
     Errors: CorruptionError if there are several, or if another one has been in use.
     """
     with suppress(CorruptionError):
-        if current_generation(root) is not None:
-            return
+        if (current := current_generation(root)) is not None:
+            return current
     complete = [number for number in generations(root) if read_flushed(folder_of(root, number))]
     if len(complete) > 1:
         raise CorruptionError(
@@ -90,9 +100,7 @@ def restore_current(root: Path) -> None:
                 f"{root / CURRENT} is missing or damaged, and generation {number} has no file "
                 f"{FLUSHED}: move it away if another one was in use, or {REPLACE_MEMBER}"
             )
-    if complete:
-        log.warning(f"{root / CURRENT} was missing or damaged, and is written again")
-        set_current(root, complete[0])
+    return complete[0] if complete else None
 
 
 def next_generation(root: Path) -> int:

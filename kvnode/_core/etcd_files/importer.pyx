@@ -171,6 +171,25 @@ cdef class ChangeWalk:
         return True
 
 
+cdef class RecordWalk(ChangeWalk):
+    """Yields the records that `Importer.rebuild` is given."""
+
+    cdef object records
+
+    def __cinit__(self, records):
+        self.records = iter(records)
+
+    cdef bint next(self, kv_slice *name, kv_slice *value) except -1 nogil:
+        with gil:
+            record = next(self.records, None)
+            if record is None:
+                return False
+            (main, sub), is_tombstone, self.current = record
+            name[0] = etcd_record_name(self.name, main, sub, is_tombstone)
+            value[0] = slice_of(self.current)
+        return True
+
+
 cdef class Importer:
     """Fills a store with the records that `history` keeps.
 
@@ -182,7 +201,7 @@ cdef class Importer:
     cdef KeyWriter writer
     cdef KeyTable keys  # index entries that are not in the store yet
     cdef BucketWalk walk
-    cdef StampBucket stamps
+    cdef StampBucket stamps  # None without a file
     cdef uint64_t stamped  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
     cdef uint64_t revision  # the newest revision read
@@ -212,6 +231,23 @@ cdef class Importer:
         self.changes = ChangeWalk(changes)
         self.add_bucket(None, Importer.add_record)
         file.progress("indexing", 0, None)
+        self.finish_records()
+        self.add_bucket(file.walk(BUCKETS[TREE_SESSIONS]), Importer.add_session)
+        return self.revision, self.writer.hash
+
+    def rebuild(self, records):
+        """Imports records without a file, and builds their indexes. The store has its leases.
+
+        `records` yields ((main, sub), whether it is a tombstone, the KeyValue message with its
+        stamp), in the order of revisions. Blocking. Errors: CorruptionError, DiskError, OSError.
+        """
+        self.upto = UINT64_MAX
+        self.changes = RecordWalk(records)
+        self.add_bucket(None, Importer.add_record)
+        self.finish_records()
+
+    cdef finish_records(self):
+        """Writes everything that is derived from the records."""
         self.write_index()
         with self.begin() as txn:
             if not self.add_missing_leases():
@@ -220,8 +256,6 @@ cdef class Importer:
             with nogil:
                 counter_build(&self.writer.counter, self.writer.txn, min(self.revision, self.upto))
             txn.commit()
-        self.add_bucket(file.walk(BUCKETS[TREE_SESSIONS]), Importer.add_session)
-        return self.revision, self.writer.hash
 
     def carry_time_over(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the time of `revision`, the last one imported, to the one that it is raised to."""
@@ -327,9 +361,9 @@ cdef class Importer:
         stamp.message = kv_slice(NULL, 0)
         if main != self.stamped:
             self.stamped = main
-            self.stamps.advance(main)
             encoded = stamp_of_kv(kv)
-            if encoded.n == 0:
+            if encoded.n == 0 and self.stamps is not None:
+                self.stamps.advance(main)
                 encoded = kv_slice(self.stamps.current.p, self.stamps.current.n)
             if decode_stamp(encoded, &stamp) != 0:
                 return REC_CORRUPT

@@ -181,6 +181,21 @@ def applied_position(ReadTxn txn not None):
     return applied[0], applied[1]
 
 
+def stored_revision(ReadTxn txn not None):
+    cdef uint64_t revision = 1
+    txn.require_open()
+    check_read(txn, read_revision(txn.ops, txn.txn, &revision))
+    return revision
+
+
+def stored_cluster_id(ReadTxn txn not None):
+    """Returns 0 if the store does not belong to a cluster yet."""
+    cdef uint64_t cluster_id = 0
+    txn.require_open()
+    check_read(txn, read_number(txn.ops, txn.txn, "cluster", &cluster_id))
+    return cluster_id
+
+
 def stored_auth_epoch(ReadTxn txn not None):
     cdef StoreHeads heads
     txn.require_open()

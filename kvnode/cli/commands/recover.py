@@ -83,14 +83,16 @@ def recover(args: Args) -> None:
 
 def _read_survivors(paths: list[str]) -> list[Survivor]:
     """Reads the usable directories. The one with the most recent log is first. Errors: Fault."""
+    from kvnode.server.bootstrap.damage import with_fitting_remedy
     from kvnode.server.offline.quorum_recovery import read_survivor
+    from kvnode.server.process import NodeLayout
 
     usable = []
     for path in paths:
         try:
             usable.append(read_survivor(path))
         except KvnodeError as error:
-            report(f"{path}: not usable: {error}")
+            report(with_fitting_remedy(NodeLayout(path), f"{path}: not usable: {error}"))
     if not usable:
         raise Fault("no directory can be used", hint="give the data directory of a stopped member")
     members = {survivor.member for survivor in usable}

@@ -6,7 +6,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import REPLACE_MEMBER, SALVAGE, CorruptionError, DiskError
 from kvnode.base.text.sizes import format_size
 from kvnode.cli.fault import EXIT_ARGS, EXIT_ERROR, Fault
 from kvnode.cli.flags import Args, command, positional
@@ -28,11 +28,17 @@ def verify(args: Args) -> int:
     """
     root = _given_directory(args)
     state = root / "member" / "state"
-    folder = _wal_folder(root)
     if not state.is_dir():
         raise Fault(f"{state} is missing: is {root} a kvnode data directory?", EXIT_ARGS)
-    intact = _verify_small_files(root), _verify_state(state), _verify_wal(folder)
+    intact = _verify_small_files(root), _verify_state(root), _verify_wal(root)
     return 0 if all(intact) else EXIT_ERROR
+
+
+def _fitted(root: Path, text: str) -> str:
+    from kvnode.server.bootstrap.damage import with_fitting_remedy
+    from kvnode.server.process import NodeLayout
+
+    return with_fitting_remedy(NodeLayout(str(root)), text)
 
 
 def _verify_small_files(root: Path) -> bool:
@@ -41,24 +47,27 @@ def _verify_small_files(root: Path) -> bool:
 
     findings = list(small_file_findings(NodeLayout(str(root))))
     for finding in findings:
-        report(f"files: damaged: {finding}")
+        report(_fitted(root, f"files: damaged: {finding}"))
     return not findings
 
 
-def _verify_state(state: Path) -> bool:
+def _verify_state(root: Path) -> bool:
     from kvnode._core.state.fsck import ExitOnCrash
     from kvnode.storage import scrub
 
+    advice = f"       If this is the only member, {SALVAGE}"
     try:
-        with ExitOnCrash(b"state: damaged: reading the database crashes\n"):
-            result = scrub.verify(state)
+        with ExitOnCrash(f"state: damaged: reading the database crashes\n{advice}\n".encode()):
+            result = scrub.verify(root / "member" / "state")
     except CorruptionError as error:
-        report(f"state: damaged: {error}")
+        report(_fitted(root, f"state: damaged: {error}"))
+        report(advice)
         return False
     if not result.ok:
         report(f"state: damaged: {len(result.findings)} findings")
         for finding in result.findings[:_FINDINGS_SHOWN]:
             report(f"       {finding}")
+        report(advice)
         return False
     totals = result.totals
     write_line(
@@ -69,13 +78,14 @@ def _verify_state(state: Path) -> bool:
     return True
 
 
-def _verify_wal(folder: Path) -> bool:
+def _verify_wal(root: Path) -> bool:
     from kvnode.storage.disk.real_disk import RealDisk
     from kvnode.storage.log import tools
 
+    folder = _wal_folder(root)
     result = tools.verify(RealDisk(), str(folder), _flushed_index(folder))
     show = write_line if result.ok else report
-    show(f"wal:   {result.text()}")
+    show(_fitted(root, f"wal:   {result.text()}"))
     return result.ok
 
 
@@ -122,7 +132,7 @@ def wal_verify(args: Args) -> int:
     # Check only the log; `kvnode verify` also checks the database
     kvnode wal verify /var/lib/kvnode
     """
-    return 0 if _verify_wal(_wal_folder(_given_directory(args))) else EXIT_ERROR
+    return 0 if _verify_wal(_given_directory(args)) else EXIT_ERROR
 
 
 wal = {"dump": wal_dump, "verify": wal_verify}
@@ -147,8 +157,13 @@ def _wal_folder(root: Path) -> Path:
     from kvnode.server.process import NodeLayout
 
     layout = NodeLayout(str(root))
-    if Path(log_folder(layout)).is_dir():
-        return Path(layout.wal)
+    try:
+        if Path(log_folder(layout)).is_dir():
+            return Path(layout.wal)
+    except DiskError as error:
+        raise DiskError(_fitted(root, str(error))) from None
     if any(root.glob("*.seg*")) or any(root.glob("*.wal")) or root.name == "wal":
         return root
+    if Path(layout.state).is_dir():
+        raise Fault(_fitted(root, f"{layout.wal} is missing: mount its disk, or {REPLACE_MEMBER}"))
     raise Fault(f"{layout.wal} is missing: is {root} a kvnode data directory?", EXIT_ARGS)

@@ -12,15 +12,22 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from kvnode.base.errors import ConfigError, KvnodeError
+from kvnode.base.errors import ConfigError, DiskError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.progress import Progress
-from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, Fault, UsageFault, hint_for
+from kvnode.cli.fault import (
+    EXIT_ARGS,
+    EXIT_DATA_LOST,
+    EXIT_INTERRUPTED,
+    Fault,
+    UsageFault,
+    hint_for,
+)
 from kvnode.cli.flags import Args, Flag, command, number, positional, switch, when
 from kvnode.cli.global_flags import client_command, connect, endpoints, output
 from kvnode.cli.output import formats
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, progress_bar
-from kvnode.cli.output.stdio import report, write_line
+from kvnode.cli.output.stdio import report, report_warnings, write_line
 from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import human_bytes
 
@@ -66,6 +73,7 @@ def restore_flags(bump: int | None, bump_text: str = "") -> tuple[Flag, ...]:
 @client_command(
     "FILE",
     Flag("data-dir", "Read the files of a stopped member instead", metavar="DIR"),
+    switch("salvage", "With --data-dir: leave out what is corrupt, and report what is lost"),
     *PROGRESS_FLAGS,
 )
 def save(args: Args) -> None:
@@ -77,6 +85,10 @@ def save(args: Args) -> None:
     # Save that of a stopped member; this needs no quorum and no login
     kvnode snapshot save backup.db --data-dir /var/lib/kvnode
 
+    # Save what is intact in a corrupt data directory, without changing it
+    kvnode snapshot save salvaged.db --data-dir /var/lib/kvnode --salvage
+
+    With --salvage, status 10 means that the snapshot was saved, but may lack data.
     For regular backups, use `kvnode backup`. It also compresses, verifies and expires them.
     """
     from kvnode.base.files.atomic_file import remove_leftovers
@@ -85,12 +97,10 @@ def save(args: Args) -> None:
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
     remove_leftovers(path)
     if args.data_dir:
-        from kvnode.server.offline.snapshot import save_stopped
-
-        with progress_bar(args) as progress:
-            revision = save_stopped(args.data_dir, Path(path), progress)
-        write_line(f"Snapshot saved at {path}\nRevision {revision}")
+        _save_stopped(args, path)
         return
+    if args.salvage:
+        raise Fault("--salvage requires --data-dir", EXIT_ARGS, "stop the node first")
     urls = endpoints(args)
     if len(urls) != 1:
         raise Fault(
@@ -106,6 +116,34 @@ def save(args: Args) -> None:
     write_line(f"Snapshot saved at {path}")
     if version:
         write_line(f"Server version {version}")
+
+
+def _save_stopped(args: Args, path: str) -> None:
+    from kvnode.server.bootstrap.damage import with_fitting_remedy
+    from kvnode.server.offline.salvage.report import SalvageReport
+    from kvnode.server.offline.snapshot import save_salvaged, save_stopped
+    from kvnode.server.process import NodeLayout
+
+    try:
+        with progress_bar(args) as progress:
+            if args.salvage:
+                revision, found = save_salvaged(args.data_dir, Path(path), progress)
+            else:
+                revision, found = save_stopped(args.data_dir, Path(path), progress), SalvageReport()
+    except DiskError as error:
+        hint = "" if args.salvage else "add --salvage to save what is intact"
+        raise Fault(with_fitting_remedy(NodeLayout(args.data_dir), str(error)), hint=hint) from None
+    write_line(f"Snapshot saved at {path}\nRevision {revision}")
+    report_warnings([*found.losses, *found.notes])
+    if found.losses:
+        raise Fault(
+            "the snapshot may lack data, as listed above",
+            EXIT_DATA_LOST,
+            "clients may have seen that data, so restore with a revision bump: `kvnode snapshot "
+            f"restore {quote(path)} --bump-revision {REVISION_BUMP}`",
+        )
+    if args.salvage:
+        write_line("No current key, lease, user or role is lost")
 
 
 @client_command("FILE", *PROGRESS_FLAGS)

@@ -14,12 +14,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvnode._core.shared.counters import OTHERS, SharedCounters
-from kvnode.base.errors import REPLACE_MEMBER, CorruptionError, DiskError
+from kvnode.base.errors import REPLACE_MEMBER, SALVAGE, CorruptionError, DiskError
 from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import decode_configuration
 from kvnode.server.bootstrap.identity import read_identity_file
 from kvnode.server.process import NodeLayout
-from kvnode.storage.disk.files import read_checked, remove_durably
+from kvnode.storage.disk.files import read_checked, read_numbers, remove_durably
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.layout import CURRENT, RECEIVED, restore_current
 from kvnode.storage.log.recover import index_before_log, scan_log
@@ -74,6 +74,32 @@ def has_other_voters(layout: NodeLayout, counters: SharedCounters, member: int) 
     if counters.get(OTHERS):
         return True
     return voters_in_log(layout) not in (None, (member,))
+
+
+def with_fitting_remedy(layout: NodeLayout, text: str) -> str:
+    """Returns an error's text, with SALVAGE in place of REPLACE_MEMBER if this is a single node.
+
+    The code that finds corruption does not know the cluster. Blocking: it may read the whole log.
+    """
+    if REPLACE_MEMBER in text and _is_single_node(layout):
+        return text.replace(REPLACE_MEMBER, SALVAGE)
+    return text
+
+
+def _is_single_node(layout: NodeLayout) -> bool:
+    """Decides by the files that can still be read. Without evidence, it returns False."""
+    voters = voters_in_log(layout)
+    try:
+        knows_others = bool(read_numbers(Path(layout.member, "known-starts")))
+    except OSError:
+        knows_others = True
+    try:
+        identity = read_identity_file(layout)
+    except (DiskError, OSError):
+        return len(voters or ()) == 1 and not knows_others
+    if voters is None:
+        return len(identity["founders"]) == 1 and not identity["joined"] and not knows_others
+    return voters == (int(identity["member"], 16),)
 
 
 def voters_in_log(layout: NodeLayout) -> tuple[MemberID, ...] | None:

@@ -275,7 +275,7 @@ def log_folder(layout: NodeLayout) -> str:
     if os.path.islink(layout.wal) and not os.path.isdir(folder):
         raise DiskError(
             f"the log of {layout.data} is in {folder}, which is missing: mount its disk, or put "
-            f"the log's folder where the link {layout.wal} is"
+            f"the log's folder where the link {layout.wal} is. If it is lost, {REPLACE_MEMBER}"
         )
     return folder
 

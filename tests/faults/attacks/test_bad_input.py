@@ -103,15 +103,15 @@ def damaged_log(data: Path) -> None:
 
 DIRECTORIES: list[tuple[Callable[[Path], None], tuple[str, ...], str]] = [
     (newer, (), r"written by kvnode 9\.9.*use that version"),
-    (no_log, (), r"there is no log: mount its disk, or replace this member"),
+    (no_log, (), r"there is no log: mount its disk, or restore a backup.*--salvage"),
     (no_database, (), r"data\.mdb.*restore"),
     (no_generation, (), r"CURRENT names generation 1, which is missing: .*restore"),
     (no_current, (), r"CURRENT is missing.*move all away"),
-    (no_identity, (), r"identity\.json is missing.*kvnode member remove"),
-    (damaged_identity, (), r"identity\.json is damaged.*kvnode member remove"),
+    (no_identity, (), r"identity\.json is missing.*--salvage"),
+    (damaged_identity, (), r"identity\.json is damaged.*--salvage"),
     (damaged_position, (), r"flushed.*last flush is damaged"),
     (short_database, (), r"shorter than at its last flush.*restore"),
-    (damaged_log, (), r"wal.*kvnode member remove"),
+    (damaged_log, (), r"wal.*--salvage"),
 ]
 
 

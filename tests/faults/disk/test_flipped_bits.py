@@ -165,4 +165,4 @@ def test_a_truncated_log_is_not_a_torn_tail(layout: NodeLayout) -> None:
     scan.close(RealDisk())
     os.truncate(scan.segments[-1].path, scan.end - 200)
     said = kvnode("verify", layout.data).err
-    assert "was truncated" in said and "kvnode member remove" in said
+    assert "was truncated" in said and "--salvage" in said

@@ -12,7 +12,7 @@ from kvnode.base.limits import REVISION_BUMP
 from kvnode.client.client import Client
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.server.offline.quorum_recovery import read_survivor, recover
-from kvnode.server.offline.snapshot import save_stopped
+from kvnode.server.offline.snapshot import save_salvaged, save_stopped
 from kvnode.storage.quarantine import write_quarantine
 from tests.support.servers.node import Node
 
@@ -26,6 +26,8 @@ def test_a_snapshot_and_a_recovery_include_the_unflushed_log(tmp_path: Path) -> 
         database = next(node.data_dir.glob("member/state/*/data.mdb"))
         before, revision = database.read_bytes(), save_stopped(data, file)
         assert database.read_bytes() == before
+        assert save_salvaged(data, tmp_path / "salvaged.db")[0] == revision
+        assert (tmp_path / "salvaged.db").read_bytes() == file.read_bytes()
         with closing(EtcdDatabaseFile(file)) as source:
             source.check()
             return revision, source.summary()["totalKey"]

@@ -34,6 +34,7 @@ from typing import NamedTuple
 from kvnode._core.shared import metrics
 from kvnode._core.shared.counters import OTHERS, SharedCounters
 from kvnode.base.codes import Kind
+from kvnode.base.errors import SALVAGE
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, ProcessHello, StateHashes
 from kvnode.net.peers.peer_frames import HashReport, PeerFrame, Verdict
@@ -136,7 +137,7 @@ class IntegrityMonitor:
         if self.applier.quarantined:
             return
         if self.node.configuration.voters == (self.member,):
-            self.raise_for_all(self.member, why)
+            self.raise_for_all(self.member, f"{why}. Stop this node. Then {SALVAGE}")
             return
         if not self.quarantine_reason:
             log.error(
