@@ -1,0 +1,1 @@
+"""Backups and `snapshot save --salvage` on corrupt data directories."""
