@@ -29,6 +29,7 @@ from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.load import fetch_load
 from tests.cluster.recovery.runbook import BLOCKS, PAGE
+from tests.support.faults.corruption import database_file
 from tests.support.files.archives import wait_archived
 from tests.support.files.handmade_archives import add_snapshot
 from tests.support.plugins.skips import need_programs
@@ -477,6 +478,43 @@ def test_data_is_corrupt(operator: Operator) -> None:
     operator.run(disarm)
     for node in others:
         operator.add_again(node)
+
+
+@slow
+def test_a_single_node_is_corrupt(operator: Operator) -> None:
+    """The cluster shrinks to one member first, and grows again at the end."""
+    salvage, restore, disarm = BLOCKS["A single node is corrupt"]
+    node, *others = operator.nodes
+    with operator.root(node) as client:
+        client.put("twice", "overwritten")
+        client.put("twice", "flushed")
+    operator.cluster.stop()
+    own = {DATA_DIR: node.data_dir, " n1 ": f" {flag(node, '--name')} "}
+    own["https://10.0.0.1:2380"] = node.peer_url
+    operator.run(BLOCKS["The quorum is lost"][1], own)
+    state = node.data_dir / "member/state"
+    flushed = shutil.copytree(state, operator.folder / "flushed")
+    node.start()
+    with operator.root(node) as client:
+        client.put("late", "only in the WAL")
+        client.alarms("ACTIVATE", "CORRUPT")
+    node.stop()  # A kill might interrupt a write, so the last flush is undone instead.
+    shutil.copytree(flushed, state, dirs_exist_ok=True)
+    for path in (database_file(node), *node.data_dir.glob("member/wal/*.wal")):
+        path.write_bytes(path.read_bytes().replace(b"overwritten", b"Overwritten"))
+    with pytest.raises(RuntimeError, match="--salvage"):
+        node.start()
+    assert "No current key, lease, user or role is lost" in operator.run(salvage, own)
+    operator.run(restore, own)
+    node.start()
+    operator.run(disarm)
+    with operator.root(node) as client:
+        assert client.get("twice").value == b"flushed"
+        assert client.get("late").value == b"only in the WAL"
+    with operator.client(node) as client, pytest.raises(RequestError):
+        client.get("late")
+    for other in others:
+        operator.add_again(other)
 
 
 @slow
