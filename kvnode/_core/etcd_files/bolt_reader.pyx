@@ -218,7 +218,8 @@ cdef class BucketWalk:
             self.flags = entry.flags
             key[0] = kv_slice(<const uint8_t *>entry + entry.offset, entry.key_bytes)
             value[0] = kv_slice(key.p + key.n, entry.value_bytes)
-            if previous.n and kv_slice_cmp(kv_slice(previous.p, previous.n), key[0]) >= 0:
+            # This also refuses an empty key, as bbolt does. A zeroed entry has one.
+            if kv_slice_cmp(kv_slice(previous.p, previous.n), key[0]) >= 0:
                 self.raise_damaged()
             kv_buf_clear(previous)
             append_bytes(previous, key.p, key.n)

@@ -186,6 +186,11 @@ def test_a_malformed_alarm_is_reported_as_corruption(tmp_path: Path) -> None:
     store.close()
 
 
+def test_empty_keys_are_reported_as_corruption() -> None:
+    with opened(build({b"key": [(b"", b"")] * 2})) as file, pytest.raises(CorruptionError):
+        file.entries(b"key")
+
+
 def test_fuzz_databases() -> None:
     rng, intact = random.Random(11), database()
     for _ in range(400):
