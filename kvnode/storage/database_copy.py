@@ -28,6 +28,7 @@ from contextlib import ExitStack
 from io import FileIO
 from pathlib import Path
 
+from kvnode._core.shared import metrics
 from kvnode.base.errors import DiskError
 from kvnode.base.files.atomic_file import private
 from kvnode.net.frame_payload import Payload
@@ -97,6 +98,7 @@ class DatabaseCopy:
             raise DiskError("the copier ended before the copy was complete")
         outcome = CopyOutcome.decode(packet)
         if outcome.failure:
+            metrics.FAILED_READS.add()
             raise DiskError(outcome.failure.decode(errors="replace"))
         return outcome.crc
 

@@ -70,6 +70,7 @@ from kvnode._core.codec.publish_request cimport (
 )
 from kvnode._core.codec.txn_check cimport keyset_add, new_keyset
 from kvnode._core.lease.leases cimport Attachment, visit_lease_keys
+from kvnode._core.mvcc.failed_reads cimport fail_read
 from kvnode._core.mvcc.meta_values cimport read_revision
 from kvnode._core.mvcc.records cimport REC_OK
 from kvnode._core.shared.codes cimport *
@@ -329,7 +330,9 @@ cdef int check_lease(PermissionCheck *check, int64_t lease, bint write) noexcept
     cdef uint64_t revision = 0  # of the last commit
     if known.count(access):
         at = dereference(known)[access]
-    if visit_lease_keys(check.ops, check.txn, lease, &at, permits_attached, &lease_check) != REC_OK:
+    cdef int rc = visit_lease_keys(check.ops, check.txn, lease, &at, permits_attached, &lease_check)
+    if rc != REC_OK:
+        fail_read(rc)
         return CODE_CORRUPT
     check.undecided = lease_check.code == GRANTS_UNDECIDED
     if check.undecided or work_done() - before >= KNOWN_WORK_MIN:

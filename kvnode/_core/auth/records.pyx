@@ -40,6 +40,7 @@ from kvnode._core.storage.store cimport (
     scan_range,
 )
 
+from kvnode._core.shared import metrics
 from kvnode.base.errors import DiskError
 
 USER = b"u"
@@ -125,6 +126,7 @@ def decode_next(record):
 cdef bint check_found(int status, str verb) except -1:
     """Returns whether a store operation found its key. Raises DiskError if it failed."""
     if status != ST_OK and status != ST_NOTFOUND:
+        metrics.FAILED_READS.add(verb == "read")
         raise DiskError(f"cannot {verb} the stored users")
     return status == ST_OK
 

@@ -40,6 +40,7 @@ from kvnode._core.codec.kv_messages cimport (
     next_in_batch,
 )
 from kvnode._core.codec.lease_messages cimport LeaseReq, decode_lease
+from kvnode._core.mvcc.failed_reads cimport fail_read
 from kvnode._core.mvcc.key_index cimport (
     IndexIter,
     entry_is_live,
@@ -50,7 +51,6 @@ from kvnode._core.mvcc.key_index cimport (
 )
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, lease_entry
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT,
     REC_NONE,
     REC_OK,
     Record,
@@ -59,10 +59,8 @@ from kvnode._core.mvcc.records cimport (
     required,
 )
 from kvnode._core.shared.codes cimport (
-    CODE_CORRUPT,
     CODE_DELETE_TOO_LARGE,
     CODE_OK,
-    CODE_UNAVAILABLE,
     KIND_LEASE_PURGE,
     KIND_LEASE_REVOKE,
     KIND_TXN,
@@ -192,7 +190,7 @@ cdef int add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) except
         estimate.next_key.assign(index_iter.key.p, index_iter.key.p + index_iter.key.n)
     iter_close(&index_iter)
     if rc not in (REC_OK, REC_NONE):
-        return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
+        return fail_read(rc)
     return ESTIMATE_PAUSED if work_clock() >= estimator.until else CODE_OK
 
 

@@ -49,6 +49,7 @@ from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport write_int_field
 from kvnode._core.codec.bucket_keys cimport ETCD_REVISION_BYTES, etcd_record_name
 from kvnode._core.codec.field_numbers cimport TAG_KEY_VALUE_KEY
+from kvnode._core.mvcc.failed_reads cimport fail_read
 from kvnode._core.mvcc.key_index cimport IndexEntry, index_at, index_get
 from kvnode._core.mvcc.meta_values cimport (
     NEVER_COMPACTED,
@@ -58,7 +59,6 @@ from kvnode._core.mvcc.meta_values cimport (
 )
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.mvcc.records cimport (
-    REC_CORRUPT,
     REC_NOMEM,
     REC_NONE,
     REC_OK,
@@ -71,7 +71,6 @@ from kvnode._core.mvcc.records cimport (
 )
 from kvnode._core.shared.codes cimport (
     CODE_COMPACTED,
-    CODE_CORRUPT,
     CODE_FUTURE_REV,
     CODE_UNAVAILABLE,
 )
@@ -163,7 +162,7 @@ cdef class HistoryHash:
         if rc == REC_NONE:
             self.next_tree()
         elif rc != REC_OK:
-            self.refuse(CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE)
+            self.refuse(fail_read(rc))
         return self.done
 
     cdef int next_tree(self) except -1:

@@ -32,9 +32,9 @@ from libc.string cimport memcpy, memmove
 
 from kvnode._core.bytes.buf cimport kv_load_u32, kv_slice, kv_store_u32
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
+from kvnode._core.mvcc.failed_reads cimport fail_read
 from kvnode._core.mvcc.records cimport REC_CORRUPT, REC_NONE, REC_OK, Record, read_head
 from kvnode._core.shared.codes cimport (
-    CODE_CORRUPT,
     CODE_OK,
     CODE_TIME_AMBIGUOUS,
     CODE_TIME_TOO_OLD,
@@ -157,7 +157,7 @@ cdef int code_of(int rc) noexcept nogil:
         return CODE_OK
     if rc == REC_NONE:
         return CODE_TIME_TOO_OLD
-    return CODE_CORRUPT if rc == REC_CORRUPT else CODE_UNAVAILABLE
+    return fail_read(rc)
 
 
 def oldest_time_ms(RangeReader reader not None):

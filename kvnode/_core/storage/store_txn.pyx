@@ -23,6 +23,7 @@ from kvnode._core.storage.store cimport (
     scan_range,
 )
 
+from kvnode._core.shared import metrics
 from kvnode.base.errors import CorruptionError, DiskError
 
 
@@ -47,6 +48,7 @@ cdef class ReadTxn:
     cdef int raise_if_failed(self, int rc) except -1:
         if rc == ST_FAILED:
             text = self.ops.last_error(self.ops.env)
+            metrics.FAILED_READS.add(self.store.failed_on_damage())
             error_type = CorruptionError if self.store.failed_on_damage() else StoreError
             raise error_type(text.decode("utf-8", "replace"))
         return rc
