@@ -46,6 +46,7 @@ from kvnode.storage.disk.files import InUseError, lock_file, remove_durably, tru
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FLUSHED, seal
 from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
+from kvnode.storage.verification import keep_previous
 
 NICE = 10
 
@@ -131,6 +132,7 @@ def adopt(root: Path, index: int, term: int, advice: str) -> int:
     if not layout.has_snapshot(root, index, term):
         text = f"the snapshot at index {index}, term {term} is missing: {advice}"
         raise CorruptionError(text, str(incoming))
+    keep_previous(root)
     number = layout.next_generation(root)
     os.rename(incoming, layout.folder_of(root, number))
     fsync_dir(root)
@@ -180,6 +182,7 @@ class RetiredGeneration:
             # Without this file the folder can't be mistaken for a usable generation.
             remove_durably(folder / FLUSHED)
             with suppress(OSError):
-                truncate_slowly(folder / layout.DATA)
+                if (folder / layout.DATA).stat().st_nlink == 1:  # see `keep_previous`
+                    truncate_slowly(folder / layout.DATA)
             self.old.remove(folder)
             malloc.trim()  # LMDB has freed megabytes of page lists and written pages

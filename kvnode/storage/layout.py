@@ -15,6 +15,8 @@ state/
     use.lock     locked shared by every process that uses the database, and exclusively while
                  a node takes it into use or deletes it
     snapshot     the generation came from another member and is about to become current
+    verified     the scrubber has checked all of the database (storage/verification)
+  previous/      the database that a snapshot has replaced, until the current one is verified
   N-T.incoming/  a snapshot at index N and term T, on its way in (storage/snapshot/receive)
   outgoing/      snapshots for other members (storage/snapshot/send)
 """
@@ -42,6 +44,8 @@ DATA = "data.mdb"
 LOCK = "lock.mdb"
 INCOMING = ".incoming"
 RECEIVED = "snapshot"
+VERIFIED = "verified"
+PREVIOUS = "previous"
 NO_GENERATION = 0  # no folder has this number
 FIRST_GENERATION = 1
 

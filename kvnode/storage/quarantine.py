@@ -16,7 +16,8 @@ Invariants:
      quarantine.
   2. A quarantine file for a generation that is not current is obsolete: the process crashed after
      the switch and before it removed the quarantine file.
-  3. The corrupt generation stays until the new one is current, because it may be the best copy.
+  3. The corrupt generation stays until the new one is current, and its database until that one is
+     verified (storage/verification), because it may be the best copy.
 
 To end a quarantine by hand when no healthy member is left, stop the node and remove the file.
 """

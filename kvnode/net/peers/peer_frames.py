@@ -47,6 +47,7 @@ from kvnode.net.frame_payload import Payload
 _REPORT = struct.Struct("<BQ")
 _HASH_ROW = struct.Struct("<QQ")
 HASHES_MAX = 1024
+EMPTY_STATE = {0: 0}  # the state hash before the first entry
 START_BYTES = 4  # of a start's random number
 _START_BITS = 8 * START_BYTES
 
@@ -224,11 +225,18 @@ class HashReport(NamedTuple):
     In quarantine, `applied` is the index that a snapshot must reach. Otherwise it is the applied
     index, or 0 if the sender could not go on without the receiver. Release 0.1 uses it only in
     quarantine.
+
+    A member reports hashes only from a verified database, and includes EMPTY_STATE. Releases up to
+    0.3 report hashes from any database, but never that one. They compare it like any other.
     """
 
     quarantined: bool
     applied: int
     hashes: Mapping[int, int]
+
+    @property
+    def is_verified(self) -> bool:
+        return EMPTY_STATE.keys() <= self.hashes.keys()
 
     def encode(self) -> bytes:
         """Encodes u8 `quarantined`, u64 `applied`, then u64 (index, state hash) pairs."""

@@ -106,6 +106,7 @@ class QuarantinedApplier:
         self.writer_lock = io.prepare_repair(quarantine_file)
         counters = io.counters
         counters.set(QUARANTINE, 1)
+        counters.set(GENERATION, quarantine_file.generation)
         counters.set(APPLIED, max(counters.get(APPLIED), quarantine_file.applied))
         self.server = io.listen()
         loop.add_source(self.server, self.on_gateways)

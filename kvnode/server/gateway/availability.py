@@ -1,7 +1,8 @@
 """Decides when clients are refused, for all protocols.
 
 A member is in *quarantine* while its damaged database is being replaced, and serves only its
-status. A learner also serves serializable reads, as in etcd.
+status. So does a *fenced* member, which waits for an intact leader before it enters quarantine.
+A learner also serves serializable reads, as in etcd.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
-from kvnode._core.shared.counters import QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import FENCED, QUARANTINE, SharedCounters
 from kvnode.base.codes import STATUS, Code
 from kvnode.server.gateway.cluster_view import ClusterView
 
@@ -23,18 +24,24 @@ class Availability:
     http2: Http2
     session_ready: bool = False
     """The gateway's own session is open. Without it, writes could not be executed exactly once."""
+    is_fenced: bool = False
 
     @property
     def closed(self) -> bool:
         """Whether everything except status requests is refused."""
-        return bool(self.counters.get(QUARANTINE)) or not self.session_ready
+        return bool(self.counters.get(QUARANTINE)) or self.is_fenced or not self.session_ready
 
     def on_session_opened(self) -> None:
         self.session_ready = True
         self.update()
 
+    def tick(self) -> None:
+        if self.is_fenced != bool(self.counters.get(FENCED)):
+            self.update()
+
     def update(self) -> None:
         """Apply a change of quarantine, session or role to the requests that arrive from now on."""
+        self.is_fenced = bool(self.counters.get(FENCED))
         if self.closed:
             self._refuse_with(Code.QUARANTINED, serve_serializable=False)
         elif self.cluster.is_learner:

@@ -193,15 +193,20 @@ class LocalMember:
             warnings.append(QUORUM_FULL_TEXT)
         return warnings
 
+    def _quarantine_reason(self) -> str:
+        if self.counters.get(QUARANTINE):
+            quarantine_file = read_quarantine(self.view.layout.state)
+            return quarantine_file.why if quarantine_file else "the repair is almost complete"
+        if self.availability.is_fenced:
+            return "the repair waits for a leader with a verified database: see the node's log"
+        return ""
+
     def facts(self) -> MemberFacts:
         counters = self.counters
-        if counters.get(QUARANTINE):
+        if quarantine := self._quarantine_reason():
             stored = _DatabaseFacts(alarms=(Alarm(self.member_id, ALARM_CORRUPT, automatic=False),))
-            quarantine_file = read_quarantine(self.view.layout.state)
-            quarantine = quarantine_file.why if quarantine_file else "the repair is almost complete"
         else:
             stored = self._database_facts()
-            quarantine = ""
         quarantined = frozenset(
             alarm.member
             for alarm in stored.alarms

@@ -214,9 +214,9 @@ def test_supervisor_leaves_the_quarantine_file_to_the_applier_if_the_disk_is_ful
 
 def test_hash_and_report_frames_round_trip() -> None:
     hashes = {index: index * 77 for index in (1, 32, 1 << 40)}
-    encoded = frames.StateHashes([5, 6], hashes).encode()
-    assert frames.StateHashes.decode(encoded) == ([5, 6], hashes)
-    assert frames.StateHashes.decode(frames.StateHashes([], {}).encode()) == ([], {})
+    encoded = frames.StateHashes(True, [5, 6], hashes).encode()
+    assert frames.StateHashes.decode(encoded) == (True, [5, 6], hashes)
+    assert frames.StateHashes.decode(frames.StateHashes(False, [], {}).encode()) == (False, [], {})
     hello = frames.ProcessHello(frames.ProcessRole.APPLIER, 1, 2, 3, 4, frames.QUARANTINED)
     assert frames.ProcessHello.decode(hello.encode()) == hello
     for report in (peer_frames.HashReport(True, 9, {}), peer_frames.HashReport(False, 0, hashes)):

@@ -105,6 +105,7 @@ class IncomingSnapshots:
         self.incoming_index = 0  # of the partial or complete file on disk, or 0
         self.phase = _InstallPhase.IDLE
         self.wants_turn = False
+        self.accepts_repair = True
         self.claimed: Snapshot | None = None  # what this process has offered to Raft
         self.unsynced_record: _LogRecord | None = None  # set while RECORDING
         self.meters = TransferMeters(
@@ -149,6 +150,10 @@ class IncomingSnapshots:
             self.loop.add(self.thread.fileno(), self.on_disk_events)
         return self.receiver
 
+    def set_accepts_repair(self, accepts_repair: bool) -> None:
+        """Say whether a snapshot is wanted in quarantine."""
+        self.accepts_repair = accepts_repair
+
     def is_wanted(self, index: int) -> bool:
         """Return whether a snapshot at `index` should be received.
 
@@ -159,7 +164,7 @@ class IncomingSnapshots:
             return False
         if self.applier.quarantined:
             # Clients may have seen the state up to `floor`, and its revision must not go back.
-            return index >= self.applier.floor
+            return self.accepts_repair and index >= self.applier.floor
         return index > self.node.released  # up to there, the applier can use the log
 
     def discard(self) -> None:

@@ -15,6 +15,7 @@ Invariants:
   1. Each request to `want` is reported to Raft once, unless this member loses leadership.
   2. While a file is created or sent, the log is kept from its index on, within `log_retention`'s
      limit.
+  3. No file is created or sent while this member's state is in doubt, and none from before is kept.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ class OutgoingSnapshots:
         self.applier = applier
         self.folder = folder
 
+        self.is_suspended = False
         self.waiting: set[int] = set()  # members that need a file
         self.transfers: dict[int, tuple[ChunkSender, _SnapshotFile]] = {}
         self.files: list[_SnapshotFile] = []
@@ -121,6 +123,14 @@ class OutgoingSnapshots:
     def on_repaired(self, member: int) -> None:
         self.floors.pop(member, None)
 
+    def set_suspended(self, is_suspended: bool) -> None:
+        """Stop or resume all snapshots (invariant 3). Members that need one keep waiting."""
+        self.is_suspended = is_suspended
+        if is_suspended:
+            self.requested_file = None  # so `on_made` deletes it
+            for file in list(self.files):
+                self.drop(file)
+
     def want(self, members: Iterable[int]) -> None:
         """Handle `Ready.snapshot_requests`."""
         self.waiting.update(members)
@@ -128,7 +138,7 @@ class OutgoingSnapshots:
 
     def serve(self) -> None:
         """Start sending an existing file to the waiting members, or request a new file."""
-        if not self.waiting:
+        if not self.waiting or self.is_suspended:
             return
         now = self.now
         file = self.newest_usable_file(max([self.floors.get(member, 0) for member in self.waiting]))

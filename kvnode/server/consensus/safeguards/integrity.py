@@ -15,6 +15,11 @@ the path of a request, and a single member collects no hashes.
     QUARANTINE to the applier -> HELLO from the stand-in -> REPORT -> alarm and snapshot ->
     INSTALL -> HELLO from a normal applier -> REPORT -> alarm cleared
 
+A snapshot carries its sender's corruption, so a member reports no hashes until its database is
+*verified* (storage/verification). It compares its own with the others' reports meanwhile. A corrupt
+member that no leader can repair is only *fenced*: it refuses clients and sends no snapshots, but
+keeps its database, replicates and votes. So a corrupt majority can still elect the intact member.
+
 With a single voter, or if voters differ without a majority, the right state is unknown. CORRUPT is
 then raised for the whole cluster, as in etcd, and requests are refused until an operator disarms
 it. No member is quarantined, because any of them may hold the best copy.
@@ -25,28 +30,32 @@ Invariants:
   3. A verdict counts only if it matches the member's current hashes, not those from before a
      repair.
   4. Each alarm change is proposed once per term, and repeated only if it had no effect.
+  5. A majority without a verified member, as of release 0.3, only fences the member that differs.
+  6. After REPAIRS_MAX snapshots that failed verification, a member waits for another term.
 """
 
 import logging
+from collections import defaultdict
 from dataclasses import astuple
 from typing import NamedTuple
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import OTHERS, SharedCounters
+from kvnode._core.shared.counters import DAMAGE, FENCED, GENERATION, OTHERS, SharedCounters
 from kvnode.base.codes import Kind
 from kvnode.base.errors import SALVAGE
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, ProcessHello, StateHashes
-from kvnode.net.peers.peer_frames import HashReport, PeerFrame, Verdict
+from kvnode.net.peers.peer_frames import EMPTY_STATE, HashReport, PeerFrame, Verdict
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
 from kvnode.server.consensus.applier_link import ApplierLink
+from kvnode.server.consensus.catch_up.incoming_snapshots import IncomingSnapshots
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks, decoding
 from kvnode.server.consensus.proposals import Proposals
 from kvnode.server.consensus.safeguards.alarms import alarm_batch
 from kvnode.server.consensus.safeguards.handover import Handover
-from kvnode.server.consensus.safeguards.hash_check import compare
+from kvnode.server.consensus.safeguards.hash_check import HashComparison, compare
 from kvnode.server.consensus.safeguards.other_voters import NOT_WORKING, OtherVoters
 from kvnode.server.loop import Loop
 
@@ -54,8 +63,11 @@ log = logging.getLogger("consensus")
 
 REPORT_SECONDS = 1.0
 SPLIT_SECONDS = 10.0  # how long to wait for another voter to settle a split
+UNVERIFIED_SPLIT_SECONDS = 600.0  # the same, if a voter is present but reports no hashes yet
 RETRY_SECONDS = 5.0  # until an alarm proposal without effect is repeated
 UNALARMED_SECONDS = 3.0  # how long a repair waits for its alarm, which needs a quorum
+REPAIRS_MAX = 2  # the first snapshot may have been corrupted on this member
+_RUNBOOK = 'see "No member can repair the others" in docs/guides/operations.md'
 
 
 class _ProposedAlarm(NamedTuple):
@@ -77,6 +89,7 @@ class IntegrityMonitor:
         proposals: Proposals,
         handover: Handover,
         snapshots: OutgoingSnapshots,
+        incoming: IncomingSnapshots,
         counters: SharedCounters,
     ) -> None:
         self.member = member
@@ -87,10 +100,15 @@ class IntegrityMonitor:
         self.proposals = proposals
         self.handover = handover
         self.snapshots = snapshots
+        self.incoming = incoming
         self.counters = counters
         self.other_voters = OtherVoters(node, members, applier, counters)
         self.quarantine_reason = ""  # empty unless a quarantine is pending or has started
         self.hashes: dict[int, int] = {}
+        self.is_verifying = False  # the hashes can't be reported yet
+        self.outvoted_until = 0.0  # see invariant 5
+        self.repair_terms: list[int] = []  # of the repairs since the database was last verified
+        self.generation = 0  # of the database, when the applier last connected
         self.alarms: set[int] = set()  # members with an active CORRUPT alarm, as applied here
         self.reports: dict[int, tuple[float, HashReport]] = {}  # with their arrival times
         self.quarantined_since: dict[int, float] = {}  # when the leader learned of each
@@ -98,7 +116,7 @@ class IntegrityMonitor:
         self.split_since: float | None = None  # since when voters differ without a majority
         self.alarmed = False  # this process has raised the cluster-wide alarm
         self.report_at = 0.0
-        self.repeats = Repeats()
+        self.repeats: dict[str, Repeats] = defaultdict(Repeats)  # by message
         members.handlers[PeerFrame.REPORT] = decoding(HashReport.decode, self.on_report)
         members.handlers[PeerFrame.VERDICT] = decoding(Verdict.decode, self.on_verdict)
 
@@ -113,24 +131,49 @@ class IntegrityMonitor:
         applier = self.applier
         self.hashes = {}
         self.report_at = 0.0
+        generation = self.counters.get(GENERATION)
+        if was_quarantined and generation != self.generation:
+            # This also counts a snapshot on which every normal applier has crashed.
+            self.repair_terms.append(self.node.term)
+        self.generation = generation
         if applier.quarantined:
             self.quarantine_reason = self.quarantine_reason or "found by this member's own applier"
             if not was_quarantined:
                 metrics.QUARANTINES.add()
         elif was_quarantined:
-            self.quarantine_reason = ""
+            self.on_installed()
             log.info(
                 "this member's state is repaired: it serves requests again",
                 extra={"fields": {"applied": hello.applied_index, "instead-of": applier.floor}},
             )
-        if applier.quarantined or not self.quarantine_reason:
-            self.node.set_quarantine(applier.quarantined)
+        self.node.set_quarantine(applier.quarantined)
+        self.update_restrictions()
+
+    def on_installed(self) -> None:
+        """Forget all about the database that a snapshot has replaced."""
+        self.quarantine_reason = ""
+        self.hashes = {}
+        self.is_verifying = True
+        self.outvoted_until = 0.0
 
     def on_state_hashes(self, payload: bytes) -> None:
         """Handle the applier's STATE_HASHES frame."""
-        alarms, self.hashes = StateHashes.decode(payload)
+        is_verified, alarms, self.hashes = StateHashes.decode(payload)
         self.alarms = set(alarms)
+        comparison = self.compare_with(self.hashes)
+        is_disputed = bool(comparison.split or comparison.wrong)
+        if is_disputed:
+            self.applier.send(Frame.SCRUB, b"")  # a finding would show which member is wrong
+        if not is_verified:
+            self.is_verifying = True
+        elif self.is_verifying and not is_disputed:
+            # An entry may have been misapplied, and have overwritten the corrupt data before the
+            # scrubber came. So a new copy must not settle a dispute in favor of its sender.
+            self.is_verifying = False
+            self.repair_terms.clear()
         self.send_report()
+        if verdict := comparison.wrong.get(self.member):
+            self.on_verdict(self.member, verdict)
 
     def on_damage(self, why: str) -> None:
         """React to damage in this member's state."""
@@ -138,32 +181,85 @@ class IntegrityMonitor:
             return
         if self.node.configuration.voters == (self.member,):
             self.raise_for_all(self.member, f"{why}. Stop this node. Then {SALVAGE}")
-            return
-        if not self.quarantine_reason:
-            log.error(
-                "this member's state is damaged: it goes into quarantine",
-                extra={"fields": {"why": why}},
-            )
-            self.quarantine_reason = why
-        self.enter_quarantine()
+        else:
+            if not self.quarantine_reason:
+                log.error(
+                    "this member's state is damaged: it goes into quarantine",
+                    extra={"fields": {"why": why}},
+                )
+                self.quarantine_reason = why
+            self.enter_quarantine()
+        self.update_restrictions()
 
     def enter_quarantine(self) -> None:
-        """Take the next step: first transfer leadership, then stop the applier."""
-        if self.node.role != Role.LEADER:
+        """Take the next step: first get an intact leader, then stop the applier."""
+        if self.can_be_repaired():
             self.node.set_quarantine(True)
             self.applier.send(Frame.QUARANTINE, self.quarantine_reason.encode())
-        elif not self.handover.start() and self.repeats.should_log():
+        elif not self.transfer_leadership():
+            self.explain_wait()
+
+    def can_be_repaired(self) -> bool:
+        """Return whether another member leads, whose snapshot is not known to be corrupt."""
+        report = self.recent_reports().get(self.node.leader)
+        return report is not None and bool(report.hashes) and self.has_repairs_left()
+
+    def has_repairs_left(self) -> bool:
+        return self.repair_terms.count(self.node.term) < REPAIRS_MAX
+
+    def transfer_leadership(self) -> bool:
+        """Start a transfer to a verified member, or else to one of release 0.3, if possible."""
+        reports = self.recent_reports()
+        voters = set(self.node.configuration.voters)
+        verified = {member for member, report in reports.items() if report.is_verified}
+        reporting = {member for member, report in reports.items() if report.hashes}
+        return self.handover.start(voters - verified) or self.handover.start(voters - reporting)
+
+    def explain_wait(self) -> None:
+        """Log, now and then, why this member is not being repaired."""
+        if self.node.role == Role.LEADER:
+            text = "THIS LEADER'S STATE IS DAMAGED and no intact member can take over"
+        elif self.has_repairs_left():
+            text = "this member's repair waits for a leader with a verified database"
+        else:
+            text = "the leader's snapshots are corrupt, so this member waits for another leader"
+        if self.repeats[text].should_log():
             log.error(
-                "THIS LEADER'S STATE IS DAMAGED and no intact member can take over: start "
-                "the other members",
+                f"{text}. If this lasts, start any members that are down, and run `kvnode "
+                "move-leader` to an intact one. If there is none, stop the leader, run `kvnode "
+                f"snapshot save --data-dir` on it, and restore that: {_RUNBOOK}",
                 extra={"fields": {"why": self.quarantine_reason}},
             )
 
+    def update_restrictions(self) -> None:
+        """Decide whether this member serves clients, sends snapshots and accepts a repair."""
+        is_suspect = bool(self.quarantine_reason) or self.now < self.outvoted_until
+        is_alone = self.node.configuration.voters == (self.member,)  # the alarm applies instead
+        self.counters.set(FENCED, is_suspect and not is_alone and not self.applier.quarantined)
+        is_split = self.split_since is not None
+        self.snapshots.set_suspended(is_suspect or is_split or bool(self.counters.get(DAMAGE)))
+        self.incoming.set_accepts_repair(self.has_repairs_left())
+
     def on_verdict(self, sender: int, verdict: Verdict) -> None:
-        """Handle the leader's finding that this member differs from the majority."""
+        """Handle the finding that this member differs from the majority."""
         index, right, own = astuple(verdict)
-        if self.hashes.get(index) == own and own != right:
-            self.on_damage(f"state hash {own:016x} at index {index}, a majority has {right:016x}")
+        if self.hashes.get(index) != own or own == right:
+            return
+        why = f"state hash {own:016x} at index {index}, a majority has {right:016x}"
+        if self.is_confirmed(verdict):
+            self.on_damage(why)
+            return
+        self.outvoted_until = self.now + ABSENT_SECONDS
+        self.update_restrictions()
+        text = "this member refuses clients, because it differs from an unverified majority"
+        if self.repeats[text].should_log():
+            log.error(f"{text}. Upgrade the others: {_RUNBOOK}", extra={"fields": {"why": why}})
+
+    def is_confirmed(self, verdict: Verdict) -> bool:
+        """Return whether a verified member has the majority's hash (invariant 5)."""
+        others = [report.hashes for report in self.recent_reports().values() if report.is_verified]
+        at_index = [hashes.get(verdict.at) for hashes in (*others, self.reported_hashes())]
+        return verdict.majority_hash in at_index
 
     def on_tick(self) -> None:
         """Answer the supervisor, and request the applier's hashes once a second."""
@@ -172,10 +268,13 @@ class IntegrityMonitor:
             return
         self.report_at = self.now + REPORT_SECONDS
         self.counters.set(OTHERS, len(set(self.node.configuration.voters) - {self.member}))
+        self.update_restrictions()
         if self.members.net is None:
             return
         if self.quarantine_reason and not self.applier.quarantined:
             self.enter_quarantine()
+        elif self.applier.quarantined and not self.can_be_repaired():
+            self.explain_wait()
         if self.applier.quarantined or not self.applier.send(Frame.STATE_HASHES, b""):
             self.send_report()
 
@@ -183,11 +282,32 @@ class IntegrityMonitor:
         """Send this member's report to the others. The leader also compares all reports."""
         if self.members.net is None:
             return
+        hashes = self.reported_hashes()
+        for member in self.members.net.reached():
+            report = HashReport(self.applier.quarantined, self.applied_for(member), hashes)
+            self.members.send(member, PeerFrame.REPORT, report.encode(), urgent=True)
         if self.node.role == Role.LEADER:
             self.compare_reports()
-        for member in self.members.net.reached():
-            report = HashReport(self.applier.quarantined, self.applied_for(member), self.hashes)
-            self.members.send(member, PeerFrame.REPORT, report.encode(), urgent=True)
+        else:
+            self.split_since = None
+
+    def reported_hashes(self) -> dict[int, int]:
+        """Return the hashes with which this member may outvote another."""
+        if self.is_verifying or self.quarantine_reason or not self.hashes:
+            return {}
+        return self.hashes | EMPTY_STATE
+
+    def recent_reports(self) -> dict[int, HashReport]:
+        """Return the reports of the other members that are present and not in quarantine."""
+        return {
+            member: report
+            for member, (arrived_at, report) in self.reports.items()
+            if self.now - arrived_at < ABSENT_SECONDS and not report.quarantined
+        }
+
+    def compare_with(self, own_hashes: dict[int, int]) -> HashComparison:
+        hashes = {member: report.hashes for member, report in self.recent_reports().items()}
+        return compare(hashes | {self.member: own_hashes}, self.node.configuration.voters)
 
     def applied_for(self, member: int) -> int:
         """Return the field `applied` of a report to `member`.
@@ -224,10 +344,7 @@ class IntegrityMonitor:
             if member in members and now - arrived_at < ABSENT_SECONDS
         }
         self.set_reports(fresh)
-        hashes = {
-            member: report.hashes for member, (_, report) in fresh.items() if not report.quarantined
-        }
-        comparison = compare(hashes | {self.member: self.hashes}, self.node.configuration.voters)
+        comparison = self.compare_with(self.reported_hashes())
         metrics.HASH_COMPARISONS.add(comparison.compared)
         for member, verdict in comparison.wrong.items():
             self.send_verdict(member, verdict)
@@ -235,12 +352,18 @@ class IntegrityMonitor:
             self.split_since = None
         elif self.split_since is None:
             self.split_since = now
-        elif now - self.split_since > SPLIT_SECONDS:
+        elif now - self.split_since > self.split_seconds_max():
             named = ", ".join(f"{member:x}" for member in comparison.split)
             self.raise_for_all(
                 NO_MEMBER, f"members {named} differ and no majority has either state"
             )
+        self.update_restrictions()
         self.repair_members()
+
+    def split_seconds_max(self) -> float:
+        """Return how long a split may last. A voter that is verifying may still settle it."""
+        hashes = [report.hashes for report in self.recent_reports().values()]
+        return SPLIT_SECONDS if all([*hashes, self.reported_hashes()]) else UNVERIFIED_SPLIT_SECONDS
 
     def send_verdict(self, member: int, verdict: Verdict) -> None:
         """Tell a member, which may be this one, that its state differs from the majority's."""
@@ -255,7 +378,7 @@ class IntegrityMonitor:
         log.error("a member's state differs from the majority's", extra={"fields": fields})
         if member == self.member:
             self.on_verdict(member, verdict)
-        else:
+        elif self.is_confirmed(verdict):  # a member of release 0.3 would obey any verdict
             self.members.send(member, PeerFrame.VERDICT, verdict.encode(), urgent=True)
 
     def repair_members(self) -> None:

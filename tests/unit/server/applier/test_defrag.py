@@ -137,7 +137,9 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(
         if len(reports) == 2:
             loop.stop()
 
-    copier = SnapshotCopier(database, loop, Mock(send=send), partial(SnapshotCopy, copiers(), 1, 0))
+    scrub = Mock(after_urgent_passes=lambda _, callback: callback())
+    new_copy = partial(SnapshotCopy, copiers(), 1, 0)
+    copier = SnapshotCopier(database, loop, Mock(send=send), new_copy, scrub)
     copier.start(7, 0)
     copier.start(8, 0)
     run(loop, database)
@@ -189,7 +191,7 @@ def test_a_snapshot_without_a_copier_is_reported_and_leaves_no_file(
 
     loop = Loop()
     send = Mock(side_effect=lambda *_: loop.stop())
-    SnapshotCopier(database, loop, Mock(send=send), new_copy).start(7, 0)
+    SnapshotCopier(database, loop, Mock(send=send), new_copy, Mock()).start(7, 0)
     run(loop, database)
     made = SnapshotMade.decode(send.call_args.args[1])
     assert (made.file, made.index) == (7, 0) and made.failure

@@ -1,0 +1,71 @@
+"""Records whether a member's database is verified, and keeps the previous one until it is.
+
+A snapshot carries its sender's corruption. So a database is *verified* only once this member's
+scrubber has completed a pass over it without a finding, and only until it has one. The empty file
+`verified` in the generation's folder records that (storage/layout).
+
+Invariants:
+  1. A database without that file is unverified. That covers a new snapshot, every database of
+     release 0.3, and a crash that loses the file. It costs one more pass, so nothing is fsynced.
+  2. A database that a snapshot replaces stays in the folder `previous`, as of its last flush.
+     Further snapshots don't replace that one, because none of them has been verified.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+
+from kvnode.base.files.atomic_file import fsync_dir, private
+from kvnode.storage import layout
+from kvnode.storage.flush_position import FLUSHED
+
+log = logging.getLogger("storage")
+
+
+def is_verified(folder: Path) -> bool:
+    """Returns whether the generation in `folder` is verified."""
+    return (folder / layout.VERIFIED).exists()
+
+
+def set_verified(folder: Path, verified: bool) -> None:
+    """Records the scrubber's result for the generation in `folder`. Durability: none."""
+    with suppress(OSError):  # A full disk must not stop the applier (invariant 1).
+        if verified:
+            os.close(private(folder / layout.VERIFIED, os.O_WRONLY | os.O_CREAT))
+        else:
+            (folder / layout.VERIFIED).unlink()
+
+
+def keep_previous(root: Path) -> None:
+    """Makes the current database outlast its generation, by hard links. Durability: on return.
+
+    A failure is only logged, because the database may be missing, and must be replaced anyway.
+    """
+    current = layout.folder_of(root, layout.current_generation(root) or layout.NO_GENERATION)
+    previous = root / layout.PREVIOUS
+    if (previous / layout.DATA).exists():
+        return
+    try:
+        previous.mkdir(mode=0o700, exist_ok=True)
+        for name in layout.DATA, FLUSHED:
+            os.link(current / name, previous / name)
+        fsync_dir(previous)
+        fsync_dir(root)
+    except OSError as error:
+        log.warning(f"can't keep the database until its replacement is verified: {error}")
+
+
+def remove_previous(root: Path) -> None:
+    """Deletes the previous database, if there is one."""
+    previous = root / layout.PREVIOUS
+    with suppress(OSError):
+        file = private(previous / layout.DATA, os.O_RDONLY)
+        (previous / layout.DATA).unlink()
+        # The last close frees gigabytes of blocks. Writes must not wait for that.
+        Thread(target=os.close, args=(file,), name="remove", daemon=True).start()
+    shutil.rmtree(previous, ignore_errors=True)

@@ -1,0 +1,223 @@
+"""Corruption does not spread through snapshots, and no repair overwrites the best copy.
+
+The periodic pass is an hour away in all these tests, so only an urgent pass can find a flaw.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import grpc
+import pytest
+
+from kvnode import Client, put, version
+from kvnode.base.errors import KvnodeError
+from kvnode.base.trees import TREE_KEYS
+from kvnode.storage.layout import DATA, PREVIOUS
+from kvnode.storage.verification import is_verified
+from tests.cluster.recovery.runbook import BLOCKS
+from tests.cluster.versions.builds import NEW, build_release
+from tests.support.faults.corruption import REFUSAL, database_file, disarm, member_id, page, refusal
+from tests.support.faults.flipped_bits import flip
+from tests.support.files.live_database import read_database, wait_flushed
+from tests.support.servers.catch_up import cut_logs, generation, short_log_cluster
+from tests.support.servers.cluster import Cluster
+from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.slow(seconds=30)
+
+KEYS = [b"lock-%d-a" % number for number in range(3)]
+KEY = KEYS[0]
+NO_SUCCESSOR = "no intact member can take over"
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    made = short_log_cluster(tmp_path)
+    yield made
+    made.kill()
+
+
+def start(cluster: Cluster) -> list[Node]:
+    """Stores KEYS, so that a new member needs a snapshot. Returns the members, the leader first."""
+    cluster.start()
+    with Client(cluster.leader().endpoint, timeout=60) as client:
+        client.put_batch([(key, b"old") for key in KEYS])
+        cut_logs(cluster, cluster.nodes, client)
+    cluster.settle()
+    return [cluster.leader(), *cluster.followers()]
+
+
+def corrupt_index(node: Node, key: bytes = KEY) -> None:
+    """Flips one bit of a key in the index, so that the member takes the key for absent."""
+    wait_flushed(node)
+    entry = key + read_database(node, lambda txn: txn.get(TREE_KEYS, key))
+    path = database_file(node)
+    while (at := path.read_bytes().find(entry)) >= 0:
+        flip(path, at + len(key) - 1, bit=1)
+    assert read_database(node, lambda txn: txn.get(TREE_KEYS, key)) is None
+
+
+def swap(node: Node) -> None:
+    with Client(node.endpoint, timeout=60) as client:
+        assert client.txn(version(KEY) == 1, then=[put(KEY, b"new")]).succeeded
+
+
+def value_on(node: Node, key: bytes = KEY) -> bytes | None:
+    with Client(node.endpoint, timeout=2) as client:
+        return next((kv.value for kv in client.range(key).kvs), None)
+
+
+def previous_file(node: Node) -> Path:
+    return database_file(node).parents[1] / PREVIOUS / DATA
+
+
+def check_repaired(cluster: Cluster, value: bytes) -> None:
+    for node in cluster.nodes:
+        wait_until(lambda node=node: value_on(node) == value, retry_on=KvnodeError)
+        wait_until(lambda node=node: is_verified(database_file(node).parent))
+        assert not previous_file(node).exists()
+    cluster.settle()
+    cluster.stop()
+    cluster.fsck()
+
+
+def check_way_out(cluster: Cluster, leader: Node, values: list[bytes]) -> None:
+    """Follows the runbook. No member's database has been replaced until then."""
+    leader.wait_line("kvnode snapshot save --data-dir")
+    wait_until(lambda: refusal(leader, write=False) == REFUSAL)
+    assert page(leader, "/readyz").startswith("503")
+    cluster.stop()
+    assert [generation(node) for node in cluster.nodes] == [1, 1, 1]
+    (save,) = BLOCKS["No member can repair the others"]
+    save = save.replace("/var/lib/kvnode", str(leader.data_dir))
+    NEW.output(f"cd {cluster.folder}\n{save}\nkvnode snapshot restore rescued.db --data-dir new")
+    with Node(cluster.folder / "new") as restored:
+        assert [value_on(restored, key) for key in KEYS] == values
+    restored.fsck()
+
+
+def replace(cluster: Cluster, lost: Node, through: Node) -> Node:
+    """Removes a member, and adds one that is not started yet."""
+    ident = member_id(cluster, lost)
+    lost.kill()
+    shutil.rmtree(lost.data_dir)
+    cluster.nodes.remove(lost)
+    new = cluster.new_node("replacement")
+    with Client(through.endpoint, timeout=60) as client:
+        wait_until(lambda: client.member_remove(ident).members, retry_on=KvnodeError)
+        wait_until(lambda: client.member_add([new.peer_url]).members, retry_on=KvnodeError)
+    return new
+
+
+def test_a_corrupt_leader_does_not_pass_its_flaw_on(cluster: Cluster) -> None:
+    leader, healthy, lost = start(cluster)
+    corrupt_index(leader)
+    replace(cluster, lost, healthy).start()
+    swap(healthy)
+    check_repaired(cluster, b"new")
+    assert generation(healthy) == 1
+
+
+def test_every_copy_has_a_flaw(cluster: Cluster) -> None:
+    """One member notices first, and asks the others for a repair."""
+    nodes = start(cluster)
+    for node, key in zip(nodes, KEYS, strict=True):
+        corrupt_index(node, key)
+    nodes[-1].kill_process("gateway")
+    wait_until(
+        lambda: (
+            all(refusal(node, write=False) == REFUSAL for node in nodes)
+            and NO_SUCCESSOR in "".join(cluster.leader().tail)
+        )
+    )
+    check_way_out(cluster, cluster.leader(), [b"old"] * 3)
+
+
+def test_the_only_up_to_date_member_has_a_flaw(cluster: Cluster) -> None:
+    leader, lagging, lost = start(cluster)
+    lagging.stop()
+    swap(leader)
+    with Client(leader.endpoint, timeout=60) as client:
+        cut_logs(cluster, [leader], client)
+    corrupt_index(leader)
+    lost.kill()
+    lagging.begin()
+    leader.wait_line(NO_SUCCESSOR)
+    check_way_out(cluster, leader, [b"new", b"old", b"old"])
+
+
+def test_a_corrupt_majority_starts_and_elects_the_intact_member(cluster: Cluster) -> None:
+    *corrupt, healthy = start(cluster)
+    for node in corrupt:
+        corrupt_index(node)
+    cluster.stop()
+    cluster.start(corrupt)
+    assert [refusal(node, write=False) for node in corrupt] == [REFUSAL] * 2
+    healthy.start()
+    check_repaired(cluster, b"old")
+    assert generation(healthy) == 1
+
+
+# --- beside release 0.3 ---------------------------------------------------------------------------
+
+
+def start_0_3(cluster: Cluster) -> list[Node]:
+    old = build_release("0.3.0")
+    for node in cluster.nodes:
+        old.adopt(node).env["KVNODE_SCRUB_PERIOD"] = "0"  # as between two of its passes
+    return start(cluster)
+
+
+def upgrade(node: Node) -> None:
+    node.stop()
+    del node.env["KVNODE_SCRUB_PERIOD"]
+    NEW.adopt(node).begin()
+
+
+@pytest.mark.slow(seconds=280)  # the first test builds the release
+def test_a_corrupt_snapshot_of_0_3_is_rejected_and_not_fetched_for_ever(cluster: Cluster) -> None:
+    leader, healthy, lagging = start_0_3(cluster)
+    lagging.stop()
+    original = database_file(lagging).stat()
+    with Client(leader.endpoint, timeout=60) as client:
+        cut_logs(cluster, [leader], client)
+    corrupt_index(leader)
+    upgrade(lagging)
+    lagging.wait_line("the leader's snapshots are corrupt")
+    kept = previous_file(lagging).stat()
+    assert kept.st_ino == original.st_ino and kept.st_size >= original.st_size
+    assert generation(lagging) == 4, "one snapshot to catch up, and two repairs"
+    with Client(leader.endpoint, timeout=60) as client:
+        client.move_leader(member_id(cluster, healthy))
+    wait_until(lambda: value_on(lagging) == b"old", retry_on=KvnodeError)
+
+
+@pytest.mark.slow(seconds=280)
+@pytest.mark.parametrize("healthy_first", [True, False])
+def test_a_rolling_upgrade_with_the_same_flaw_on_two_members(
+    cluster: Cluster, healthy_first: bool
+) -> None:
+    leader, follower, healthy = start_0_3(cluster)
+    corrupt_index(leader)
+    corrupt_index(follower)
+    if healthy_first:
+        upgrade(healthy)
+        healthy.wait_line("gateway is ready")
+        swap(healthy)
+        healthy.wait_line("it differs from an unverified majority")
+    upgrade(follower)
+    follower.wait_line("the leader's snapshots are corrupt")
+    if not healthy_first:
+        swap(healthy)
+    upgrade(leader)
+    leader.wait_line("this member's state is repaired")
+    if not healthy_first:
+        wait_until(lambda: is_verified(database_file(follower).parent))
+        upgrade(healthy)
+    wait_until(lambda: disarm(healthy) is None, retry_on=grpc.RpcError)
+    check_repaired(cluster, b"new")
+    assert generation(healthy) == 1
