@@ -333,7 +333,7 @@ class OptionValues:
     )
     scrub_period: float = _own(
         3600.0,
-        "Read and check all stored data once per period (0 = never). "
+        "Read and check all stored data once per period (0 = only new databases and snapshots). "
         "On a slow disk, a pass can take longer.",
         between(0),
         unit="s",

@@ -1,7 +1,7 @@
 """Decides when clients are refused, for all protocols.
 
 A member is in *quarantine* while its damaged database is being replaced, and serves only its
-status. So does a *fenced* member, which waits for an intact leader before it enters quarantine.
+status. So does a member whose quarantine is *pending*, because no leader can repair it yet.
 A learner also serves serializable reads, as in etcd.
 """
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.http2.connection import Http2
-from kvnode._core.shared.counters import FENCED, QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import QUARANTINE, QUARANTINE_PENDING, SharedCounters
 from kvnode.base.codes import STATUS, Code
 from kvnode.server.gateway.cluster_view import ClusterView
 
@@ -24,24 +24,25 @@ class Availability:
     http2: Http2
     session_ready: bool = False
     """The gateway's own session is open. Without it, writes could not be executed exactly once."""
-    is_fenced: bool = False
+    is_quarantine_pending: bool = False
 
     @property
     def closed(self) -> bool:
         """Whether everything except status requests is refused."""
-        return bool(self.counters.get(QUARANTINE)) or self.is_fenced or not self.session_ready
+        is_corrupt = bool(self.counters.get(QUARANTINE)) or self.is_quarantine_pending
+        return is_corrupt or not self.session_ready
 
     def on_session_opened(self) -> None:
         self.session_ready = True
         self.update()
 
     def tick(self) -> None:
-        if self.is_fenced != bool(self.counters.get(FENCED)):
+        if self.is_quarantine_pending != bool(self.counters.get(QUARANTINE_PENDING)):
             self.update()
 
     def update(self) -> None:
         """Apply a change of quarantine, session or role to the requests that arrive from now on."""
-        self.is_fenced = bool(self.counters.get(FENCED))
+        self.is_quarantine_pending = bool(self.counters.get(QUARANTINE_PENDING))
         if self.closed:
             self._refuse_with(Code.QUARANTINED, serve_serializable=False)
         elif self.cluster.is_learner:

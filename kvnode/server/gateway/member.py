@@ -197,7 +197,7 @@ class LocalMember:
         if self.counters.get(QUARANTINE):
             quarantine_file = read_quarantine(self.view.layout.state)
             return quarantine_file.why if quarantine_file else "the repair is almost complete"
-        if self.availability.is_fenced:
+        if self.availability.is_quarantine_pending:
             return "the repair waits for a leader with a verified database: see the node's log"
         return ""
 

@@ -16,9 +16,9 @@ the path of a request, and a single member collects no hashes.
     INSTALL -> HELLO from a normal applier -> REPORT -> alarm cleared
 
 A snapshot carries its sender's corruption, so a member reports no hashes until its database is
-*verified* (storage/verification). It compares its own with the others' reports meanwhile. A corrupt
-member that no leader can repair is only *fenced*: it refuses clients and sends no snapshots, but
-keeps its database, replicates and votes. So a corrupt majority can still elect the intact member.
+*verified* (storage/verification). It compares its own with the others' reports meanwhile. While no
+leader can repair a corrupt member, its quarantine is *pending*: it refuses clients and sends no
+snapshots, but replicates and votes. So a corrupt majority can still elect the intact member.
 
 With a single voter, or if voters differ without a majority, the right state is unknown. CORRUPT is
 then raised for the whole cluster, as in etcd, and requests are refused until an operator disarms
@@ -30,7 +30,7 @@ Invariants:
   3. A verdict counts only if it matches the member's current hashes, not those from before a
      repair.
   4. Each alarm change is proposed once per term, and repeated only if it had no effect.
-  5. A majority without a verified member, as of release 0.3, only fences the member that differs.
+  5. A majority without a verified member, as of release 0.3, causes only a pending quarantine.
   6. After REPAIRS_MAX snapshots that failed verification, a member waits for another term.
 """
 
@@ -40,7 +40,13 @@ from dataclasses import astuple
 from typing import NamedTuple
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import DAMAGE, FENCED, GENERATION, OTHERS, SharedCounters
+from kvnode._core.shared.counters import (
+    DAMAGE,
+    GENERATION,
+    OTHERS,
+    QUARANTINE_PENDING,
+    SharedCounters,
+)
 from kvnode.base.codes import Kind
 from kvnode.base.errors import SALVAGE
 from kvnode.base.system.repeats import Repeats
@@ -235,7 +241,9 @@ class IntegrityMonitor:
         """Decide whether this member serves clients, sends snapshots and accepts a repair."""
         is_suspect = bool(self.quarantine_reason) or self.now < self.outvoted_until
         is_alone = self.node.configuration.voters == (self.member,)  # the alarm applies instead
-        self.counters.set(FENCED, is_suspect and not is_alone and not self.applier.quarantined)
+        self.counters.set(
+            QUARANTINE_PENDING, is_suspect and not is_alone and not self.applier.quarantined
+        )
         is_split = self.split_since is not None
         self.snapshots.set_suspended(is_suspect or is_split or bool(self.counters.get(DAMAGE)))
         self.incoming.set_accepts_repair(self.has_repairs_left())
