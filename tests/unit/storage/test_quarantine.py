@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.mvcc.meta_values import put_applied
+from kvnode._core.shared import meters
 from kvnode._core.shared.counters import GENERATION, QUARANTINE, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -135,6 +136,7 @@ def context(root: Path) -> Iterator[ProcessContext]:
     """Yields an applier's ProcessContext for `root`, with generation 1 in the shared counters."""
     fd = memfd_create("counters")
     SharedCounters(f"fd:{fd}", create=True).set(GENERATION, 1)
+    meters.create(f"fd:{fd}", Config().gateways)
     data = str(root.parent.parent)
     layout = NodeLayout(data, data, fd)
     yield ProcessContext(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
@@ -160,6 +162,7 @@ def test_applier_waits_until_its_quarantine_file_is_durable(tmp_path: Path, writ
     """Without the file, the next applier would serve corrupt data. SIGTERM still stops it."""
     fd = memfd_create("counters")
     counters = SharedCounters(f"fd:{fd}", create=True)
+    meters.create(f"fd:{fd}", Config().gateways)
     state = Path(NodeLayout(str(tmp_path), "").state)
     with subprocess.Popen(
         [sys.executable, "-c", ENTER, str(tmp_path), str(fd)], pass_fds=[fd],
