@@ -17,6 +17,7 @@ from tests.faults.history import Writers
 from tests.support.servers.catch_up import (
     FOUNDING,
     WAIT_SECONDS_MAX,
+    cut_logs,
     durable,
     fill,
     first_index,
@@ -180,10 +181,13 @@ def test_sender_stalls_and_resumes(tmp_path: Path) -> None:
 def test_two_snapshots_close_together(cluster: Cluster) -> None:
     """The member is killed as soon as it installs a snapshot, and then needs another one."""
     follower = cluster.followers()[0]
-    for number in range(3):
+    for _ in range(3):
         before = generation(follower)
         follower.kill()
-        fill(cluster.leader(), 300, b"close%d" % number)
+        # The leader may keep extra log for the last receiver, so no fixed amount is enough.
+        leader = cluster.leader()
+        with Client(leader.endpoint, timeout=60) as client:
+            cut_logs(cluster, [leader], client)
         follower.begin()
         wait_until(lambda: generation(follower) > before)  # noqa: B023
     cluster.settle()
