@@ -1,8 +1,8 @@
 """The banner that the supervisor prints once all processes are ready.
 
-On a terminal it is a few lines that end with `ready`. In a JSON log it is one record with the same
-facts. etcd's own message (READY) comes first, because scripts wait for it. The example commands can
-be pasted unchanged.
+On a terminal it is a few lines that end with etcd's own message (READY), for which scripts wait. In
+a JSON log that message is followed by one record with the same facts. The example commands can be
+pasted unchanged.
 """
 
 from __future__ import annotations
@@ -142,6 +142,6 @@ def announce(
         lines += ["", "Try, in another terminal:"]
         lines += [f"  {start} {args}" for args in ("put greeting hello", "get greeting", "status")]
     try:
-        print("\n".join([*lines, "", READY, "ready"]), flush=True)
+        print("\n".join([*lines, "", READY]), flush=True)
     except OSError as error:
         log.warning(f"{READY}, but can't print that: {error.strerror}")

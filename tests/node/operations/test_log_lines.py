@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import logging
+import re
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -264,6 +265,17 @@ def test_changes_of_users_roles_and_history(tmp_path: Path) -> None:
     assert log.wait("deleted a user", **by_ann)["user-name"] == "ann"
     text = log.path.read_text()
     assert not any(word in text for word in ("-secret", "$2a$", "$2b$", "JDJ"))  # or a hash
+
+
+def test_a_text_log_says_ready_once(tmp_path: Path) -> None:
+    with Node(tmp_path / "data", "--log-format=console", "--log-level=info") as node:
+        pass
+    assert re.findall(r"\bready\b.*", "\n".join(node.tail)) == ["ready to serve client requests"]
+
+
+def test_a_text_log_separates_a_list_by_commas() -> None:
+    record = logging.makeLogRecord({"msg": "m", "levelname": "", "fields": {"urls": ["a", "b"]}})
+    assert TextFormatter().format(record).endswith("m urls=a,b")
 
 
 def test_a_field_cannot_forge_another_in_a_text_log() -> None:

@@ -36,7 +36,7 @@ def _is_ready(line: str) -> bool:
         except ValueError:
             return False
         return record.get("msg", record.get("event")) == "ready"
-    return text.endswith("ready")
+    return text.endswith("ready to serve client requests")
 
 
 class Node(Server):

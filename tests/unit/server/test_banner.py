@@ -76,8 +76,8 @@ def test_exposed_listeners_get_a_prominent_warning(
     config = Config(name="m1", log_format="text")
     banner.announce(config, 0xA, 0xB, "/tmp/data", listeners, 0.1, False)
     shown = capsys.readouterr().out
-    assert "\nready to serve client requests\nready\n" in shown
-    assert expected in shown and "m1 a, cluster b" in shown and shown.endswith("\nready\n")
+    assert shown.endswith("\nready to serve client requests\n")
+    assert expected in shown and "m1 a, cluster b" in shown
 
 
 @pytest.mark.parametrize(
