@@ -11,6 +11,7 @@ import pytest
 
 from kvnode.base.limits import GIB, MIB
 from tests.support.paths import ROOT
+from tools import build
 from tools.build_jobs import job_count
 
 PERIOD = {"cpu/pod/cpu.cfs_period_us": 100_000}
@@ -77,3 +78,16 @@ def test_the_installation_stops_on_windows() -> None:
     )
     (line,) = refusal(sys.executable, "-c", program).splitlines()
     assert "WSL" in line
+
+
+@pytest.mark.parametrize(("status", "last"), [(0, f"{build.LABEL}, 100% done"), (3, "a message")])
+def test_without_a_terminal_the_build_prints_each_tenth(
+    status: int, last: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    steps = "seq -f '[%g/50] Cythonizing x' 50; seq -f '[%g/50] Compiling x' 50"
+    monkeypatch.setattr(build, "COMMAND", ["sh", "-c", f"{steps}; echo a message; exit {status}"])
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    assert build.main() == status
+    first, *lines = capsys.readouterr().err.splitlines()
+    assert "compiling once" in first
+    assert lines == [*(f"{build.LABEL}, {tenth}0% done" for tenth in range(1, 10)), last]
