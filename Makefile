@@ -72,6 +72,9 @@ bench-costs: setup
 bench-crowd: setup
 	@$(PY) -m bench.crowd $(ARGS)
 
+bench-first-run: setup
+	@$(PY) -m bench.first_run $(ARGS)
+
 bench-network: setup
 	@$(PY) -m bench.network $(ARGS)
 
@@ -142,4 +145,4 @@ clean:
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores \
   sim sim-many sim-bugs fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs docs-serve \
-  lint wheel release data-rewrite clean
+  bench-first-run lint wheel release data-rewrite clean

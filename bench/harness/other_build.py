@@ -21,6 +21,16 @@ def python_of(folder: Path) -> Path:
     return folder / ("bin/python3" if is_archive(folder) else PYTHON)
 
 
+def clone(revision: str, parent: Path) -> Path:
+    """Checks out a commit in a folder below `parent`, and returns that folder."""
+    commit = _git(ROOT, "rev-parse", "--short=8", "--verify", f"{revision}^{{commit}}")
+    folder = parent / commit
+    if not folder.exists():
+        _git(ROOT, "clone", "--quiet", "--shared", "--no-checkout", ".", str(folder))
+    _git(folder, "checkout", "--quiet", "--detach", commit)
+    return folder
+
+
 def checkout(source: str) -> Path:
     """Returns the built folder of `source`: a checkout, an unpacked release archive or a commit.
 
@@ -31,11 +41,7 @@ def checkout(source: str) -> Path:
     if is_archive(folder):
         return folder
     if not (folder / "tools/setup.sh").exists():
-        commit = _git(ROOT, "rev-parse", "--short=8", "--verify", f"{source}^{{commit}}")
-        folder = ROOT / "build" / "bench" / commit
-        if not folder.exists():
-            _git(ROOT, "clone", "--quiet", "--shared", "--no-checkout", ".", str(folder))
-        _git(folder, "checkout", "--quiet", "--detach", commit)
+        folder = clone(source, ROOT / "build" / "bench")
     env = os.environ | {"PYTHON": os.path.realpath(sys.executable)}
     subprocess.run(["sh", "tools/setup.sh", "run"], cwd=folder, env=env, check=True)
     return folder
