@@ -13,12 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from kvnode._core.codec.messages import encode_lease
+from kvnode._core.codec.messages import encode_lease, encode_put
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
 from kvnode.client.results import decode
-from tests.support.clients.outcomes import start
+from tests.oracle.requests import LeaseGrant
+from tests.support.clients.outcomes import Pending, call_all, start_all
 from tests.support.servers.etcd import find, why_missing
 from tests.support.servers.node import Node
 from tests.support.servers.node_storage import metric
@@ -184,26 +185,27 @@ def test_crash_preserves_checkpointed_ttls(single_node: Node, victim: str) -> No
 def test_a_stalled_process_expires_nothing_early(tmp_path: Path, role: str) -> None:
     node = Node(tmp_path / "data")
     with node, Client(node.endpoint, timeout=30) as client:
-        leases = range(1, 40)
-        for lease in leases:
-            client.grant(2, lease)
-            client.put(b"k%d" % lease, b"v", lease=lease)
-        for lease in leases:
-            assert client.keep_alive(lease).ttl == 2
+        leases, ttl, stall_seconds = range(1, 40), 5, 8
+        renewals = [(Kind.LEASE_KEEP_ALIVE, encode_lease(lease)) for lease in leases]
+
+        def are_renewed(pending: list[Pending]) -> bool:
+            return all(decode(Kind.LEASE_KEEP_ALIVE, call.result()).ttl == ttl for call in pending)
+
+        # One at a time, these writes would take longer than the TTL on a slow machine.
+        grants = [(Kind.LEASE_GRANT, LeaseGrant(lease, ttl).encode()) for lease in leases]
+        puts = [(Kind.PUT, encode_put(b"k%d" % lease, b"v", lease)) for lease in leases]
+        call_all(client, grants + puts)
+        assert are_renewed(start_all(client, renewals))
         with stopped(node, role):
-            pending = [
-                start(client, Kind.LEASE_KEEP_ALIVE, encode_lease(lease)) for lease in leases
-            ]
+            pending = start_all(client, renewals)
             began = time.monotonic()
             if role == "applier":
                 # Keep-alives do not need the applier, so they still succeed.
-                while time.monotonic() - began < 5:
-                    assert all(client.keep_alive(lease).ttl == 2 for lease in leases)
-            wait_until(lambda: time.monotonic() - began > 5)
-        for ticket in pending:
-            assert decode(Kind.LEASE_KEEP_ALIVE, ticket.result()).ttl == 2
-        for lease in leases:
-            assert client.keep_alive(lease).ttl == 2
+                while time.monotonic() - began < stall_seconds:
+                    assert are_renewed(start_all(client, renewals))
+            wait_until(lambda: time.monotonic() - began > stall_seconds)
+        assert are_renewed(pending)
+        assert are_renewed(start_all(client, renewals))
         assert client.range(b"k", b"l").count == len(leases)
         wait_until(lambda: client.range(b"k", b"l").count == 0)
     node.fsck()

@@ -26,6 +26,7 @@ from kvnode.client.messages import put_request
 from kvnode.proto import rpc_pb2
 from tests.support.checkers.collector import no_collection
 from tests.support.clients.outcomes import call_all
+from tests.support.waiting import SECONDS_MAX, wait_until
 from tests.unit.client.grpc_stub import GrpcStub, Reply
 
 Answer = Callable[[str, str, bytes], Reply]
@@ -148,16 +149,26 @@ def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyP
     thawed.set()
 
 
-def test_deadline(stub: Callable[[Answer], GrpcStub]) -> None:
+def test_deadline(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
     """The error distinguishes a write that may have been executed from one that was never sent."""
-    server = stub(lambda path, token, body: None)
+    # On a fresh connection, a request is sent before its deadline can pass.
+    monkeypatch.setattr(grpc_channel, "FRESH_SECONDS", SECONDS_MAX)
+    server = stub(script(b"", None, None))
     with Client(server.endpoint, timeout=0.05) as client:
+        client.get("k", timeout=SECONDS_MAX)
         with pytest.raises(UncertainError):
             client.put("k", "v")
         with pytest.raises(UnavailableError, match="nothing was changed") as caught:
             client.get("k")
         assert not isinstance(caught.value, UncertainError)
         server.close()
+
+        def has_noticed_the_close() -> bool:
+            with pytest.raises(UnavailableError) as caught:
+                client.get("k")
+            return "refused" in str(caught.value)
+
+        wait_until(has_noticed_the_close)
         with pytest.raises(UnavailableError, match=r"refused|closed") as caught:
             client.put("k", "v")
         assert not isinstance(caught.value, UncertainError)

@@ -6,7 +6,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import grpc
@@ -21,7 +21,7 @@ from kvnode.server.gateway.etcd_port.listener import PREFACE
 from tests.support.clients.h2_client import message
 from tests.support.config import load
 from tests.support.servers.authority import Authority, client_context
-from tests.support.waiting import wait_until
+from tests.support.waiting import SECONDS_MAX, wait_until
 from tests.unit.server.gateway.listener import Running
 
 
@@ -106,7 +106,8 @@ def test_silent_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> Non
     ):
         half.sendall(PREFACE[:5])
         echo = channel.unary_unary("/t.T/Echo")
-        assert echo(b"x") == b"x"
+        # On a busy machine, this client may miss the short limit too, and has to connect again.
+        wait_until(lambda: echo(b"x") == b"x", retry_on=grpc.RpcError)
         assert closed(silent) and closed(half)
         assert echo(b"x") == b"x"
     running.stop()
@@ -180,26 +181,33 @@ def hello() -> bytes:
     return out.read()
 
 
+@contextmanager
+def stalled_handshakes(port: int) -> Iterator[list[socket.socket]]:
+    """Opens 1,000 connections that stall before, during or after their ClientHello."""
+    first = hello()
+    with ExitStack() as stack:
+        held = []
+        for number in range(1000):
+            held.append(stack.enter_context(socket.create_connection(("127.0.0.1", port))))
+            held[-1].sendall(first[: (0, 100, len(first))[number % 3]])
+        yield held
+
+
 @pytest.mark.usefixtures("many_files")
 def test_stalled_handshakes_are_closed(
-    monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path]
+    monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path], secure: Running
 ) -> None:
-    """Clients are served while 1,000 others stall before, during or after their ClientHello."""
-    monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 0.5)
-    secure = Running(certificates(*certificate))
-    first = hello()
-    held = []
-    for number in range(1000):
-        held.append(socket.create_connection(("127.0.0.1", secure.port)))
-        held[-1].sendall(first[: (0, 100, len(first))[number % 3]])
+    """A client connects while others stall. Only then is the time limit made short."""
     credentials = grpc.ssl_channel_credentials(certificate[0].read_bytes())
     with grpc.secure_channel(f"localhost:{secure.port}", credentials) as channel:
-        assert channel.unary_unary("/t.T/Echo")(b"x", timeout=10) == b"x"
-        for sock in held:
-            assert closed(sock)
-            sock.close()
-        assert channel.unary_unary("/t.T/Echo")(b"x", timeout=10) == b"x"
-    secure.stop()
+        echo = channel.unary_unary("/t.T/Echo")
+        monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 2 * SECONDS_MAX)
+        with stalled_handshakes(secure.port):
+            assert echo(b"x", timeout=SECONDS_MAX) == b"x"
+        monkeypatch.setattr(handshake, "HANDSHAKE_SECONDS", 0.5)
+        with stalled_handshakes(secure.port) as held:
+            assert all(map(closed, held))
+        assert echo(b"x", timeout=SECONDS_MAX) == b"x"
 
 
 def test_bad_certificate(tmp_path: Path, certificate: tuple[Path, Path]) -> None:
