@@ -1,6 +1,7 @@
 # make run          builds what a node needs, then starts one on loopback
 # make check        runs the lint and the unit tests, which start no server: use it after each edit
-# make test         builds, then runs all but the slow tests
+# make test         builds, then runs the smoke tests: does kvnode work on this machine?
+# make test-full    runs all but the slow tests, including the comparisons with etcd
 # make bench        compares kvnode with etcd on this machine
 # make docs-serve   shows the documentation on http://127.0.0.1:8000
 #
@@ -28,7 +29,11 @@ check: lint
 	@$(PY) -m pytest -n auto --maxprocesses $$(($$(nproc) + 1)) $(QUICK) \
 	  -o testpaths=tests/unit $(ARGS)
 
-test: setup
+test:
+	@sh tools/setup.sh smoke
+	@$(PY) -m pytest -n auto --smoke $(QUICK) $(ARGS)
+
+test-full: setup
 	@$(PY) -m pytest -n auto $(QUICK) $(ARGS)
 
 explore: setup
@@ -45,7 +50,7 @@ test-deploy: setup
 
 test-fresh: setup
 	@$(PY) -m tests.deploy.fresh $(if $(PYTHON_DIR),--python-dir "$(PYTHON_DIR)") \
-	  $(if $(KEEP),--keep "$(KEEP)") -- $(ARGS)
+	  $(if $(KEEP),--keep "$(KEEP)") $(if $(FULL),--full) -- $(ARGS)
 
 test-arm64: export KVNODE_TEST_ARM64 := $(CURDIR)/build/arm64/source
 test-arm64: setup
@@ -113,6 +118,12 @@ coverage: setup
 	@KVNODE_FROM_SOURCE=1 $(PY) -m coverage run -m pytest -n auto $(QUICK) $(ARGS); \
 	  status=$$?; $(PY) -m coverage combine -q && $(PY) -m coverage report && exit $$status
 
+# Prints which share of the lines that `make test-full` reaches `make test` reaches too.
+coverage-smoke: TOTAL = $(PY) -m coverage report --format=total --precision=3
+coverage-smoke:
+	@$(MAKE) coverage ARGS=--smoke && smoke=$$($(TOTAL)) && $(MAKE) coverage ARGS= \
+	  && $(PY) -c "print(f'The smoke tests reach {$$smoke / $$($(TOTAL)):.1%} of these lines.')"
+
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.
 wheel: setup
 	@plain=$$(mktemp -d) && trap 'rm -r "$$plain"' EXIT \
@@ -145,4 +156,4 @@ clean:
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores \
   sim sim-many sim-bugs fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs docs-serve \
-  bench-first-run lint wheel release data-rewrite clean
+  test-full coverage-smoke bench-first-run lint wheel release data-rewrite clean

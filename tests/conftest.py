@@ -1,6 +1,6 @@
 """Schedules tests across cores, sets timeouts for long tests, and adds server logs to failures.
 
-`make test` runs five pytest-xdist workers for every two cores, and gives them one file at a time.
+`-n auto` runs five pytest-xdist workers for every two cores, and gives them one file at a time.
 Tests with real processes mostly wait, so three of five workers begin with those. The others run the
 CPU-bound tests at a lower priority, where they don't delay the processes.
 """
@@ -31,6 +31,7 @@ pytest_plugins = [
     "tests.support.plugins.from_source",
     "tests.support.plugins.reaper",
     "tests.support.plugins.skips",
+    "tests.support.plugins.smoke",
 ]
 
 Node.quick = True
@@ -140,7 +141,11 @@ def import_own_share(config: pytest.Config) -> None:
     worker = getattr(config, "workerinput", None)
     if worker and config.args == config.getini("testpaths"):
         pattern = f"{config.args[0]}/**/test_*.py"
-        files = sorted(path.relative_to(ROOT) for path in ROOT.glob(pattern))
+        files = sorted(
+            path.relative_to(ROOT)
+            for path in ROOT.glob(pattern)
+            if not config.hook.pytest_ignore_collect(collection_path=path, config=config)
+        )
         for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
             with contextlib.suppress(Exception, pytest.skip.Exception):  # collection reports it
                 importlib.import_module(".".join(file.with_suffix("").parts))
@@ -182,9 +187,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.timeout(TIMEOUT_FACTOR * seconds))
 
 
-def pytest_runtest_logstart(nodeid: str) -> None:
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
     """Lowers the priority of a worker that runs CPU-bound tests. It gets no process tests later."""
-    if "PYTEST_XDIST_WORKER" in os.environ and not nodeid.startswith(PROCESSES):
+    if item.config.getoption("smoke"):
+        return  # those tests are short, and the user's other programs would starve them
+    if "PYTEST_XDIST_WORKER" in os.environ and not item.nodeid.startswith(PROCESSES):
         os.setpriority(os.PRIO_PROCESS, 0, max(NICE, os.nice(0)))
 
 

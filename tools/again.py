@@ -1,6 +1,6 @@
 """A pytest plugin that retries each failed test once, on its own, and prints how to repeat it.
 
-    make test ARGS="-p tools.again"
+    make test-full ARGS="-p tools.again"
 
 The run fails either way. The retry shows what kind of bug it is: a test that now passes is reported
 as FLAKY, so it depends on chance, timing or other tests.

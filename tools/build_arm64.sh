@@ -103,7 +103,7 @@ install_packages() {
     --no-deps --no-binary hdrhistogram "$(grep ^hdrhistogram pinned.txt)"
 }
 
-[ "$(uname -m)" = x86_64 ] || die "this emulates arm64 on x86-64. On arm64, run \`make test\`."
+[ "$(uname -m)" = x86_64 ] || die "this emulates arm64 on x86-64. On arm64, run \`make test-full\`."
 mkdir -p "$work"
 cd "$work"
 install_compiler

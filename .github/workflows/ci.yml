@@ -1,5 +1,5 @@
-# Runs these for every change: .ci/run, `make test` on arm64, the sanitizers, and the tests of the
-# bindings and of the client on a Mac.
+# Runs these for every change: .ci/run, `make test` as a new user runs it, `make test-full` on arm64,
+# the sanitizers, and the tests of the bindings and of the client on a Mac.
 name: CI
 
 on:
@@ -33,6 +33,16 @@ jobs:
           python: ${{ matrix.python }}
       - run: sudo env "PATH=$PATH" bash .ci/run     # a power cut needs root
 
+  # Without the set-up action, it shows that `make test` installs all that it needs.
+  smoke:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make test
+
   # arm64 orders memory accesses less strictly than x86-64, which matters to the memtable.
   # This job also shows that the tests pass without root.
   arm64:
@@ -43,7 +53,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/set-up
-      - run: KVNODE_REQUIRE_ETCD=1 make test
+      - run: KVNODE_REQUIRE_ETCD=1 make test-full
 
   sanitizers:
     runs-on: ubuntu-24.04

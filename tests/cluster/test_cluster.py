@@ -60,6 +60,7 @@ def grpc_get(node: Node, key: bytes, serializable: bool = False) -> rpcpb.RangeR
         return rpcpb.RangeResponse.FromString(call(body, timeout=20))
 
 
+@pytest.mark.smoke
 def test_every_member_serves_reads_and_writes_over_both_protocols(cluster: Cluster) -> None:
     revision = cluster.status(cluster.nodes[0]).header.revision
     for number, writer in enumerate(cluster.nodes):
@@ -95,6 +96,7 @@ def test_every_member_reports_the_backup_age(cluster: Cluster) -> None:
         assert age <= float(found) < age + 600
 
 
+@pytest.mark.smoke
 def test_failover_loses_no_acknowledged_write(cluster: Cluster) -> None:
     writers = Writers(cluster.endpoints, count=3, timeout=60, pause=0.01)
     writers.start()
@@ -143,6 +145,7 @@ def test_processes_of_every_member_die_under_load(cluster: Cluster) -> None:
     assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
+@pytest.mark.smoke
 def test_all_members_killed_at_once_and_started_again(cluster: Cluster) -> None:
     writers = Writers(cluster.endpoints, count=3, timeout=60, pause=0.01)
     writers.start()
@@ -216,6 +219,7 @@ def test_leases_are_renewed_through_any_member_and_expire_on_all(
         client.close()
 
 
+@pytest.mark.smoke
 def test_leader_transfers_leadership_before_it_stops(cluster: Cluster) -> None:
     term = cluster.status(cluster.nodes[0]).raftTerm
     leader = cluster.leader()

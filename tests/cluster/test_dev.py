@@ -96,6 +96,7 @@ def test_a_cluster_in_one_terminal(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.smoke
 def test_a_member_that_does_not_start_takes_the_others_down(tmp_path: Path) -> None:
     base = free_base_port(24)
     folder = tmp_path / "d"

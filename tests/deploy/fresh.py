@@ -160,15 +160,16 @@ class System:
             self.run(build, online=True)
 
 
-def try_readme(system: System, pytest_arguments: str) -> None:
+def try_readme(system: System, pytest_arguments: str, full: bool) -> None:
     """Runs `make run` and `make test`. Only their set-up steps may use the network."""
     if not (system.root / "home/user").exists():
         system.create()
     system.copy_working_tree()
     system.install()
     system.run(USE_A_NODE)
-    system.run("make setup", online=True)
-    system.run(AWKWARD_SHELL + shlex.join(["make", "test", f"ARGS={pytest_arguments}"]))
+    level, target = ("dev", "test-full") if full else ("smoke", "test")
+    system.run(f"sh tools/setup.sh {level}", online=True)
+    system.run(AWKWARD_SHELL + shlex.join(["make", target, f"ARGS={pytest_arguments}"]))
 
 
 def main() -> None:
@@ -181,6 +182,7 @@ def main() -> None:
     parser.add_argument(
         "--keep", type=Path, help="keeps the system in this folder, or uses the one that is there"
     )
+    parser.add_argument("--full", action="store_true", help="runs `make test-full` instead")
     parser.add_argument("arguments", nargs="*", help="for pytest")
     args = parser.parse_args()
     if os.geteuid() != 0:
@@ -191,7 +193,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=CACHE) as folder:
         system = System(Path(args.keep or folder).resolve(), args.python_dir)
         try:
-            try_readme(system, shlex.join(args.arguments))
+            try_readme(system, shlex.join(args.arguments), args.full)
         except subprocess.CalledProcessError as error:
             sys.exit(f"This failed on the fresh system: {error.cmd[-1]}")
         except pytest.skip.Exception as missing_program:

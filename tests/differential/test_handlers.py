@@ -285,6 +285,7 @@ def test_locks_and_elections_match_etcd(
     assert_alike(pair, scenario)
 
 
+@pytest.mark.smoke
 def test_cancelled_lock_call_removes_its_key(ours: Server) -> None:
     ours.call(G + "LeaseGrant", pb.LeaseGrantRequest(TTL=600, ID=15))
     ours.call(L + "Lock", lockpb.LockRequest(name=b"g"))
@@ -295,6 +296,7 @@ def test_cancelled_lock_call_removes_its_key(ours: Server) -> None:
         assert time.monotonic() < until
 
 
+@pytest.mark.smoke
 def test_status_reports_correct_values(ours: Server) -> None:
     before = ours.call(M + "Status")
     assert before.header.member_id == before.leader == ours.call(C + "MemberList").members[0].ID

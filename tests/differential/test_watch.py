@@ -268,6 +268,7 @@ def test_only_a_native_watch_gets_a_batch_whole(servers: list[tuple[str, Server,
         assert [len(stream.get(20).events) for _ in range(20)] == [1] * 20
 
 
+@pytest.mark.smoke
 def test_progress_requests(servers: list[tuple[str, Server, str]]) -> None:
     for _, _, endpoint in servers:
         channel = dial(endpoint)

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
+import pytest
 
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
@@ -29,6 +30,7 @@ def facts(found: pb.HashKVResponse) -> tuple[int, int, int]:
     return found.hash, found.compact_revision, found.hash_revision
 
 
+@pytest.mark.smoke
 def test_hash_survives_compaction_defragmentation_and_restarts(tmp_path: Path) -> None:
     node = Node(tmp_path / "data")
     node.start()

@@ -99,6 +99,7 @@ def test_a_lease_that_expires_under_a_corrupt_alarm_ends_afterwards(single_node:
         wait_until(lambda: client.time_to_live(lease.id).ttl == -1)
 
 
+@pytest.mark.smoke
 @pytest.mark.quick_cases(1)
 def test_basic_lease_operations(node: Node) -> None:
     with Client(node.endpoint) as client:

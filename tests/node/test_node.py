@@ -75,6 +75,7 @@ def test_reads_among_pipelined_writes(node: Node) -> None:
         assert [(kv.value, kv.mod_revision) for kv in read.kvs] == [(value, revision)]
 
 
+@pytest.mark.smoke
 def test_basic_operations(node: Node) -> None:
     with Client(node.endpoint) as client:
         first = client.put(b"a", b"1").header.revision
@@ -93,6 +94,7 @@ def test_basic_operations(node: Node) -> None:
         assert client.put(b"a", b"2", prev_kv=True).prev_kv.value == b"1"
 
 
+@pytest.mark.smoke
 @pytest.mark.quick_cases(3)
 @pytest.mark.parametrize("role", ["gateway", "consensus", "applier"])
 def test_killed_process_is_restarted(node: Node, role: str) -> None:

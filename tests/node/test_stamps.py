@@ -140,6 +140,7 @@ def test_a_resent_write_has_one_stamp(server: Server, binding: Binding) -> None:
     assert stamp_of(server, b"resent") == stamp
 
 
+@pytest.mark.smoke
 def test_an_expiry_differs_from_a_revoke(server: Server, binding: Binding) -> None:
     for lease, ttl in ((1, 600), (2, 1)):
         leased = pb.PutRequest(key=b"leased%d" % lease, lease=lease)

@@ -108,10 +108,12 @@ def test_the_log_leads_to_the_same_state_hash_and_trees(release: Release) -> Non
     assert 1 < found["flushed_revision"] < found["revision"], "both must hold a part of the data"
 
 
+@pytest.mark.smoke
 def test_a_snapshot_is_exported_with_the_same_contents(release: Release) -> None:
     assert export(release.files / "data") == release.expected["export"], RECIPE
 
 
+@pytest.mark.smoke
 def test_the_data_directory_is_served(release: Release) -> None:
     """The contents would show it if a resent write were executed again."""
     release.check(
@@ -187,6 +189,7 @@ def test_the_member_snapshot_is_installed(release: Release) -> None:
     release.check(release.files / "data", "resent", "contents")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("place", ["backup", "archive"])
 def test_the_backups_are_restored(release: Release, place: str) -> None:
     flags = f"--archive={release.files / place}", f"--identity={release.files / 'archive.key'}"

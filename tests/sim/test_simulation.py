@@ -38,6 +38,7 @@ def test_seeds() -> None:
     run(0, FAST_SEEDS)
 
 
+@pytest.mark.smoke
 def test_a_seed_replays_exactly() -> None:
     traces = []
     for _ in range(2):

@@ -117,6 +117,7 @@ def test_one_of_two_is_removed_under_load(
     assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
+@pytest.mark.smoke
 def test_learner_replicates_and_serves_only_permitted_requests(
     make: Callable[..., Cluster],
 ) -> None:
@@ -272,6 +273,7 @@ def test_outdated_data_directory_is_detected(make: Callable[..., Cluster], tmp_p
     old.start()
 
 
+@pytest.mark.smoke
 def test_etcdctl_manages_members(make: Callable[..., Cluster]) -> None:
     cluster = make(1)
     first = cluster.nodes[0]

@@ -102,6 +102,7 @@ def test_relays_are_killed_at_any_moment(tmp_path: Path) -> None:
             assert before.items() <= node.process_ids().items()
 
 
+@pytest.mark.smoke
 def test_the_relay_survives_a_sigterm_to_all_processes(tmp_path: Path) -> None:
     """A leader that is stopping needs it to hand over its leadership."""
     with serving(Cluster(tmp_path, 2, *Authority(tmp_path).peer_flags(), scheme="https")) as made:

@@ -57,6 +57,7 @@ def test_follower_that_was_down_too_long_receives_a_snapshot(cluster: Cluster) -
     assert verdict.ok, f"{verdict}\n{verdict.notes}"
 
 
+@pytest.mark.smoke
 def test_wiped_member_receives_a_snapshot(cluster: Cluster) -> None:
     fill(cluster.leader())
     cluster.settle()

@@ -266,6 +266,7 @@ def test_an_old_version_is_kept_out_of_a_cluster_in_the_new_format(tmp_path: Pat
         cluster.kill()
 
 
+@pytest.mark.smoke
 def test_a_founder_that_never_starts_switches_nothing_off(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 3)
     del cluster.nodes[2]

@@ -77,6 +77,7 @@ def test_verify_finds_a_flipped_byte(tmp_path: Path) -> None:
         node.fsck()
 
 
+@pytest.mark.smoke
 def test_scrubber_finds_a_flipped_byte(tmp_path: Path) -> None:
     node = Node(
         tmp_path / "data",
@@ -139,6 +140,7 @@ def test_a_single_node_survives_three_crashes_and_warns(tmp_path: Path) -> None:
         load(node)
 
 
+@pytest.mark.smoke
 def test_verify_accepts_a_trimmed_log(tmp_path: Path) -> None:
     """A log is still valid after a flush has allowed its oldest segments to be deleted."""
     node = Node(tmp_path / "data", "--wal-segment-bytes", "64KiB", "--flush-interval", "50ms")

@@ -173,6 +173,7 @@ def kill_at_points(folder: Path, points: list[tuple[str, int]], seed: int) -> No
     )
 
 
+@pytest.mark.smoke
 def test_ten_kills_at_random_moments(tmp_path: Path) -> None:
     verdict = kill_at_random(tmp_path, 10, seed=1)
     assert verdict.ok, "\n".join(verdict.notes)

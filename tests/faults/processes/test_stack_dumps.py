@@ -78,6 +78,7 @@ def child_running(expression: str) -> Iterator[subprocess.Popen[str]]:
             program.kill()
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("expression", "name", "frames"),
     [
@@ -190,6 +191,7 @@ def test_a_copier(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         node.wait_record(process="copier", status=-signal.SIGSEGV, signal="SIGSEGV")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", ["SIGSEGV", "SIGQUIT", "SIGUSR1"])
 def test_a_signal_to_the_supervisor_shows_the_whole_node(tmp_path: Path, name: str) -> None:
     with LoggedNode(tmp_path) as node:

@@ -85,6 +85,7 @@ def moment() -> int:
     return now
 
 
+@pytest.mark.smoke
 def test_a_restore_has_the_keys_and_leases_of_its_time(
     url: str, client: Client, archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -364,6 +365,7 @@ def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
     assert f"members with: {older.name}" in out and "users and roles may be older" in err
 
 
+@pytest.mark.smoke
 def test_the_drill_compares_with_the_cluster(
     url: str,
     client: Client,

@@ -47,6 +47,7 @@ def reader(folder: Path, *identities: Path) -> Archive:
     return Archive(Folder(str(folder)), AgeKeys((), map(str, identities)))
 
 
+@pytest.mark.smoke
 def test_each_recipient_decrypts_alone(tmp_path: Path) -> None:
     files = [tmp_path / "first", tmp_path / "second"]
     backup = add(tmp_path, *map(new_key, files))
@@ -120,6 +121,7 @@ def test_a_forged_file_is_refused(tmp_path: Path) -> None:
         files.read(files.write("bomb", bytes(1001)), 1000)
 
 
+@pytest.mark.smoke
 def test_a_missing_or_wrong_key_says_so(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

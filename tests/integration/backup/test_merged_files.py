@@ -150,6 +150,7 @@ def test_a_limit_stops_the_history_at_the_first_match() -> None:
     assert found.revision == LAST and steps.count("read") == 2  # one is the manifest
 
 
+@pytest.mark.smoke
 def test_merging_in_a_folder(tmp_path: Path) -> None:
     tidy(archive := filled(open_storage(str(tmp_path))))
     check_reading(archive)

@@ -107,6 +107,7 @@ def test_an_excerpt_equals_the_store_at_every_revision(client: Client, archive: 
                 assert (page.kvs, page.more) == (expected[:3], len(expected) > 3)
 
 
+@pytest.mark.smoke
 def test_history_and_export_need_no_cluster(
     client: Client, archive: Archive, kvnode: Command
 ) -> None:
@@ -137,6 +138,7 @@ def test_history_and_export_need_no_cluster(
     assert "no backup holds" in kvnode(*export, "--at", first - 2, status=1)
 
 
+@pytest.mark.smoke
 def test_a_rollback_after_a_compaction_touches_only_its_prefix(
     client: Client, archive: Archive, kvnode: Command, tmp_path: Path
 ) -> None:
@@ -208,6 +210,7 @@ def test_a_revert_compares_states_so_it_works_on_a_restored_cluster(
         assert stored(other) == {"/shop/a": "1", "/shop/b": "1"}
 
 
+@pytest.mark.smoke
 def test_a_plain_backup_is_a_source(client: Client, archive: Archive, kvnode: Command) -> None:
     revision = client.put("/shop/a", "1").revision
     client.txn(then=[delete("/shop/a"), put("/shop/b", "2")])

@@ -24,6 +24,8 @@ from tests.support.clients.commands import CLUSTER, MEMBER, TERM, Done, Run, hea
 from tests.support.faults.proxied import Member, proxied
 from tests.support.servers.node import Node
 
+pytestmark = pytest.mark.smoke
+
 OTHER = 0x2943212F5E2CF73
 UNSTARTED = "Warning: member 7 is left out: it has not started yet\n"
 TOOK = r"[0-9.]+(µs|ms|s)"

@@ -30,6 +30,8 @@ from tests.support.faults.proxied import Member, proxied
 from tests.support.servers import etcd
 from tests.support.servers.node import Node
 
+pytestmark = pytest.mark.smoke
+
 
 @pytest.fixture
 def kv(node: Node, bare: Run, monkeypatch: pytest.MonkeyPatch) -> Run:

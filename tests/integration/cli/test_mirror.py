@@ -32,6 +32,7 @@ def test_it_refuses_to_copy_its_own_copies(bare: Run, node: Node, flags: str) ->
         assert not client.leases().leases
 
 
+@pytest.mark.smoke
 def test_its_reports_end_with_it(bare: Run, node: Node) -> None:
     done = bare(
         "make-mirror",

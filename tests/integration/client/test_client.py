@@ -15,6 +15,8 @@ from kvnode.client.conditions import delete, get, put, value, version
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.proto import kvnodepb_pb2, rpc_pb2
 
+pytestmark = pytest.mark.smoke(cases=2)
+
 # --- typed calls ----------------------------------------------------------------------------------
 
 

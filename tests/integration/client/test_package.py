@@ -77,6 +77,7 @@ def test_a_running_node_keeps_its_other_keys(node: Node, url: str, tmp_path: Pat
     assert "2 passed, 2 errors" in said and "expects an empty node" in said, said
 
 
+@pytest.mark.smoke
 def test_each_test_of_an_application_gets_an_empty_node(tmp_path: Path) -> None:
     said = run_application_tests(tmp_path)
     assert "2 passed" in said

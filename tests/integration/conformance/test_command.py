@@ -23,6 +23,7 @@ socket.recv()
 """
 
 
+@pytest.mark.smoke
 def test_python_client_passes(capsys: pytest.CaptureFixture[str]) -> None:
     adapter = [sys.executable, str(ROOT / "examples" / "conformance_adapter.py")]
     cases = "resending/lost-response,watch/resume-after-event"

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import pytest
-from playwright.sync_api import Browser, Page
 
 from kvnode import Client
 from tests.support.servers.console import WAIT_SECONDS, Console, chromium
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
+
+if TYPE_CHECKING:  # `make test` does not install it
+    from playwright.sync_api import Browser, Page
 
 
 @pytest.fixture(

@@ -17,6 +17,8 @@ from kvnode.base.wire import protos
 from tests.support.servers.console import Console
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.smoke
+
 
 def encoded(value: bytes) -> str:
     return b64encode(value).decode()

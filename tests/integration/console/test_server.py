@@ -21,6 +21,7 @@ pytestmark = pytest.mark.parametrize("url", ["grpc"], indirect=True)
 SAVE = '{"path": "k", "value": "", "seen": 0}'
 
 
+@pytest.mark.smoke
 def test_only_static_files_need_no_token(console: Console, store: Client) -> None:
     for query in (
         "",

@@ -159,6 +159,7 @@ def test_a_bad_value_is_refused_with_a_sentence(
     assert not list(tmp_path.rglob("*.kvnode*"))
 
 
+@pytest.mark.smoke
 def test_a_node_runs_with_odd_values_that_etcd_accepts() -> None:
     buckets = intact()
     buckets[b"members"][b"1"] = member(peerURLs=[*MALFORMED_URLS, *PEER_URLS])
@@ -231,6 +232,7 @@ def migrated_revision(buckets: Buckets) -> int:
         return int.from_bytes((txn.get(TREE_META, b"rev") or b"")[:8], "little")
 
 
+@pytest.mark.smoke
 def test_a_snapshot_that_etcd_had_not_installed_yet_is_migrated() -> None:
     newer = intact()
     newer[b"meta"][b"consistent_index"] = u64(9)

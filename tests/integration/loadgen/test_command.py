@@ -88,6 +88,7 @@ def test_many_native_connections(node: Node) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.smoke
 def test_targets_alternate_and_runs_can_be_compared(
     bench: Bench, node: Node, tmp_path: Path
 ) -> None:

@@ -418,6 +418,7 @@ def test_a_watch_that_ends_early_fails_the_run(
     assert "could not be checked" in said and "correct" not in said
 
 
+@pytest.mark.smoke
 @pytest.mark.quick_cases(1)
 @pytest.mark.parametrize("way", ["grpc", "native", ETCD])
 def test_an_honest_server_passes_all_kinds_at_once(node: Node, tmp_path: Path, way: str) -> None:

@@ -31,6 +31,8 @@ from tests.support.servers.authority import SERVER, Authority, Certificate
 from tests.support.servers.etcd import Etcd, find, require
 from tests.support.servers.node import Node
 
+pytestmark = pytest.mark.smoke
+
 
 @pytest.fixture(scope="module")
 def chains(tmp_path_factory: pytest.TempPathFactory) -> Chains:

@@ -24,6 +24,7 @@ def mode(path: str) -> int:
     return os.stat(path).st_mode & 0o777
 
 
+@pytest.mark.smoke
 def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     before = {"/app": "x", "/app2/x": "x", "/app/gone": "1", "/app/password": "old-secret"}
     store.put(before)
@@ -132,6 +133,7 @@ def test_a_crash_of_diff_is_not_a_difference(
     assert "Traceback" in store.run("diff -", 2)
 
 
+@pytest.mark.smoke
 def test_prune_and_undo_leave_the_keys_of_others(store: StoreUnderTest) -> None:
     lease = store.client.grant(600).id
     store.client.put("/app/worker", "1", lease=lease)
@@ -204,6 +206,7 @@ def test_skip_existing_keeps_an_operators_value(store: StoreUnderTest) -> None:
     assert store.contents() == {"k0": "tuned", "k1": "1"}
 
 
+@pytest.mark.smoke
 @on_one_store
 def test_values_are_shown_only_on_request(store: StoreUnderTest) -> None:
     store.put({"port": "80"})
@@ -252,6 +255,7 @@ def test_only_a_terminal_gets_a_shortened_history(
     assert count_and_note(f"--since {store.revision}") == (1, False)
 
 
+@pytest.mark.smoke
 def test_history_rollback_and_compaction(store: StoreUnderTest) -> None:
     store.put({"/other": "1"})
     start = store.revision
@@ -291,6 +295,7 @@ def test_a_change_beyond_etcds_limits_needs_no_atomic(store: StoreUnderTest) -> 
         assert store.contents() == {}
 
 
+@pytest.mark.smoke
 @pytest.mark.usefixtures("with_users")
 def test_permission_on_the_imported_keys_is_enough(store: StoreUnderTest) -> None:
     for value in "12":
@@ -333,6 +338,7 @@ def test_an_export_reads_back(store: StoreUnderTest, format: str) -> None:
     assert store.raw() == expected and not mode("x") & 0o077
 
 
+@pytest.mark.smoke
 @on_one_store
 def test_export_into_the_current_folder(store: StoreUnderTest) -> None:
     store.put({"/e/a/b": "1"})

@@ -47,6 +47,7 @@ def sizes(rows: list[dict[str, Any]]) -> list[tuple[Any, ...]]:
     return [tuple(row.values()) for row in rows]
 
 
+@pytest.mark.smoke
 def test_a_store_and_its_snapshot(store: StoreUnderTest) -> None:
     store.put({"/s/old/a": "gone by the compaction", "/s/old/b": "12345", "/s2/x": "outside"})
     store.put({"/s/old/a": "1"})
@@ -79,6 +80,7 @@ def test_the_compacted_revision_is_counted_once(store: StoreUnderTest) -> None:
     assert pipeline.usage(store.client, prefix="/c/").total == Size(b"/c/", 1, 7, 10, 0)
 
 
+@pytest.mark.smoke
 @on_one_store
 def test_text_and_progress(store: StoreUnderTest) -> None:
     compact(store)

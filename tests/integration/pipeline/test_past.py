@@ -165,6 +165,7 @@ def test_who_changed_it_when_and_why(
         )
 
 
+@pytest.mark.smoke
 @on_kvnode
 def test_status_shows_where_the_history_begins(store: StoreUnderTest) -> None:
     _, oldest, _ = (write(store.client, "/s/a", value) for value in "123")
@@ -176,6 +177,7 @@ def test_status_shows_where_the_history_begins(store: StoreUnderTest) -> None:
     assert f"since revision {revision}, {rounded_up}\n" in store.run("status")
 
 
+@pytest.mark.smoke
 @on_kvnode
 def test_commands_take_a_time(store: StoreUnderTest) -> None:
     first, second, third = (
@@ -304,6 +306,7 @@ def test_no_commit_message_fails_a_job(store: StoreUnderTest, message: str, stor
     assert ("shortened" in printed) == stored.endswith("...")
 
 
+@pytest.mark.smoke
 def test_a_message_changes_nothing_else_about_put_and_del(store: StoreUnderTest) -> None:
     def run(flag: str) -> list[object]:
         return [
@@ -366,6 +369,7 @@ def test_history_shows_values_on_request(store: StoreUnderTest) -> None:
     ]
 
 
+@pytest.mark.smoke
 @on_kvnode
 def test_every_revision_of_a_change_gets_its_message(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch

@@ -17,6 +17,7 @@ IMPORT = "import - --format env --prefix /p/ --prune --max-deletes 1"
 SOURCE = "added=new\nchanged=new\nsame=1"
 
 
+@pytest.mark.smoke
 def test_the_undo_leaves_what_others_wrote_since(store: StoreUnderTest) -> None:
     store.put(STORED)
     printed = store.run(IMPORT, stdin=SOURCE)

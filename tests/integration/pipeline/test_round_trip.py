@@ -34,6 +34,7 @@ def test_a_template_knows_each_null(store: StoreUnderTest, text: str) -> None:
     assert store.run("render t.j2 - --prefix /p") == "True True"
 
 
+@pytest.mark.smoke
 def test_an_exact_round_trip(store: StoreUnderTest) -> None:
     web = "pin: '80'\nport: 80\nproxy:\n/a/b~1: {'': 1.10}\nlist: '[1]'"
     files = {"web.yml": web, "~1.env": "A/B=1", "none.json": "{}", ".kvnode.yml": "exact: true"}

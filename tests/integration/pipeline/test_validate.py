@@ -42,6 +42,7 @@ def problems(source: object, **options: object) -> list[str]:
     return []
 
 
+@pytest.mark.smoke
 def test_errors_name_file_line_and_key(capfd: pytest.CaptureFixture[str]) -> None:
     write_files(
         ".",
@@ -149,6 +150,7 @@ def test_a_remote_reference_is_never_fetched() -> None:
             server.accept()
 
 
+@pytest.mark.smoke
 @on_one_store
 def test_diff_and_import_take_a_schema(store: StoreUnderTest) -> None:
     write_files(

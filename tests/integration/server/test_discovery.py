@@ -86,6 +86,7 @@ def cluster(domain: str, url: str, **more: str) -> tuple[int, int, tuple[tuple[s
     return found.member, found.cluster, tuple(founder.peer_urls for founder in found.founders)
 
 
+@pytest.mark.smoke
 def test_all_members_find_the_same_cluster() -> None:
     first = cluster("a.example", "http://127.0.0.1:2380")
     second = cluster("a.example", "http://localhost:2381")
@@ -108,6 +109,7 @@ def test_missing_or_mismatched_records_are_reported(domain: str, text: str) -> N
         cluster(domain, "http://127.0.0.1:9")
 
 
+@pytest.mark.smoke
 def test_a_client_finds_its_endpoints() -> None:
     http = ["http://127.0.0.1:2379", "http://127.0.0.1:2479"]
     assert discover("a.example") == ["https://localhost:2379", *http]
@@ -155,6 +157,7 @@ def find_members(registry: Registry, name: str) -> list[DiscoveredMember]:
     return register(registry, config)  # type: ignore[arg-type]
 
 
+@pytest.mark.smoke
 def test_members_wait_for_each_other() -> None:
     registry = Registry(b"2")
     assert find_members(registry, "a") == []

@@ -57,6 +57,7 @@ def test_the_entry_exists_while_the_check_passes(store: StoreUnderTest) -> None:
     assert not entry.registered and not store.raw()
 
 
+@pytest.mark.smoke
 def test_the_entry_returns_but_a_lock_does_not(store: StoreUnderTest) -> None:
     lock = store.client.lock("job", ttl=600)
     lock.acquire()
@@ -128,6 +129,7 @@ def test_bad_arguments(store: StoreUnderTest, words: str) -> None:
     store.refused(f"register {words}", 128)
 
 
+@pytest.mark.smoke
 def test_the_kinds_of_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def failure(check: object, seconds: float = 60) -> str:
         return asyncio.run(HealthCheck(check, seconds).run())

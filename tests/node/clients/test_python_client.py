@@ -72,6 +72,7 @@ def server(request: pytest.FixtureRequest) -> str:
     return f"http://{started.address}"
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("style", STYLES)
 def test_keys(server: str, style: str) -> None:
     async def case(client: Any) -> None:
@@ -114,6 +115,7 @@ def test_response_of_50_mib(server: str, style: str) -> None:
     run(case, style, server, timeout=120)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("style", STYLES)
 def test_transactions(server: str, style: str) -> None:
     async def case(client: Any) -> None:
@@ -137,6 +139,7 @@ def test_transactions(server: str, style: str) -> None:
     run(case, style, server)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("style", STYLES)
 def test_leases_members_and_maintenance(server: str, style: str) -> None:
     async def case(client: Any) -> None:

@@ -69,6 +69,7 @@ def test_client_can_be_closed_before_its_resources(server: Target) -> None:
         client.close()
 
 
+@pytest.mark.smoke
 def test_watch(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
         await client.delete("w/", prefix=True)
@@ -173,6 +174,7 @@ def test_a_watch_of_compacted_history_names_the_revision(play: Callable[[Case], 
     play(case)
 
 
+@pytest.mark.smoke
 def test_a_mirror(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
         await client.delete("m/", prefix=True)
@@ -200,6 +202,7 @@ def test_a_mirror(play: Callable[[Case], None]) -> None:
     play(case)
 
 
+@pytest.mark.smoke
 def test_a_lease(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
         lost = []
@@ -222,6 +225,7 @@ def test_a_lease(play: Callable[[Case], None]) -> None:
     play(case)
 
 
+@pytest.mark.smoke
 def test_a_lock(play: Callable[[Case], None], server: Target) -> None:
     async def case(client: Any) -> None:
         lock = client.lock("jobs")
@@ -301,6 +305,7 @@ def test_waiter_that_loses_its_lease_does_not_get_the_lock(play: Callable[[Case]
     play(case)
 
 
+@pytest.mark.smoke
 def test_an_election(play: Callable[[Case], None], server: Target) -> None:
     async def case(client: Any) -> None:
         name = f"chief-{(await client.put('chief', '')).revision}"
@@ -326,6 +331,7 @@ def test_an_election(play: Callable[[Case], None], server: Target) -> None:
     play(case)
 
 
+@pytest.mark.smoke
 def test_conflicting_transactions_are_retried(play: Callable[[Case], None]) -> None:
     async def case(client: Any) -> None:
         await client.put("sum", "0")

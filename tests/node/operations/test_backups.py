@@ -114,6 +114,7 @@ def test_each_stage_shows_its_progress(tmp_path: Path, capfd: pytest.CaptureFixt
     assert stages("snapshot", "restore", file, restored) == "scanning restoring indexing"
 
 
+@pytest.mark.smoke
 def test_a_second_restore_does_not_reuse_revisions(
     cluster: Node, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

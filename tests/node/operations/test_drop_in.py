@@ -67,6 +67,7 @@ def test_kubeadms_command_line(tmp_path: Path) -> None:
     assert not [text for text in warned if "unknown" in text]
 
 
+@pytest.mark.smoke
 def test_history_is_compacted_automatically(tmp_path: Path) -> None:
     """With a retention of 500 ms, reading an old revision soon fails."""
     node = Node(tmp_path / "data", "--auto-compaction-retention=500ms")

@@ -50,6 +50,7 @@ def test_missing_notify_socket_is_ignored(tmp_path: Path) -> None:
     ServiceManager({"NOTIFY_SOCKET": str(tmp_path / "gone")}).notify("READY=1")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("manager", ["path"], indirect=True)
 @pytest.mark.parametrize("kind", [Node, Etcd])
 def test_service_reports_readiness(

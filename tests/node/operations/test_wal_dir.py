@@ -22,6 +22,7 @@ def put(node: Node, key: bytes) -> int:
         node.stop()
 
 
+@pytest.mark.smoke
 def test_log_in_a_separate_folder(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     data, fast = tmp_path / "data", tmp_path / "fast"
     (fast / "lost+found").mkdir(parents=True)  # as on a dedicated disk

@@ -55,6 +55,7 @@ def gateway_of(node: Node) -> int:
 APPLY = "op={},success={},version=v3"
 
 
+@pytest.mark.smoke
 def test_metrics_count_what_was_done(node: Node) -> None:
     before = scrape(node.port)
     with Client(node.endpoint) as client:
@@ -211,6 +212,7 @@ def test_a_watch_ends_when_the_node_stops(tmp_path: Path) -> None:
     node.fsck()
 
 
+@pytest.mark.smoke
 def test_an_alarm_shows_in_health(tmp_path: Path) -> None:
     node = Node(tmp_path / "data", "--quota-backend-bytes", "2MiB")
     node.start()

@@ -145,6 +145,7 @@ GOOD = {
 }
 
 
+@pytest.mark.smoke
 def test_both_accept_the_same_certificates(
     pki: Pki, listeners: dict[str, Ports], request: pytest.FixtureRequest
 ) -> None:
@@ -176,6 +177,7 @@ def name(request: pytest.FixtureRequest) -> str:
     return request.param
 
 
+@pytest.mark.smoke
 def test_python_client_connects_with_a_certificate(
     pki: Pki, listeners: dict[str, Ports], name: str
 ) -> None:

@@ -27,6 +27,7 @@ def steps() -> list[tuple[str, str]]:
     return found
 
 
+@pytest.mark.smoke
 def test_commands_print_the_documented_output(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -70,6 +70,7 @@ def post(server: AuthNode, path: str, body: dict[str, Any], token: str = "") -> 
         return error.code, json.load(error)
 
 
+@pytest.mark.smoke
 def test_json(server: AuthNode) -> None:
     key = {"key": b64encode(b"k").decode()}
     assert post(server, "/v3/kv/put", key)[1]["message"] == "etcdserver: user name is empty"
@@ -107,6 +108,7 @@ def test_excess_padding_is_refused_whatever_python_accepts(server: AuthNode, has
     assert server.call("Auth/UserChangePassword", change, "root") == STATUS[Code.NO_PASSWORD_USER]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("offered", "chosen", "text"),
     [
@@ -131,6 +133,7 @@ def refused(code: Code, client: Client, key: str = "k") -> None:
     assert error.value.code == code
 
 
+@pytest.mark.smoke
 def test_native_clients_log_in(server: AuthNode) -> None:
     with server.client() as client:
         client.put("k", "native")
@@ -286,6 +289,7 @@ def test_known_attacks_fail_over_every_protocol(server: AuthNode) -> None:
                 assert STATUS[error.value.code] == refusal, kind
 
 
+@pytest.mark.smoke
 def test_watch_needs_permission_for_its_whole_range(server: AuthNode) -> None:
     """A from-key watch covers all later keys, so permission for the first one is not enough."""
     native = Binding(server.node.endpoint)

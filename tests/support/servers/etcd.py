@@ -26,6 +26,7 @@ VERSION = "3.7.1"
 BUILD_SECONDS_MAX = 900
 QUOTA_BYTES = 16 << 30
 
+enabled = True  # `make test` turns all these programs off
 _build_errors: dict[str, str] = {}
 
 
@@ -34,6 +35,8 @@ def find(name: str, build: bool = True) -> Path | None:
 
     With KVNODE_REQUIRE_ETCD=1, a program that cannot be built raises RuntimeError.
     """
+    if not enabled:
+        return None
     found = _existing(name)
     if found or not build:
         return found
@@ -110,6 +113,8 @@ def _build(name: str, go: str) -> Path | None:
 
 def why_missing() -> str:
     """Returns the message to show when `find` returns None."""
+    if not enabled:
+        return "needs etcd or a Go program, so it should have the mark `full`"
     advice = f"needs etcd {VERSION} or a Go program: install Go 1.26, and the tests build them"
     return "; ".join([advice, *sorted(set(_build_errors.values()))])
 

@@ -110,7 +110,7 @@ class Node(Server):
     def fsck(self) -> str:
         """Runs `kvnode verify` on a stopped node. Returns its output or raises AssertionError.
 
-        It runs in-process, because a subprocess would cost 0.4 s hundreds of times in `make test`.
+        It runs in-process, because a subprocess would cost 0.4 s hundreds of times in a test run.
         """
         said = io.TextIOWrapper(io.BytesIO(), write_through=True)
         with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):

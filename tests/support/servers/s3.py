@@ -6,7 +6,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import botocore.session
 import pytest
 
 from tests.support.servers.process import Server, free_ports
@@ -48,6 +47,8 @@ class Minio(Server):
 @contextmanager
 def s3_bucket(monkeypatch: pytest.MonkeyPatch, locked: bool = False) -> Iterator[Minio]:
     """Serves the bucket `backups` at AWS_ENDPOINT_URL. `locked` turns on Object Lock."""
+    import botocore.session  # `make test` does not install it
+
     with tempfile.TemporaryDirectory() as folder, Minio(folder) as server:
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.port}")
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", _KEY)

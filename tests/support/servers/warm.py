@@ -1,6 +1,6 @@
 """Runs the kvnode command in processes forked from one that has preloaded the code.
 
-Importing the modules takes 0.45 s of CPU, and `make test` starts hundreds of nodes.
+Importing the modules takes 0.45 s of CPU, and `make test-full` starts hundreds of nodes.
 support/servers/node uses this once tests/conftest has enabled it. Benchmarks that time a start
 run the command normally.
 """

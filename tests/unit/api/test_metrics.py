@@ -135,6 +135,7 @@ def test_incomplete_files_in_proc(
     assert read_usage([os.getpid()]).received_bytes == received
 
 
+@pytest.mark.full
 def test_cpu_time_includes_children_that_have_exited() -> None:
     before = read_usage([os.getpid()]).cpu_seconds
     burn = "import time\nwhile time.process_time() < 0.3: pass"

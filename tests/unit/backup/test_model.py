@@ -302,6 +302,7 @@ class World:
         self.restored(name, time_ms=self.time.node_ms - self.rng.randrange(100_000))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seeds", [1, pytest.param(30, marks=pytest.mark.slow(seconds=30))])
 def test_the_rules_hold_in_any_order(

@@ -246,6 +246,7 @@ def play(seed: int, steps: int) -> int:
     return world.kept
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seeds", [1, pytest.param(60, marks=pytest.mark.slow(seconds=60))])
 def test_every_restore_equals_the_model_or_refuses(seeds: int) -> None:
     first = int(os.environ.get("KVNODE_SEED", "0")) * 1000

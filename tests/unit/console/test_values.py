@@ -53,6 +53,7 @@ def js() -> Iterator[Call]:
         yield call
 
 
+@pytest.mark.full
 def test_the_page_and_the_commands_agree_on_sizes(js: Call) -> None:
     texts = {
         0: "0 B",
@@ -117,6 +118,7 @@ def test_fields_of_every_type(js: Call) -> None:
     ]
 
 
+@pytest.mark.full
 def test_damaged_and_deep_objects_are_shown(js: Call) -> None:
     value, rng = kubernetes_values()[DEPLOYMENT][0], random.Random(1)
     assert shown(js, value[:-9])[:4] == [

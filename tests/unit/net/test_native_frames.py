@@ -145,6 +145,7 @@ def test_truncated_responses_are_rejected(cut: int) -> None:
         native.decode_responses(message[:-cut], 1)
 
 
+@pytest.mark.full
 def test_seeded_mutations() -> None:
     rng = random.Random(2382)
     seeds = [encoded for _, encoded in GOLDEN.values()]

@@ -35,6 +35,7 @@ def test_faults(block: int) -> None:
         coverage["entries"] += cluster.greatest_applied
 
 
+@pytest.mark.full  # it needs all cases of the test above
 def test_the_faults_happened() -> None:
     print(dict(coverage))
     for what in ("terms led", "crashes", "snapshots", "reads", "entries", "changes", "transfers"):

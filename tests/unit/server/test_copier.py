@@ -118,6 +118,7 @@ def test_a_copy_is_no_faster_than_its_rate(database: WritableDatabase, tmp_path:
     assert time.monotonic() - started >= (tmp_path / "copy" / DATA).stat().st_size / rate
 
 
+@pytest.mark.full
 def test_two_copies_survive_writes_and_growth(database: WritableDatabase, tmp_path: Path) -> None:
     store, expected, pids = database.store.base, {}, []
     with ExitStack() as stack:

@@ -34,6 +34,7 @@ def test_status(main: Callable[[], None], status: int) -> None:
     assert ForkedProcess(main, nothing).wait() == status
 
 
+@pytest.mark.full
 def test_a_signal_right_after_the_fork_terminates_the_child() -> None:
     """The child has no signal handlers yet and must not run its parent's."""
     before = signal.signal(signal.SIGTERM, lambda *_: None)

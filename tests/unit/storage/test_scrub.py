@@ -273,6 +273,7 @@ sys.exit(0 if report.ok else 3)
 """
 
 
+@pytest.mark.full
 def test_flipped_bytes_in_live_records_are_found(tmp_path: Path) -> None:
     """Runs verify in a subprocess, because a malformed page could crash it."""
     make_state(tmp_path / "good")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import select
 import signal
 import subprocess
@@ -65,6 +66,38 @@ def test():
         XDG_CONFIG_HOME=str(tmp_path / "config"),
     )
     assert "1 passed" in run.communicate()[0]
+
+
+def test_the_rules_for_smoke_tests(tmp_path: Path) -> None:
+    tests = """
+from tests.support.servers import etcd
+import pytest
+
+cases = pytest.mark.parametrize("n", [pytest.param(0, marks=pytest.mark.slow), "etcd", 1, 2, 3])
+
+@cases
+def test_plain(n): pass
+
+@cases
+@pytest.mark.smoke(cases=2)
+def test_marked(n): assert etcd.find("etcd") is None
+
+@pytest.mark.full
+def test_full(): pass
+"""
+    (tmp_path / "tests/unit").mkdir(parents=True)
+    (tmp_path / "tests/unit/test_unit.py").write_text(tests)
+    (tmp_path / "test_unmarked.py").write_text("import a_missing_package")
+    run = start(tmp_path, "smoke", tests, PYTEST_ADDOPTS="--smoke -rA", KVNODE_REQUIRE_ETCD="1")
+    output, _ = run.communicate()
+    assert run.returncode == 0, output
+    assert set(re.findall(r"PASSED (.*)", output)) == {
+        "test_it.py::test_marked[1]",
+        "test_it.py::test_marked[2]",
+        "tests/unit/test_unit.py::test_plain[1]",
+        "tests/unit/test_unit.py::test_marked[1]",
+        "tests/unit/test_unit.py::test_marked[2]",
+    }
 
 
 def test_skips_are_counted_by_reason(tmp_path: Path) -> None:

@@ -291,6 +291,7 @@ def test_an_application_that_fails() -> None:
     serve(app, case)
 
 
+@pytest.mark.full
 def test_an_unread_body_is_bounded() -> None:
     taken = asyncio.Event()
 

@@ -113,6 +113,7 @@ def test_the_close_frame_says_why(data: bytes | None, code: int) -> None:
     serve(case)
 
 
+@pytest.mark.full
 def test_a_silent_client_is_dropped_only_if_its_output_stalls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -308,6 +308,7 @@ def arguments(draw: st.DrawFn, message: type[Message]) -> dict[str, Any]:
     return out
 
 
+@pytest.mark.full
 @settings(max_examples=200)
 @given(st.sampled_from(sorted(REQUEST)), st.data())
 def test_requests_equal_protobuf(name: str, choose: st.DataObject):
@@ -596,6 +597,7 @@ def write_ops(draw: st.DrawFn, depth: int) -> list[bytes]:
     return ops
 
 
+@pytest.mark.full
 @settings(max_examples=200)
 @given(write_ops(3), write_ops(2), st.integers(1, 8))
 def test_duplicate_keys_match_the_reference(
@@ -623,6 +625,7 @@ def test_overlapping_deletes_match_the_reference():
     assert min(seen.values()) > 50, seen
 
 
+@pytest.mark.full
 def test_huge_transactions_do_not_take_quadratic_time():
     """A pairwise comparison takes minutes for each of these and would hit pytest's timeout."""
     n = 100_000

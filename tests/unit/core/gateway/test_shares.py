@@ -41,6 +41,7 @@ def test_a_sort_pauses(store: MemStore) -> None:
     assert len(values) == 5000 and values == sorted(values)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("method", ["Range", "Txn"])
 @pytest.mark.parametrize(("mib", "error"), [(6, ""), (0.9, "etcdserver: too many requests")])
 def test_sorts_wait_for_memory_unless_they_can_never_fit(
@@ -56,6 +57,7 @@ def test_sorts_wait_for_memory_unless_they_can_never_fit(
     assert {call.text for call in calls} == {error}
 
 
+@pytest.mark.full
 def test_many_clients_share_a_turn(store: MemStore) -> None:
     member = OneMember(store)
     read = pb.RangeRequest(key=b"a/", range_end=b"a/05000", max_mod_revision=1).SerializeToString()

@@ -133,6 +133,7 @@ def test_the_events_of_watches_refuse_no_other_call(watches: int, served: range)
     assert [call.status for call in calls].index(8) in served
 
 
+@pytest.mark.full
 def test_unread_responses_are_bounded(server: Server) -> None:
     """A connection over its limit has new calls refused, and is closed if it persists.
 
@@ -201,6 +202,7 @@ def test_send_windows_shrink_while_a_connection_has_a_backlog(server: Server) ->
     assert server.http2.accounts.out_bytes < 20 << 20
 
 
+@pytest.mark.full
 def test_starved_streams_resume() -> None:
     server = Server()
     pair = Pair(server.http2, window=100_000)

@@ -99,6 +99,7 @@ def churn_and_count(seed: int, block_max: int) -> None:
     w.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("examples", [20, pytest.param(300, marks=pytest.mark.slow)])
 def test_counts_match_the_reference_at_every_revision(examples: int) -> None:
     test = given(st.integers(0, 1 << 32), st.sampled_from([2, 3, 8, 16]))(churn_and_count)

@@ -98,6 +98,7 @@ def test_errors_match_etcd():
     assert run(store).compact_revision == 3
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "seed", [0, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2)]]
 )

@@ -46,6 +46,7 @@ def some_keys(rng: random.Random, count: int) -> list[bytes]:
     return sorted(keys)
 
 
+@pytest.mark.full
 def test_thousand_long_keys_keep_full_byte_order(store: Store) -> None:
     rng = random.Random(1)
     keys = some_keys(rng, 1000)

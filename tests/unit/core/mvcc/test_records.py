@@ -171,5 +171,6 @@ def test_invalid_header_with_a_valid_crc_is_corrupt(change: dict) -> None:
             assert key_index_probe.decode(with_crc(body + kv), 9) == (0, 1, 0, 0, len(kv), kv)
 
 
+@pytest.mark.full
 def test_fuzz_target_over_seeded_mutations() -> None:
     fuzz_records.run(seed=20, rounds=3000)

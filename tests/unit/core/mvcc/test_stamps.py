@@ -174,6 +174,7 @@ def test_a_search_reads_few_records() -> None:
     assert finder.records_read < 7 * 1000  # a plain binary search reads 14 or 15
 
 
+@pytest.mark.full
 def test_addresses_beyond_the_bound_become_other() -> None:
     store = MemStore()
     machine = Machine(store, 1, 1)

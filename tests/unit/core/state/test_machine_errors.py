@@ -35,6 +35,7 @@ def mutate(rng: random.Random, data: bytes) -> bytes:
     return bytes(out)
 
 
+@pytest.mark.full
 def test_malformed_input_is_rejected_deterministically() -> None:
     rng = random.Random(1)
     good = seeds()

@@ -142,6 +142,7 @@ with store.begin_read() as txn:
 """
 
 
+@pytest.mark.full
 def test_readers_do_not_wait_for_the_commit_that_adds_a_tree(tmp_path: Path) -> None:
     """That commit is a whole flush, and the applier reads for every write."""
     need_programs("strace")

@@ -24,6 +24,7 @@ with open(sys.argv[1], "wb", buffering=0) as file, PacedWrites(sys.argv[1]):
 """
 
 
+@pytest.mark.full
 @pytest.mark.skipif(which("strace") is None, reason="strace is not installed")
 def test_each_part_is_written_back_through_another_descriptor(tmp_path: Path) -> None:
     trace = subprocess.run(

@@ -30,6 +30,7 @@ TREES = st.recursive(
 typed = partial(json.dumps, sort_keys=True)  # for ==, True is 1 and 1 is 1.0
 
 
+@pytest.mark.full
 @given(
     st.dictionaries(TEXTS, TREES, min_size=1, max_size=4),
     st.sampled_from(LIST_FORMS),

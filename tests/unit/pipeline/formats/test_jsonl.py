@@ -65,6 +65,7 @@ def test_prefix_and_slash_are_not_doubled(name: str) -> None:
     assert pairs(contents) == {b"/a/b": b""}
 
 
+@pytest.mark.full
 @given(st.sampled_from([b"", b"/", b"/a/", b"\xff"]), st.binary(max_size=3), st.binary())
 def test_any_record_reads_back(start: bytes, rest: bytes, value: bytes) -> None:
     key = b"/a/" + start + rest

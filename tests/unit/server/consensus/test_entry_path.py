@@ -286,6 +286,7 @@ def test_every_member_receives_the_same_entries(members: Members) -> None:
     assert logs[0] == logs[1] == logs[2]
 
 
+@pytest.mark.full
 def test_a_leader_sleeps_after_a_commit(members: Members) -> None:
     """The leader must not spin while it has a commit index to send to its followers."""
     leader = members.leader()
@@ -300,6 +301,7 @@ def test_a_leader_sleeps_after_a_commit(members: Members) -> None:
         leader.call(partial(node.mute, False))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("members", [60_000], indirect=True)
 def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Members) -> None:
     """The late member acknowledges the entry after the others have learned of its commit."""
@@ -316,6 +318,7 @@ def test_a_late_member_learns_of_a_commit_before_the_next_heartbeat(members: Mem
         members.until(lambda: len(late.tags) == tag + 2)  # noqa: B023
 
 
+@pytest.mark.full
 def test_a_deposed_leader_does_not_forward_its_revocations(members: Members) -> None:
     """It learns of the next leader in the same turn. That one may keep the leases alive."""
     old = members.leader()
@@ -342,6 +345,7 @@ def test_each_member_publishes_the_number_of_the_others(members: Members) -> Non
     members.until(lambda: all(member.counters.get(OTHERS) == 2 for member in members.all))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("members", [60_000], indirect=True)
 def test_a_keep_alive_waits_for_a_grant_that_only_a_follower_has_applied(members: Members) -> None:
     """Otherwise the leader would report that the new lease doesn't exist."""
@@ -367,6 +371,7 @@ def test_a_keep_alive_waits_for_a_grant_that_only_a_follower_has_applied(members
     assert LeaseAnswer.decode(leader.responses[Frame.KEPT]).values == struct.pack("<q", ttl)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("members", [60_000], indirect=True)
 def test_consensus_counts_as_alive_before_its_first_tick(members: Members) -> None:
     """Otherwise a gateway that starts quickly reports that there is no leader."""

@@ -117,6 +117,7 @@ def test_large_deletes_get_an_entry_each(site: Site, second: Request) -> None:
     assert codes == [Code.OK] * 2
 
 
+@pytest.mark.full
 def test_deleted_keys_hide_no_live_ones(site: Site) -> None:
     site.bury(b"b~", 12_000)
     assert site.finish(Delete(b"b~", b"d")) == Code.DELETE_TOO_LARGE

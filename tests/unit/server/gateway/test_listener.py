@@ -113,6 +113,7 @@ def test_silent_clients_are_disconnected(monkeypatch: pytest.MonkeyPatch) -> Non
     running.stop()
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("many_files")
 def test_thousand_idle_connections(running: Running) -> None:
     with ExitStack() as held:
@@ -193,6 +194,7 @@ def stalled_handshakes(port: int) -> Iterator[list[socket.socket]]:
         yield held
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("many_files")
 def test_stalled_handshakes_are_closed(
     monkeypatch: pytest.MonkeyPatch, certificate: tuple[Path, Path], secure: Running
