@@ -41,7 +41,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make test
+      - run: make test ARGS=--no-skips
 
   # arm64 orders memory accesses less strictly than x86-64, which matters to the memtable.
   # This job also shows that the tests pass without root.

@@ -274,6 +274,7 @@ def test_a_rollback_in_the_console(store: StoreUnderTest, member: bool) -> None:
 
 
 @pytest.mark.parametrize(("what", "status"), [("response", UNKNOWN), ("nothing", PARTIAL)])
+@pytest.mark.smoke
 def test_make_mirror_says_where_it_stopped(store: StoreUnderTest, what: str, status: int) -> None:
     first, second, _ = (store.client.put(f"/m/{name}", "1").revision for name in "abc")
     words = f"make-mirror --prefix /m/ --dest-prefix /n/ --rev {first}"

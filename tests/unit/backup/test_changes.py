@@ -200,6 +200,7 @@ def test_prune_needs_no_space(
     assert revisions(archive) == [3]
 
 
+@pytest.mark.full  # `make test` skips nothing
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="3.11 interns more, but frees it")
 def test_no_name_of_a_file_is_interned(archive: Archive, monkeypatch: pytest.MonkeyPatch) -> None:
     """Early releases of Python 3.12 would never free it."""
