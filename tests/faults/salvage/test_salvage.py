@@ -122,6 +122,7 @@ def test_records_between_pages_that_abort_lmdb_are_kept(sample: Sample, intact: 
 # --- something is lost ----------------------------------------------------------------------------
 
 
+@pytest.mark.smoke
 def test_a_key_that_lost_its_value_is_named(sample: Sample, intact: Contents) -> None:
     flip(sample.database, sample.find("revs", b"newest"), 0)
     found, said = salvage(sample, EXIT_DATA_LOST)
