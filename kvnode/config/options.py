@@ -107,7 +107,7 @@ class OptionValues:
         fit=within(1, unset=UINT32_MAX),
     )
     grpc_keepalive_min_time: float = _option(
-        5.0, "Disconnect clients that ping more often than this.", fit=within(0.0)
+        0.5, "Disconnect clients that ping more often than this.", fit=within(0.0)
     )
     grpc_keepalive_interval: float = _option(
         7200.0, "Ping a connection after this idle time (0 = never).", fit=within(1.0, unset=0.0)

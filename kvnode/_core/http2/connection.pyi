@@ -22,7 +22,7 @@ class Http2(InProcessStreams):
         max_streams: int = 0xFFFFFFFF,
         max_message_bytes: int = 2 << 20,
         header_bytes_max: int = 65536,
-        ping_min_us: int = 5_000_000,
+        ping_min_us: int = 500_000,
         ping_interval_us: int = 7_200_000_000,
         ping_timeout_us: int = 20_000_000,
     ) -> None: ...

@@ -8,7 +8,6 @@ cdef enum:
     USELESS_FRAMES_MAX = 10000
     REFUSALS_MAX = 100
     STRIKES_MAX = 2
-    IDLE_PING_US = 7200000000  # the shortest time between pings while no call is open
 
 
 cdef class FloodGuard:
@@ -17,15 +16,16 @@ cdef class FloodGuard:
     def __cinit__(self, uint64_t ping_min_us):
         self.ping_min_us = ping_min_us
 
-    cdef bint count_ping(self, uint64_t now_us, bint has_calls) noexcept:
-        """Applies grpc-go's rule: an early ping is a strike, and output clears the strikes."""
-        cdef uint64_t interval_us = self.ping_min_us
-        if interval_us and not has_calls:
-            interval_us = IDLE_PING_US
+    cdef bint count_ping(self, uint64_t now_us) noexcept:
+        """Applies grpc-go's rule: an early ping is a strike, and output clears the strikes.
+
+        grpc-go also forbids pings while no call is open. etcd doesn't enforce that over TLS, and
+        clients such as jetcd rely on it.
+        """
         if self.sent_since_ping:
             self.sent_since_ping = False
             self.ping_strikes = 0
-        elif self.ping_received_us and self.ping_received_us + interval_us > now_us:
+        elif self.ping_received_us and self.ping_received_us + self.ping_min_us > now_us:
             self.ping_strikes += 1
         self.ping_received_us = now_us
         return self.ping_strikes > STRIKES_MAX

@@ -14,6 +14,7 @@ from kvnode.base.limits import MEMBERS_MAX, TOKENS_PER_USER_MAX
 NO_MEMORY = "it has no memory left: raise --max-client-bytes and --max-all-clients-bytes"
 NOT_READING = "it has stopped reading its response"
 MOST_CONNECTIONS = "it was idle, the node is full, and its address has the most connections"
+TOO_MANY_PINGS = "it sent too many pings: ping less often, or lower --grpc-keepalive-min-time"
 LARGE_HEADERS = "its headers are too large"
 
 _REASONS: dict[int, str] = {

@@ -416,21 +416,20 @@ def calm_reason(pair: Pair) -> bytes | None:
     return pair.goaway[1]
 
 
-def test_ping_strikes(server: Server, pair: Pair) -> None:
-    pair.open("/t.T/Chat")
-    pair.run()
-    pair.client.ping(b"12345678")
-    pair.run()
-    for _ in range(5):
-        server.later(5 * SECOND)
-        pair.client.ping(b"12345678")
+@pytest.mark.parametrize("has_call", [False, True])
+def test_ping_strikes(
+    server: Server, pair: Pair, caplog: pytest.LogCaptureFixture, has_call: bool
+) -> None:
+    if has_call:
+        pair.open("/t.T/Chat")
         pair.run()
-    assert pair.goaway is None
-    for _ in range(3):
-        server.later(SECOND)
+    for pause in [SECOND // 2] * 10 + [SECOND // 2 - 1] * 3:
+        assert pair.goaway is None
+        server.later(pause)
         pair.client.ping(b"12345678")
         pair.run()
     assert calm_reason(pair) == b"too_many_pings"
+    assert caplog.text.count("--grpc-keepalive-min-time") == 1
 
 
 def test_pings_are_allowed_while_responses_are_sent(server: Server, pair: Pair) -> None:
@@ -451,14 +450,6 @@ def test_only_a_ping_between_calls_is_answered_without_a_turn(server: Server, pa
     pair.open("/t.T/Echo")  # Repeated headers are as short as a ping.
     pair.run()
     assert turns
-
-
-def test_pings_without_a_call(server: Server, pair: Pair) -> None:
-    for _ in range(4):
-        pair.client.ping(b"12345678")
-        pair.run()
-        server.later(10 * SECOND)
-    assert calm_reason(pair) == b"too_many_pings"
 
 
 @pytest.mark.parametrize("path", ["/t.T/Chat", "/t.T/Unknown"])
