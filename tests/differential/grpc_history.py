@@ -25,6 +25,7 @@ from typing import Any
 import grpc
 
 from kvnode.base.codes import Kind
+from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import KEYS, LEASES, Generator, Op, Step
 from tests.differential.runner import CALL_SECONDS_MAX, Answer, EtcdTarget
@@ -262,8 +263,8 @@ class Stream:
 class GrpcTarget(EtcdTarget):
     """A gRPC target for either server that also supports watches and leases."""
 
-    def __init__(self, endpoint: str) -> None:
-        super().__init__(endpoint)
+    def __init__(self, endpoint: str, tls: Credentials | None = None) -> None:
+        super().__init__(endpoint, tls)
         self.revision = 1
         self._streams = [Stream(self._channel) for _ in range(STREAMS)]
         self._stream_calls = {

@@ -19,12 +19,15 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, Protocol
 
+import grpc
 from google.protobuf import text_format
 
 from kvnode.base.codes import Kind
+from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import Generator, Op, Step
 from tests.support.clients.outcomes import start_all
+from tests.support.clients.watch_stream import open_channel
 
 RESPONSES = {
     Kind.PUT: pb.PutResponse,
@@ -71,13 +74,12 @@ Start = Callable[[], AbstractContextManager[Target]]
 class EtcdTarget:
     """Real etcd over gRPC; the bytes of requests and responses go through untouched."""
 
-    def __init__(self, endpoint: str) -> None:
-        import grpc
-
+    def __init__(self, endpoint: str, tls: Credentials | None = None) -> None:
         self._errors = grpc.RpcError
         limit = 64 << 20
-        self._channel = grpc.insecure_channel(
+        self._channel = open_channel(
             endpoint,
+            tls,
             options=[
                 ("grpc.max_send_message_length", limit),
                 ("grpc.max_receive_message_length", limit),

@@ -21,6 +21,7 @@ from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.responses import blank
 from tests.support.clients.users import FLAGS, E, Server
+from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 
@@ -46,13 +47,18 @@ SPANS = [
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Server]]:
+def pair(
+    tmp_path_factory: pytest.TempPathFactory, tls: ClientTls
+) -> Iterator[tuple[Server, Server]]:
     """(kvnode, etcd), as `set_up` leaves them."""
     if find("etcd") is None:
         pytest.skip(why_missing())
     folder: Path = tmp_path_factory.mktemp("auth")
-    with Etcd(folder / "etcd", *FLAGS) as etcd, Node(folder / "kvnode", *FLAGS) as node:
-        servers = Server(node.port), Server(etcd.port)
+    with (
+        tls.configure(Etcd(folder / "etcd", *FLAGS)) as etcd,
+        tls.configure(Node(folder / "kvnode", *FLAGS)) as node,
+    ):
+        servers = Server(node.port, tls=tls.credentials), Server(etcd.port, tls=tls.credentials)
         set_up(servers)
         yield servers
 

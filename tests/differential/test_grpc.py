@@ -15,6 +15,7 @@ import pytest
 from tests.differential import runner
 from tests.differential.grpc_history import Call, GrpcGenerator, GrpcTarget
 from tests.differential.runner import Answer, Report, Start, Target
+from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
 
@@ -28,27 +29,33 @@ def _peers() -> None:
         pytest.skip(why_missing())
 
 
-def etcd_start(folder: Path) -> Start:
+def etcd_start(folder: Path, tls: ClientTls) -> Start:
     """Returns a function that starts a fresh etcd, without fsync, on each call."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
     def start() -> Iterator[Target]:
         server = Etcd(folder / f"etcd-{next(numbers)}", "--unsafe-no-fsync")
-        with server, contextlib.closing(GrpcTarget(server.endpoint)) as target:
+        with (
+            tls.configure(server),
+            contextlib.closing(GrpcTarget(server.endpoint, tls.credentials)) as target,
+        ):
             yield target
 
     return start
 
 
-def node_start(folder: Path) -> Start:
+def node_start(folder: Path, tls: ClientTls) -> Start:
     """Returns a function that starts a fresh node on each call and runs fsck after it stops."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
     def start() -> Iterator[Target]:
         node = Node(folder / f"node-{next(numbers)}")
-        with node, contextlib.closing(GrpcTarget(f"127.0.0.1:{node.port}")) as target:
+        with (
+            tls.configure(node),
+            contextlib.closing(GrpcTarget(node.address, tls.credentials)) as target,
+        ):
             yield target
         node.fsck()
 
@@ -82,16 +89,16 @@ def check(seed: int, requests: int, reference: Start, subject: Start) -> Report:
 @pytest.mark.slow(seconds=20)
 @pytest.mark.timeout(200)  # shrinking a failure takes much longer than the run
 @pytest.mark.parametrize("seed", [62])
-def test_kvnode_matches_etcd_over_grpc(tmp_path: Path, seed: int) -> None:
-    report = check(seed, REQUESTS, etcd_start(tmp_path), node_start(tmp_path))
+def test_kvnode_matches_etcd_over_grpc(tmp_path: Path, tls: ClientTls, seed: int) -> None:
+    report = check(seed, REQUESTS, etcd_start(tmp_path, tls), node_start(tmp_path, tls))
     names = {op.kind.name for step in report.steps for op in step}
     assert names >= {"WATCH", "CANCEL", "EVENTS", "RANGE_STREAM", "LEASES", "KEEP_ALIVE"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [61, *range(200, 207)])
-def test_kvnode_matches_etcd_over_grpc_long(tmp_path: Path, seed: int) -> None:
-    check(seed, SLOW_REQUESTS, etcd_start(tmp_path), node_start(tmp_path))
+def test_kvnode_matches_etcd_over_grpc_long(tmp_path: Path, tls: ClientTls, seed: int) -> None:
+    check(seed, SLOW_REQUESTS, etcd_start(tmp_path, tls), node_start(tmp_path, tls))
 
 
 class Liar:
@@ -110,9 +117,9 @@ class Liar:
         return answers
 
 
-def test_injected_wrong_event_is_detected(tmp_path: Path) -> None:
+def test_injected_wrong_event_is_detected(tmp_path: Path, tls: ClientTls) -> None:
     generator = GrpcGenerator(5)
-    with etcd_start(tmp_path)() as reference, etcd_start(tmp_path / "second")() as honest:
+    with etcd_start(tmp_path, tls)() as reference, etcd_start(tmp_path / "second", tls)() as honest:
         liar = Liar(honest)
         steps = (generator.step() for _ in range(150))
         report = runner.compare(steps, reference, liar, generator.observe)

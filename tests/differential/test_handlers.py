@@ -19,6 +19,8 @@ from kvnode.proto import rpc_pb2 as pb
 from kvnode.proto import v3election_pb2 as electionpb
 from kvnode.proto import v3lock_pb2 as lockpb
 from tests.differential.responses import blank
+from tests.support.clients.watch_stream import open_channel
+from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.etcd import Etcd, find, require
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
@@ -33,8 +35,8 @@ SECONDS = 20
 class Server:
     """A gRPC connection to kvnode or etcd."""
 
-    def __init__(self, endpoint: str) -> None:
-        self.channel = grpc.insecure_channel(endpoint)
+    def __init__(self, endpoint: str, tls: ClientTls) -> None:
+        self.channel = open_channel(endpoint, tls.credentials)
 
     def call(self, path: str, request: Any = b"") -> Any:
         """Returns the response, or (status, text) on failure."""
@@ -53,18 +55,20 @@ class Server:
 
 
 @pytest.fixture(scope="module")
-def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+def ours(tmp_path_factory: pytest.TempPathFactory, tls: ClientTls) -> Iterator[Server]:
     """kvnode, which the module's tests share."""
-    with Node(tmp_path_factory.mktemp("kvnode") / "data") as node:
-        yield Server(node.address)
+    with tls.configure(Node(tmp_path_factory.mktemp("kvnode") / "data")) as node:
+        yield Server(node.address, tls)
 
 
 @pytest.fixture(scope="module")
-def pair(ours: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, Server]]:
+def pair(
+    ours: Server, tmp_path_factory: pytest.TempPathFactory, tls: ClientTls
+) -> Iterator[tuple[Server, Server]]:
     """(kvnode, etcd)."""
     require("etcd")
-    with Etcd(tmp_path_factory.mktemp("etcd") / "data") as etcd:
-        theirs = Server(etcd.endpoint)
+    with tls.configure(Etcd(tmp_path_factory.mktemp("etcd") / "data")) as etcd:
+        theirs = Server(etcd.endpoint, tls)
         wait_until(lambda: theirs.call(M + "Status").storageVersion == "3.7.0")  # 3.5.0 at first
         yield ours, theirs
 

@@ -26,6 +26,7 @@ from tests.oracle.key_index import History
 from tests.oracle.watch import WatchChecker, WatchSpec, events
 from tests.support.clients.binding import WATCH, Binding
 from tests.support.clients.watch_stream import Kv, WatchStream, dial
+from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.etcd import Etcd, find, require, server_kinds
 from tests.support.servers.node import Node
 from tests.support.servers.process import Server
@@ -35,13 +36,17 @@ STEPS = 150
 
 
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[tuple[str, Server, str]]]:
+def servers(
+    tmp_path_factory: pytest.TempPathFactory, tls: ClientTls
+) -> Iterator[list[tuple[str, Server, str]]]:
     folder = tmp_path_factory.mktemp("watch")
     with ExitStack() as stack:
-        node = stack.enter_context(Node(folder / "node"))
+        node = stack.enter_context(tls.configure(Node(folder / "node")))
         started = [node]
         if find("etcd"):
-            started.append(stack.enter_context(Etcd(folder / "etcd", "--unsafe-no-fsync")))
+            started.append(
+                stack.enter_context(tls.configure(Etcd(folder / "etcd", "--unsafe-no-fsync")))
+            )
         yield [(server.name, server, server.address) for server in started]
     node.fsck()
 
@@ -113,8 +118,8 @@ class Site:
     """Drives one server with random steps. Revisions are relative to the starting revision, so that
     servers can be reused."""
 
-    def __init__(self, endpoint: str, seed: int) -> None:
-        self.channel = dial(endpoint)
+    def __init__(self, endpoint: str, tls: ClientTls, seed: int) -> None:
+        self.channel = dial(endpoint, tls=tls.credentials)
         self.kv = Kv(self.channel)
         self.rng = random.Random(seed)
         self.prefix = b"%d/" % seed
@@ -209,12 +214,14 @@ class Site:
 @pytest.mark.parametrize(
     "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3)]]
 )
-def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]], seed: int) -> None:
+def test_responses_and_events_match_etcd(
+    servers: list[tuple[str, Server, str]], tls: ClientTls, seed: int
+) -> None:
     require("etcd")
     seed = int(os.environ.get("KVNODE_SEED", seed))
     answers = {}
     for name, _, endpoint in servers:
-        site = Site(endpoint, seed)
+        site = Site(endpoint, tls, seed)
         try:
             for _ in range(STEPS):
                 site.step()
@@ -227,19 +234,26 @@ def test_responses_and_events_match_etcd(servers: list[tuple[str, Server, str]],
 
 
 @pytest.mark.slow(seconds=10)
-def test_leases_that_expire_together(servers: list[tuple[str, Server, str]]) -> None:
+def test_leases_that_expire_together(
+    servers: list[tuple[str, Server, str]], tls: ClientTls
+) -> None:
     keys = {"key": b"lease/", "range_end": b"lease0"}
     create = {"create_request": {name: b64encode(key).decode() for name, key in keys.items()}}
+    context = tls.credentials.context("http/1.1")
     with ExitStack() as stack:
         watches = []
         for _, _, endpoint in servers:
-            stream = stack.enter_context(closing(WatchStream(stack.enter_context(dial(endpoint)))))
+            stream = stack.enter_context(
+                closing(WatchStream(stack.enter_context(dial(endpoint, tls=tls.credentials))))
+            )
             stream.create(**keys)
-            url, body = f"http://{endpoint}", json.dumps(create).encode()
-            lines = stack.enter_context(urllib.request.urlopen(f"{url}/v3/watch", body, 20))
+            url, body = f"{tls.scheme}://{endpoint}", json.dumps(create).encode()
+            lines = stack.enter_context(
+                urllib.request.urlopen(f"{url}/v3/watch", body, 20, context=context)
+            )
             assert stream.get(20).created and b"created" in lines.readline()
             watches.append((stream, lines))
-            with Client(url) as client:
+            with Client(url, credentials=tls.credentials) as client:
                 for number in range(20):
                     client.put(f"lease/{number}", "", lease=client.grant(2).id)
         for stream, lines in watches:
@@ -250,13 +264,15 @@ def test_leases_that_expire_together(servers: list[tuple[str, Server, str]]) -> 
                 assert len(json.loads(lines.readline())["result"]["events"]) == 1
 
 
-def test_only_a_native_watch_gets_a_batch_whole(servers: list[tuple[str, Server, str]]) -> None:
+def test_only_a_native_watch_gets_a_batch_whole(
+    servers: list[tuple[str, Server, str]], tls: ClientTls
+) -> None:
     _, node, endpoint = servers[0]
     request = WatchSpec(b"batch").request(0)
     with (
         Client(node.endpoint) as client,
         closing(Binding(node.endpoint)) as native,
-        dial(endpoint) as channel,
+        dial(endpoint, tls=tls.credentials) as channel,
         closing(WatchStream(channel)) as stream,
     ):
         native.hello()
@@ -269,9 +285,9 @@ def test_only_a_native_watch_gets_a_batch_whole(servers: list[tuple[str, Server,
 
 
 @pytest.mark.smoke
-def test_progress_requests(servers: list[tuple[str, Server, str]]) -> None:
+def test_progress_requests(servers: list[tuple[str, Server, str]], tls: ClientTls) -> None:
     for _, _, endpoint in servers:
-        channel = dial(endpoint)
+        channel = dial(endpoint, tls=tls.credentials)
         kv, stream = Kv(channel), WatchStream(channel)
         stream.create(key=b"p", range_end=b"q")
         created = stream.get(10)
@@ -312,14 +328,14 @@ def test_progress_notices_of_idle_watches(tmp_path: Path) -> None:
             channel.close()
 
 
-def test_fragments(servers: list[tuple[str, Server, str]]) -> None:
+def test_fragments(servers: list[tuple[str, Server, str]], tls: ClientTls) -> None:
     """With `fragment`, a response is smaller than the largest request, or has one event.
 
     etcd does not fragment events that it read before confirming the watch, so only kvnode's sizes
     are checked.
     """
     for name, _, endpoint in servers:
-        channel = dial(endpoint)
+        channel = dial(endpoint, tls=tls.credentials)
         kv, stream = Kv(channel), WatchStream(channel)
         value = b"v" * 1_000_000
         revisions = [kv.put(b"f%02d" % i, value) for i in range(10)]

@@ -8,8 +8,10 @@ import grpc
 from google.protobuf.message import Message
 
 from kvnode.api.rpc_table import RPCS
+from kvnode.client.credentials import Credentials
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from tests.support.clients.watch_stream import open_channel
 
 SECONDS = 20
 E = "/etcdserverpb."
@@ -19,9 +21,11 @@ FLAGS = ("--bcrypt-cost=4",)  # the minimum cost, because tests log in often
 class Server:
     """A connection to kvnode or etcd that can make calls as any user."""
 
-    def __init__(self, port: int, tokens: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, port: int, tokens: dict[str, str] | None = None, tls: Credentials | None = None
+    ) -> None:
         """Pass `tokens` to share logins with the connections to other members."""
-        self.channel = grpc.insecure_channel(f"127.0.0.1:{port}")
+        self.channel = open_channel(f"127.0.0.1:{port}", tls)
         self.tokens = {} if tokens is None else tokens
         self.tokens |= {"": "", "?": "abcdefghijklmnop.12"}
 

@@ -100,7 +100,7 @@ class Cluster:
         """
         hosts = sorted({"localhost", "127.0.0.1", *(address for address, _ in self.hosts)})
         server = authority.member("server", hosts=hosts)  # etcd's JSON gateway is a client with it
-        peers = Authority(authority.folder, "peers")
+        peers = self.peer_authority = Authority(authority.folder, "peers")
         flags = [
             f"--cert-file={server.cert}",
             f"--key-file={server.key}",
