@@ -19,6 +19,8 @@ cimport cython
 
 from kvnode._core.shared.work cimport work_done
 
+from kvnode._core.shared.connection_errors import log
+
 STANDSTILL_SECONDS = 2.0  # a running gateway calls `tick` twice in this time
 
 cdef enum:
@@ -56,6 +58,13 @@ cdef class Deadlines:
 
     def expect_backlog(self, double age) -> None:
         """Records that the next requests may have been in the sockets for `age` seconds."""
+        if age > max(self.backlog_age, self.timeout / 2):
+            log.warning(
+                "writes may time out for up to %d s: this member has not read its clients' "
+                "requests for %.1f s, and can't tell new writes from those whose callers gave up",
+                BACKLOG_SECONDS_MAX,
+                age,
+            )
         if not self.backlog_age:
             self.call_later(BACKLOG_SECONDS_MIN, self.maybe_end_backlog, work_done(), 0)
         self.backlog_age = max(self.backlog_age, age)

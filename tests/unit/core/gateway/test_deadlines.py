@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared.work import count_python_task
 from kvnode.base.codes import Kind
@@ -63,3 +65,14 @@ def test_a_resumed_write_keeps_its_deadline_and_does_not_shorten_others() -> Non
     for put in (member.put, member.put, resume, member.put):
         put()
     assert [deadline for _, _, deadline in member.front.take_proposals()] == [113, 107, 113]
+
+
+@pytest.mark.parametrize(("seconds", "lines"), [(3, 0), (8, 1)])
+def test_the_log_says_why_writes_fail_after_a_pause(
+    caplog: pytest.LogCaptureFixture, seconds: int, lines: int
+) -> None:
+    member = TimedMember()
+    member.loop.advance(seconds)
+    member.put()
+    member.put()
+    assert caplog.text.count("writes may time out") == lines
