@@ -73,9 +73,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
         uint8_t,
         void *,
     ) noexcept
-    ctypedef int (*nghttp2_error_callback2)(
-        nghttp2_session *, int, const char *, size_t, void *
-    ) noexcept
     ctypedef int (*nghttp2_send_data_callback)(
         nghttp2_session *, nghttp2_frame *, const uint8_t *, size_t, nghttp2_data_source *, void *
     ) noexcept
@@ -100,9 +97,6 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void nghttp2_session_callbacks_set_on_header_callback(
         nghttp2_session_callbacks *, nghttp2_on_header_callback
     )
-    void nghttp2_session_callbacks_set_error_callback2(
-        nghttp2_session_callbacks *, nghttp2_error_callback2
-    )
     void nghttp2_session_callbacks_set_send_data_callback(
         nghttp2_session_callbacks *, nghttp2_send_data_callback
     )
@@ -111,6 +105,7 @@ cdef extern from "<nghttp2/nghttp2.h>":
     void nghttp2_option_del(nghttp2_option *)
     void nghttp2_option_set_no_auto_window_update(nghttp2_option *, int)
     void nghttp2_option_set_no_closed_streams(nghttp2_option *, int)
+    void nghttp2_option_set_no_http_messaging(nghttp2_option *, int)
     void nghttp2_option_set_max_send_header_block_length(nghttp2_option *, size_t)
 
     int nghttp2_session_server_new3(
@@ -159,6 +154,8 @@ cdef extern from "<nghttp2/nghttp2.h>":
         nghttp2_session *, uint8_t, int32_t, uint32_t, const uint8_t *, size_t
     )
     int nghttp2_submit_shutdown_notice(nghttp2_session *)
+    int nghttp2_check_header_name(const uint8_t *, size_t)
+    int nghttp2_check_header_value(const uint8_t *, size_t)
     const char *nghttp2_strerror(int)
 
     enum:
@@ -192,6 +189,7 @@ cdef extern from "<nghttp2/nghttp2.h>":
         NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE
 
         NGHTTP2_NO_ERROR
+        NGHTTP2_PROTOCOL_ERROR
         NGHTTP2_INTERNAL_ERROR
         NGHTTP2_FRAME_SIZE_ERROR
         NGHTTP2_REFUSED_STREAM

@@ -13,6 +13,7 @@ cdef class RequestHeaders:
     cdef size_t size_max
     cdef Stream *stream  # whose headers are arriving; NULL between requests
     cdef size_t size  # of the header list, as HTTP/2 counts it
+    cdef int seen  # the bits of the headers so far
     cdef bint is_post
     cdef bint is_grpc
     cdef bint malformed
@@ -27,8 +28,10 @@ cdef class RequestHeaders:
     cdef Route *last_route
 
     cdef void begin(self, Stream *stream) noexcept
-    # Handles one header. Returns False if the header list has become too large.
-    cdef bint add(self, kv_slice name, kv_slice value) except -1
+    # Handles one header. Returns NGHTTP2_NO_ERROR, or the code with which to reset the stream.
+    cdef int add(self, kv_slice name, kv_slice value) except -1
+    # Whether the request is still well-formed after a whole frame. `last`: it ends the stream.
+    cdef bint allow_frame(self, const Stream *stream, int kind, bint last) noexcept
     # Lets go of the stream. The findings stay until the next `begin`.
     cdef inline void end(self) noexcept:
         self.stream = NULL

@@ -91,6 +91,8 @@ cdef cppclass CallState:
     size_t message_at  # where begin_message started in `out`
     uint64_t long_left  # bytes that add_long still has to supply
     uint64_t started_us
+    bint has_content_length
+    int64_t content_left  # the content-length, minus the bytes of the body so far
     # Flow control (request_windows). Positions count the bytes of the request's DATA frames.
     int64_t received
     int64_t granted  # the sum of the window updates

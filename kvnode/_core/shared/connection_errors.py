@@ -18,13 +18,6 @@ from kvnode.base.errors import PeerError
 
 LINES_MAX = 10
 PERIOD_SECONDS = 10
-LOGGED_BYTES = 200  # of a refused header
-INVALID_AUTHORITY = (
-    "a call was refused: its :authority header is not a valid host name. Older gRPC clients, such "
-    "as etcd's Go client 3.4, send the path of a Unix socket: let them connect over TCP. etcd's Go "
-    "client 3.5.0 sends #initially=...: rebuild the program with client 3.5.1 or newer, or let it "
-    "connect through `etcd grpc-proxy`"
-)
 
 
 class RateLimit(logging.Filter):
@@ -54,12 +47,6 @@ def report(error: BaseException) -> None:
         log.warning("a connection broke the protocol: %s", error)
     else:
         log.error("an unexpected error ended a call or a connection", exc_info=error)
-
-
-def report_authority(value: bytes, peer: str) -> None:
-    """Logs an :authority header that HTTP/2 has refused, from the client at the address `peer`."""
-    escaped = value[:LOGGED_BYTES].decode("latin-1").encode("unicode_escape").decode()
-    log.warning(INVALID_AUTHORITY, extra={"fields": {"remote-addr": peer, "authority": escaped}})
 
 
 def guarded(work: Callable[..., object], close: Callable[[], object]) -> Callable[..., None]:

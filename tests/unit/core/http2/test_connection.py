@@ -271,25 +271,6 @@ def test_max_concurrent_streams() -> None:
     assert server.upcalls() == ["open"] * 3 and not pair.answers[stream].ended
 
 
-@pytest.mark.parametrize(
-    "authority, logged",
-    [
-        ("#initially=[http://127.0.0.1:2379]", "#initially=[http://127.0.0.1:2379]"),
-        ("/run/etcd.sock", "/run/etcd.sock"),
-        ("a\x1bb", r"a\x1bb"),
-        pytest.param("/" * 1000, "/" * 200, id="long"),
-    ],
-)
-def test_a_refused_authority_is_logged(
-    server: Server, pair: Pair, caplog: pytest.LogCaptureFixture, authority: str, logged: str
-) -> None:
-    stream = pair.open("/t.T/Chat", **{":authority": authority})
-    pair.run()
-    assert pair.answers[stream].reset == h2.errors.ErrorCodes.PROTOCOL_ERROR
-    assert [record.fields["authority"] for record in caplog.records] == [logged]
-    assert "over TCP" in caplog.text and server.upcalls() == []
-
-
 # --- closing calls and connections ----------------------------------------------------------------
 
 
