@@ -468,6 +468,9 @@ MAYBE = frozenset(
 )
 """After these, a write without a session may or may not have been executed."""
 
+AUTH_WAS_ENABLED = "kvnode: authentication was enabled: log in"
+"""The text of the UNAVAILABLE status that ends a gRPC watch stream after AuthEnable."""
+
 USER_NOBODY = 0
 """The client did not log in."""
 USER_OLD = 0x80000000

@@ -1,4 +1,4 @@
-"""What happens to a user's watches when its password is set."""
+"""What happens to a user's watches when its password is set, or authentication is enabled."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.support.clients.users import FLAGS, Server, both
 from tests.support.clients.watch_stream import Ended, WatchStream, dial
+from tests.support.servers import process
 from tests.support.servers.etcd import Etcd, require
 from tests.support.servers.node import Node
 
@@ -93,3 +94,25 @@ def test_the_go_client_misses_no_event(tmp_path: Path, kind: type[Node | Etcd]) 
             finally:
                 deadline.cancel()
                 watch.kill()
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("kind", [Node, Etcd])
+def test_auth_enable_ends_no_watch_of_a_go_client_with_a_password(
+    tmp_path: Path, kind: type[Node | Etcd]
+) -> None:
+    def watch(*flags: str) -> process.Server:
+        return process.Server(
+            [*command, "--endpoints", node.address, *flags], lambda line: line == "before\n"
+        )
+
+    command = [str(require("etcdctl")), "watch", "k", "--rev=1"]
+    with kind(tmp_path / "data", *FLAGS) as node:
+        server = Server(node.port)
+        server.done("KV/Put", pb.PutRequest(key=b"k", value=b"before"))
+        with watch("--user=root:pw") as permitted, watch() as anonymous:
+            server.start_auth()
+            server.done("KV/Put", pb.PutRequest(key=b"k", value=b"after"))
+            permitted.wait_line("after")
+            if kind is Node:  # etcd goes on sending events
+                assert anonymous.wait_end() > 0 and "after" not in anonymous.tail
