@@ -17,6 +17,8 @@ import grpc
 import pytest
 
 from kvnode.client.client import AsyncClient, Client
+from kvnode.client.credentials import Credentials
+from kvnode.client.reads.metrics_page import read_metrics
 from kvnode.proto.v3lock_pb2 import LockRequest
 from tests.support.clients import websocket
 from tests.support.servers.node import CLI, Node
@@ -168,3 +170,18 @@ def test_the_command_leaves_at_a_signal(node: Node, client: Client, name: bytes,
         command.send_signal(kind)
         command.wait(60)
         assert count(client, name) == 1
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("kind", PATHS)
+def test_a_shutdown_ends_a_waiting_call_as_unavailable(tmp_path: Path, kind: str) -> None:
+    node, request = Node(tmp_path / "data"), LockRequest(name=b"l").SerializeToString()
+    with node, Client(node.endpoint, 60) as client, grpc.insecure_channel(node.address) as channel:
+        client.put("l/holder", "")
+        waiting = channel.unary_unary(PATHS[kind][0]).future(request)
+        metric = f"http://{node.address}", Credentials(), 60, "etcd_debugging_mvcc_watcher_total"
+        wait_until(lambda: float(read_metrics(*metric).split()[-1]), "the call watches the holder")
+        node.stop()
+        assert waiting.exception(60).code() == grpc.StatusCode.UNAVAILABLE
+        node.start()
+        assert client.range("l/", prefix=True).count == 1

@@ -28,7 +28,7 @@ from kvnode.api.errors import Refused
 from kvnode.api.local_calls import AsyncCall, LocalServices, invoke
 from kvnode.api.rpc_table import RPCS
 from kvnode.api.task_throttle import wake_soon
-from kvnode.base.codes import Grpc
+from kvnode.base.codes import STATUS, Code, Grpc
 from kvnode.base.errors import AppliedError
 from kvnode.proto import kv_pb2 as kvpb
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -48,8 +48,9 @@ def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> 
         try:
             return await getattr(Contender(services, reply), method)(request)
         except Refused as refused:
-            # etcd reports every error of these services as UNKNOWN.
-            reply.finish(Grpc.UNKNOWN, refused.text)
+            # etcd reports every error of these services as UNKNOWN. But at a shutdown it closes
+            # the connection, which a client sees as UNAVAILABLE.
+            reply.finish(Grpc.UNAVAILABLE if _is_shutdown(refused) else Grpc.UNKNOWN, refused.text)
             return None
 
     def on_done(done: asyncio.Task[Any]) -> None:
@@ -61,6 +62,10 @@ def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> 
     task = spawn(run())
     reply.when_disconnected(lambda: wake_soon(task.cancel))
     task.add_done_callback(on_done)
+
+
+def _is_shutdown(error: BaseException) -> bool:
+    return isinstance(error, Refused) and (error.status, error.text) == STATUS[Code.STOPPED]
 
 
 def _first_key_range(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
@@ -202,8 +207,11 @@ class Contender:
             yield await asyncio.shield(entering)
             if not self.reply.open:  # the task's cancellation is still waiting for its turn
                 raise asyncio.CancelledError
-        except BaseException:
-            spawn(self._withdraw(entering, request.lease))
+        except BaseException as error:
+            withdrawal = spawn(self._withdraw(entering, request.lease))
+            if _is_shutdown(error):
+                # The client retries on another member, where a later delete would remove its key.
+                await asyncio.shield(withdrawal)
             raise
 
     async def _withdraw(self, entering: Awaitable[PlaceInQueue], callers_lease: int) -> None:
