@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from os import PathLike, fspath
-from typing import TYPE_CHECKING, NamedTuple
+from os.path import isfile
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from kvnode.base.codes import Code
 from kvnode.base.errors import CallerError
@@ -14,6 +16,7 @@ from kvnode.client.messages import wrong_type
 if TYPE_CHECKING:
     from ssl import SSLContext
 
+T = TypeVar("T")
 Token = Callable[[], str | Awaitable[str]]
 TLS_FIELDS = "cacert", "cert", "key", "insecure"
 CURVE_FIELDS = "curve_key", "curve_server_key"
@@ -22,7 +25,8 @@ CURVE_FIELDS = "curve_key", "curve_server_key"
 class Credentials(NamedTuple):
     """Certificates and keys. Leave out the fields that you don't need.
 
-    A client refuses a field that has no effect on one of its endpoints.
+    A client refuses a field that has no effect on one of its endpoints. It reads the files for
+    each new connection, so you can renew them in place.
 
     cacert, cert, key: paths of PEM files for https:// endpoints. Without cacert, the system's
         certificate authorities are trusted.
@@ -115,6 +119,50 @@ class Credentials(NamedTuple):
             context.verify_mode = ssl.CERT_NONE
         context.set_alpn_protocols([protocol])
         return context
+
+
+class CredentialCache(Generic[T]):
+    """Keeps what `load` makes of the credentials' files, such as a TLS context, until they change.
+
+    Loading can be slow, or ask for a passphrase. Comparing the files does neither.
+    """
+
+    def __init__(self, credentials: Credentials, load: Callable[[], T]) -> None:
+        self._paths = credentials.cacert, credentials.cert, credentials.key, credentials.curve_key
+        self._load = load
+        self._loaded: tuple[list[bytes], T] | None = None  # the files' contents, and the result
+        self._warning = ""
+
+    def current(self) -> T:
+        """Returns the result for a new connection.
+
+        While the files are invalid, as in the middle of a renewal, this is the previous result.
+        Errors: CallerError if there is none.
+        """
+        contents = [_read_regular_file(path) for path in self._paths]
+        try:
+            if self._loaded is None or self._loaded[0] != contents:
+                self._loaded = contents, self._load()
+            self._warning = ""
+        except CallerError as error:
+            if self._loaded is None:
+                raise
+            if self._warning != str(error):
+                self._warning = str(error)
+                log = logging.getLogger("kvnode.client")
+                log.warning("still using the previous credentials: %s", error)
+        return self._loaded[1]
+
+    def clear(self) -> None:
+        self._loaded = None
+
+
+def _read_regular_file(path: str) -> bytes:
+    """Returns b"" for an unreadable file, and for a pipe, which can be read only once."""
+    if isfile(path):
+        with suppress(OSError), open(path, "rb") as file:
+            return file.read()
+    return b""
 
 
 @contextmanager

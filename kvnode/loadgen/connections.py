@@ -167,7 +167,7 @@ class GrpcLoadConnection(LoadConnection):
         self.wants_write = False
         if self.endpoint.scheme == "https":
             if not isinstance(self._socket, ssl.SSLSocket):
-                self._socket = self._target.tls.wrap_socket(
+                self._socket = self._target.tls.current().wrap_socket(
                     self._socket, server_hostname=self.endpoint.host, do_handshake_on_connect=False
                 )
             self._socket.do_handshake()
@@ -220,7 +220,7 @@ class NativeLoadConnection(LoadConnection):
         dealer.linger = dealer.sndhwm = 0  # the credit bounds the queue
         dealer.reconnect_ivl = -1
         dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)
-        use_curve(dealer, self._target.credentials.curve_keys())
+        use_curve(dealer, self._target.curve_keys.current())
         self._monitor = dealer.get_monitor_socket(
             zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}"
         )

@@ -9,7 +9,7 @@ from ssl import SSLContext
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.client.client import Client
-from kvnode.client.credentials import Credentials
+from kvnode.client.credentials import CredentialCache, Credentials
 from kvnode.client.endpoints import Endpoint, parse_endpoints
 
 TIMEOUT_SECONDS = 10.0
@@ -33,9 +33,14 @@ class Target:
         return parse_endpoints(self.urls)
 
     @cached_property
-    def tls(self) -> SSLContext:
-        """The context that all connections share. Errors: CallerError."""
-        return self.credentials.context()
+    def tls(self) -> CredentialCache[SSLContext]:
+        """The context that all connections share."""
+        return CredentialCache(self.credentials, self.credentials.context)
+
+    @cached_property
+    def curve_keys(self) -> CredentialCache[tuple[str, str] | None]:
+        """The keys that all native connections share."""
+        return CredentialCache(self.credentials, self.credentials.curve_keys)
 
     def client(self, url: str = "") -> Client:
         """Returns a new client for one member, or for all."""

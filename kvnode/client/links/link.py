@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -26,7 +27,7 @@ from kvnode.base.errors import (
     UncertainError,
 )
 from kvnode.client.concurrency.futures import wait_next
-from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
+from kvnode.client.credentials import TOKEN_REFUSED, Login
 from kvnode.client.endpoints import NATIVE_PORT, Endpoint
 from kvnode.client.links.addresses import Addresses
 from kvnode.client.results import decode
@@ -40,6 +41,8 @@ RATE_LIMITED_SECONDS = 0.2
 """The pause after a rate limit has refused a request. Keep-alives may wait as long."""
 FAILURES_RESET_SECONDS = 10.0
 """After this long without a failure, the next failure counts as the first."""
+REASONS_MAX = 16
+"""So many different reasons are logged at once in one outage."""
 TOKENS_MAX = 3
 """A stream gives up when this many tokens in a row are refused."""
 NO_BACKOFF = -inf
@@ -78,26 +81,41 @@ def not_done(what: str, error: UncertainError) -> UnavailableError:
 
 
 class OutageLog:
-    """Logs that no endpoint works: after three failed rounds, then less and less often."""
+    """Logs that no endpoint works: after three failed rounds, then less and less often.
+
+    A new reason is logged at once. For example, a node refuses connections while it restarts, and
+    only then turns out to reject the client's certificate.
+    """
 
     def __init__(self) -> None:
         self._last_round_at = -inf
         self._rounds = 0
         self._warn_at = -inf
         self._warnings = 0
+        self._reasons: deque[str] = deque(maxlen=REASONS_MAX)
+        self._logged: set[str] = set()  # reasons, without their addresses and durations
 
-    def on_failed_round(self, now: float, reason: str) -> None:
-        """Records a round in which every endpoint failed. `reason` is the last failure."""
+    def on_failure(self, reason: str) -> None:
+        self._reasons.append(reason)
+
+    def on_failed_round(self, now: float, address_count: int) -> None:
+        """Records that the last `address_count` failures were a round over all addresses."""
         if now > self._last_round_at + FAILURES_RESET_SECONDS:
             self._rounds = 0
             self._warn_at = now
             self._warnings = 0
+            self._logged.clear()
         self._last_round_at = now
         self._rounds += 1
-        if self._rounds > 2 and now >= self._warn_at:
+        last_round = list(self._reasons)[-address_count:]
+        reasons = {re.sub(r"\S+://\S+|[\d.]+", "", reason): reason for reason in last_round}
+        is_new = len(self._logged) < REASONS_MAX and not self._logged.issuperset(reasons)
+        if self._rounds > 2 and (is_new or now >= self._warn_at):
             self._warn_at = now + OUTAGE_WARNINGS.limit(self._warnings)
             self._warnings += 1
-            logging.getLogger("kvnode.client").warning("still trying to connect: %s", reason)
+            self._logged.update(reasons)
+            text = "; ".join(reasons.values())
+            logging.getLogger("kvnode.client").warning("still trying to connect: %s", text)
 
 
 class Stream:
@@ -139,15 +157,12 @@ class Stream:
 class Link:
     """Sends requests and opens streams to a cluster. Each protocol has a subclass."""
 
-    def __init__(
-        self, endpoints: Sequence[Endpoint], credentials: Credentials, login: Login
-    ) -> None:
+    def __init__(self, endpoints: Sequence[Endpoint], login: Login) -> None:
         self.loop = asyncio.get_running_loop()
         self.process = current_process()
         self.tasks: set[asyncio.Task[Any]] = set()
         self._addresses = Addresses(endpoints, self.spawn)
         self._connect_timeouts = 0  # since a member last responded
-        self._credentials = credentials
         self._login = login
         self._closed = False
         self._failures = 0

@@ -32,7 +32,7 @@ from kvnode.base.system.clock import random_fraction
 from kvnode.base.wire import protos
 from kvnode.base.wire.protocol import VERSION, Limit, Opcode, State
 from kvnode.client.concurrency.futures import NEVER, EarliestTimer
-from kvnode.client.credentials import TOKEN_REFUSED, Credentials, Login
+from kvnode.client.credentials import TOKEN_REFUSED, CredentialCache, Credentials, Login
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.links.link import CLOSED, NO_BACKOFF, RATE_LIMITED_SECONDS, ConnectionLost, Link
 from kvnode.client.links.native_connection import NativeConnection
@@ -74,8 +74,9 @@ class NativeLink(Link):
         name: str = "python",
         session: bool = True,
     ) -> None:
-        super().__init__(endpoints, credentials, login)
-        self._curve_keys = credentials.curve_keys()
+        super().__init__(endpoints, login)
+        self._curve_keys = CredentialCache(credentials, credentials.curve_keys)
+        self._curve_keys.current()  # only the first call can fail
         self._connection: NativeConnection | None = None
         self._state = LinkState()
         self._requests = OpenRequests(uses_session=session)
@@ -291,7 +292,7 @@ class NativeLink(Link):
         self._connection = NativeConnection(
             self._addresses.endpoint,
             self._addresses.current,
-            self._curve_keys,
+            self._curve_keys.current(),
             self._on_message,
             self._fail_over,
         )
@@ -370,13 +371,14 @@ class NativeLink(Link):
             return
         in_handshake = self._state.phase is not Phase.READY
         self._last_error = str(error)
+        self._outage.on_failure(self._last_error)
         self._disconnect(ConnectionLost(str(error), getattr(error, "code", 0)))
         self._addresses.advance()
         self._failures += 1
         rounds, rest = divmod(self._failures, len(self._addresses))
         if rest == 0:
             self._back_off(rounds)
-            self._outage.on_failed_round(self.loop.time(), self._last_error)
+            self._outage.on_failed_round(self.loop.time(), len(self._addresses))
         if isinstance(error, ConnectionLost) and error.code:
             self._on_error(error, in_handshake)
         self._schedule()

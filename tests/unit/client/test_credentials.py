@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import combinations, product
+from pathlib import Path
 
 import pytest
 
@@ -11,8 +12,10 @@ from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS
 from kvnode.cli.main import run
 from kvnode.client.async_client import AsyncClient
-from kvnode.client.credentials import Credentials
+from kvnode.client.credentials import CredentialCache, Credentials
+from kvnode.client.links.link import OutageLog
 from kvnode.client.recipes.health_checks import HealthCheck
+from tests.support.servers.authority import Authority
 
 
 def test_no_setting_is_accepted_with_an_endpoint_in_plain_text() -> None:
@@ -76,3 +79,44 @@ def test_no_error_shows_the_password_in_a_url(
 def test_the_output_of_a_check_shows_no_password() -> None:
     check = HealthCheck("echo cannot reach redis://:s3c@ret@host/0; false", 60)
     assert asyncio.run(check.run()).endswith("redis://:***@host/0")
+
+
+def test_a_half_written_pair_leaves_the_previous_context(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    authority = Authority(tmp_path)
+    old, new = authority.issue("old"), authority.issue("new")
+    files = Credentials(str(authority.root.cert), str(old.cert), str(old.key))
+    cache = CredentialCache(files, files.context)
+    first = cache.current()
+    assert cache.current() is first
+    new.cert.replace(old.cert)
+    assert cache.current() is cache.current() is first
+    assert caplog.text.count("don't belong together") == 1
+    old.key.unlink()
+    assert cache.current() is first
+    with pytest.raises(CallerError, match="No such file"):
+        CredentialCache(files, files.context).current()
+    new.key.replace(old.key)
+    second = cache.current()
+    Authority(tmp_path)  # replaces the CA
+    assert first is not second is not cache.current()
+
+
+def test_a_curve_key_is_read_again(tmp_path: Path) -> None:
+    files = Credentials(curve_key=str(tmp_path / "key"), curve_server_key="s" * 40)
+    cache = CredentialCache(files, files.curve_keys)
+    for written, used in ("a" * 40, "a"), ("b" * 20, "a"), ("b" * 40, "b"):
+        (tmp_path / "key").write_text(written)
+        assert cache.current() == (used * 40, "s" * 40)
+
+
+def test_a_rejected_certificate_is_logged_beside_a_member_that_is_down(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    outage = OutageLog()
+    for second in range(20):
+        outage.on_failure("https://a:1: " + ("refused" if second < 10 else "certificate expired"))
+        outage.on_failure(f"https://b:1: silent for {second} s")
+        outage.on_failed_round(second, address_count=2)
+    assert ["expired" in line for line in caplog.messages] == [False, True]

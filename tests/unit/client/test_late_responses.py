@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from kvnode.base.codes import Kind
 from kvnode.base.errors import RequestError, UnavailableError, UncertainError
-from kvnode.client.credentials import Credentials, Login
+from kvnode.client.credentials import Login
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.link import IN_DOUBT, Link, Stream
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
@@ -25,7 +25,7 @@ class Member(Link, Stream):
     """A link that is also its own watch stream. The clock moves only when the test moves it."""
 
     def __init__(self) -> None:
-        Link.__init__(self, parse_endpoints("http://127.0.0.1:1"), Credentials(), Login())
+        Link.__init__(self, parse_endpoints("http://127.0.0.1:1"), Login())
         self.now = 0.0
         self.loop.time = lambda: self.now  # type: ignore[method-assign]
         self.requests: asyncio.Queue[bytes] = asyncio.Queue()
