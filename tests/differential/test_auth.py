@@ -224,8 +224,14 @@ def test_sample_of_users_and_spans(pair: tuple[Server, Server]) -> None:
 
 
 @pytest.mark.slow(seconds=60)
-def test_each_user_and_each_span(pair: tuple[Server, Server]) -> None:
-    assert not run(pair, cases())
+def test_each_user_and_each_span(pair: tuple[Server, Server], tls: ClientTls) -> None:
+    differences = run(pair, cases())
+    # docs/reference/etcd.md lists this one: a certificate that names no user may use no leases.
+    listed = ["Grant", "Revoke", "KeepAlive", "KeepAlive", "TimeToLive"]
+    assert len(differences) == (len(listed) if tls.scheme == "https" else 0), differences
+    for difference, name in zip(differences, listed, strict=False):
+        assert difference.startswith(f"'' Lease/Lease{name} ")
+        assert "permission denied') but etcd" in difference
 
 
 NAMES = ["root", "u", "v", "r", ""]

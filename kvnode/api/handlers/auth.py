@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from kvnode.api.calls import Reply, linearizable
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import NodeInterface, UserDirectory
-from kvnode.base.codes import USER_NODE, USER_OLD, Code, Grpc, Kind
+from kvnode.base.codes import USER_NODE, USER_OLD, USER_UNKNOWN, Code, Grpc, Kind
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as rpcpb
 
@@ -103,7 +103,7 @@ def identify(users: UserDirectory, number: int) -> tuple[str, list[str]]:
     name = users.name_of(number & ~USER_OLD)
     user = users.user(name) if name else None
     if user is None:
-        raise refusal(Code.INVALID_AUTH_TOKEN)
+        raise refusal(Code.USER_NOT_FOUND if number == USER_UNKNOWN else Code.INVALID_AUTH_TOKEN)
     return name, list(user.record.roles)
 
 
