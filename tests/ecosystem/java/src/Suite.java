@@ -55,7 +55,7 @@ final class Suite {
     }
 
     /** Returns a builder that uses the certificates in the ETCDCTL_* variables, if set. */
-    private static ClientBuilder builder(String... urls) throws SSLException {
+    static ClientBuilder builder(String... urls) throws SSLException {
         var builder = Client.builder().endpoints(urls);
         var env = System.getenv();
         return !env.containsKey("ETCDCTL_CACERT") ? builder : builder.sslContext(
@@ -63,7 +63,7 @@ final class Suite {
                 .keyManager(new File(env.get("ETCDCTL_CERT")), new File(env.get("ETCDCTL_KEY"))));
     }
 
-    private static ByteSequence bytes(String text) {
+    static ByteSequence bytes(String text) {
         return ByteSequence.from(text, StandardCharsets.UTF_8);
     }
 
