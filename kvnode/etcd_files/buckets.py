@@ -310,4 +310,8 @@ def _fill_users(txn: WriteTxn, file: BoltReader) -> int:
     revision = int.from_bytes(auth.get(b"authRevision", b"\1"), "big") or 1
     if revision > RESTORED_COUNTER_MAX:
         raise CorruptionError("the auth revision is too large", file.path)
-    return epoch_of(revision, enabled=auth.get(b"authEnabled") == b"\1")
+    return epoch_of(revision, enabled=is_auth_enabled(file))
+
+
+def is_auth_enabled(file: BoltReader) -> bool:
+    return file.entries(b"auth").get(b"authEnabled") == b"\1"

@@ -25,6 +25,8 @@ from kvnode.base.errors import ArgumentError, CallerError, CorruptionError
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import MEMBERS_MAX
 from kvnode.etcd_files import membership
+from kvnode.etcd_files.buckets import is_auth_enabled
+from kvnode.etcd_files.older_versions import login_warning
 from kvnode.etcd_files.wal import read_log
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.etcd_snapshot.meta_bucket import read_meta
@@ -94,6 +96,13 @@ class EtcdMember:
     def rank(self) -> tuple[int, int]:
         """The last (term, index), by which Raft decides whose log is more up to date."""
         return max(self.log.rank, (self.meta.term, self.meta.index))
+
+    def warnings(self) -> list[str]:
+        """Returns what the operator should check before kvnode serves this data."""
+        # The files don't name the patch release, so this assumes the first.
+        version = self.meta.version or "3.5.0"
+        warning = login_warning(version, auth_enabled=is_auth_enabled(self.source.file))
+        return [warning] if warning else []
 
     def _prefer_received(self, snap: Path) -> None:
         """Switches to a database received from the leader, if it is newer than the member's own."""

@@ -34,6 +34,7 @@ from kvnode.client.client import Client
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import RangeResult, StatusResult
 from kvnode.drill import read_range, users_of_cluster, users_of_store
+from kvnode.etcd_files.older_versions import login_warning
 from kvnode.etcd_files.replay import check_names
 from kvnode.live_move.directory import Setup
 from kvnode.live_move.replica import Replica
@@ -66,6 +67,8 @@ class Comparison(NamedTuple):
     """The first difference that was found."""
     error: str = ""
     """Why the comparison could not be made."""
+    warning: str = ""
+    """What may stop the clients of this version of etcd."""
 
 
 class Comparer:
@@ -119,7 +122,8 @@ class Comparer:
         else:
             difference = self._key_difference()
         difference = difference or self._fact_difference()
-        return Comparison(self._since, revision, status.db_size_quota, difference)
+        warning = login_warning(status.version, auth_enabled=self._client.auth_status().enabled)
+        return Comparison(self._since, revision, status.db_size_quota, difference, warning=warning)
 
     def _catch_up(self) -> StatusResult:
         """Waits until the replica has all that etcd has now."""

@@ -124,6 +124,8 @@ class Rehearsal:
     def on_comparison(self, comparison: Comparison) -> None:
         progress = self._progress
         progress.comparison_error = comparison.error
+        if comparison.warning:
+            self.on_warning(comparison.warning)
         if comparison.error:
             if comparison.error != self.last_comparison.error:
                 self._say(f"Could not compare with etcd: {comparison.error}")

@@ -35,7 +35,7 @@ from kvnode.cli.fault import EXIT_ARGS, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args, CommandFunction, Flag, seconds, size, switch
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output import formats
-from kvnode.cli.output.stdio import write_line
+from kvnode.cli.output.stdio import report_warnings, write_line
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
@@ -145,6 +145,7 @@ def _convert(args: Args) -> None:
         identity = migrate(
             best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
         )
+        report_warnings(best.warnings())
         entries = len(best.log.entries)
     done = f"Migrated {best.path}, including {entries} entries of its log,"
     write_line(announce_member(args, done, data_dir, identity))

@@ -94,6 +94,8 @@ def _convert(config: Config, data: Path, target: Path) -> None:
             )
         log.info("converting etcd's data directory", extra={"fields": {"path": str(data)}})
         migrate(source, str(target), same_identity(source, config.name), keeps_members=True)
+        for warning in source.warnings():
+            log.warning(warning)
 
 
 def _keep_original(data: Path) -> None:

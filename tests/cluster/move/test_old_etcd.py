@@ -12,8 +12,11 @@ import pytest
 
 from kvnode.base.errors import RequestError
 from kvnode.base.limits import MIB
+from kvnode.cli.main import run
 from kvnode.client.client import Client
+from tests.support.clients.users import FLAGS, Server
 from tests.support.moves.installation import RELEASES
+from tests.support.servers.etcd import Etcd, require
 from tests.support.servers.moving_cluster import MovingCluster
 
 pytestmark = pytest.mark.slow(seconds=30)
@@ -125,3 +128,19 @@ def test_random_requests_with_outdated_tokens_have_the_same_effect(
         cluster.follow()
         machine.migrator.wait_line("Compared at")
         assert not machine.status().progress.difference
+
+
+@pytest.mark.parametrize(("release", "has_auth"), [("3.5", True), ("3.5", False), ("3.7", True)])
+def test_an_offline_migration_warns_of_the_newer_login_checks(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], release: str, has_auth: bool
+) -> None:
+    program = require(RELEASES[release])
+    etcd = Etcd(tmp_path / "etcd", *FLAGS)
+    etcd.argv[0] = str(program)
+    with etcd:
+        if release == "3.7":
+            etcd.wait_line("updated storage version")
+        if has_auth:
+            Server(etcd.port).start_auth()
+    assert run(["migrate", f"--source-data-dir={etcd.data_dir}", f"--data-dir={tmp_path}/new"]) == 0
+    assert ("Patroni" in capsys.readouterr().err) == (release == "3.5" and has_auth)
