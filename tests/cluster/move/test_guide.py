@@ -9,7 +9,7 @@ import pytest
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import Folder
 from kvnode.backup.restore.lineages import Lineages
-from tests.support.moves.guide import WAY_BACK
+from tests.support.moves.guide import STATUS, WAY_BACK, WAY_IN
 from tests.support.moves.installation import RELEASES, USER, running_etcd
 from tests.support.moves.witness import PATIENT, Witness
 
@@ -26,6 +26,9 @@ def test_the_move_and_the_way_back_lose_nothing(tmp_path: Path, release: str) ->
     ):
         first = operator.machines[0]
         operator.rehearse()
+        assert ("Patroni" in operator.on_one(STATUS)) == (release != "3.7")
+        operator.on_each(*WAY_IN["Restart the waiting node"])
+        operator.wait_for_nodes()
         operator.on_one("kvnode user add early:one")
         operator.finish()
         witness.wait_for_writes()
@@ -100,6 +103,7 @@ def test_the_witness_sees_what_a_way_back_without_the_fence_loses(tmp_path: Path
         operator.rehearse()
         operator.finish()
         operator.clean_up()
+        operator.try_restore()
         operator.on_one("kvnode snapshot save kvnode.db")
         with Witness(*site.client_flags, PATIENT) as witness:
             operator.on_one(*WAY_BACK["2. Restore it for etcd"])

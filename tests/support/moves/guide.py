@@ -129,8 +129,13 @@ class Operator:
 
     # --- the way back
 
+    def try_restore(self) -> None:
+        for output in self.on_each(*WAY_BACK["Try the restore first"]):
+            assert "The restore works" in output
+
     def restore_etcd(self) -> None:
         """Takes all steps but the last command. Returns when etcd runs, with the fence."""
+        self.try_restore()
         fenced = self.on_one(*WAY_BACK["1. Fence kvnode, and save it"])
         [revision] = re.findall(r"Fenced at revision (\d+)", fenced)
         self._copy("kvnode.db")
