@@ -67,6 +67,12 @@ def run_bare(script: str, mounts: dict[str, Path], suite: str = "bullseye") -> s
     return run(*words, "env", "-i", *HOSTILE, "bash", "-ec", PRELUDE + script, seconds=900)
 
 
+def test_it_has_the_pages_that_its_code_cites(folder: Path) -> None:
+    code = "".join(path.read_text() for path in folder.glob("lib/*/site-packages/kvnode/**/*.py"))
+    pages = set(re.findall(r"docs/[\w/-]+\.md", code))
+    assert pages and not [page for page in pages if not (folder / page).exists()]
+
+
 @pytest.mark.parametrize("suite", ["bullseye", "trixie"])
 def test_every_command_works(folder: Path, suite: str, tmp_path: Path) -> None:
     script = Path(__file__).with_name("every_command.sh").read_text()

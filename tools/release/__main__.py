@@ -182,6 +182,7 @@ def main() -> None:
     confine_libraries(folder)
     for name in ("LICENSE", "CHANGELOG.md", "deploy/kvnode.service"):
         shutil.copy(ROOT / name, folder)
+    shutil.copytree(ROOT / "docs", folder / "docs")  # Error messages cite these pages.
 
     say("packing")
     compile_bytecode(folder)
