@@ -420,6 +420,23 @@ def test_a_certificate_has_expired(operator: Operator) -> None:
 
 
 @slow
+def test_the_root_password_is_lost(operator: Operator) -> None:
+    create, set_password = BLOCKS["The root password is lost"]
+    (flags,) = re.findall(r"```text\n(--listen-client-urls.*?)```", PAGE, re.S)
+    own = {"12379": free_ports(1)[0], "rescue": operator.folder / "rescue"}
+    operator.run("echo lost | kvnode user passwd root --interactive=false")
+    operator.run(create, own)
+    node = operator.nodes[0]
+    node.stop()
+    usual = node.argv
+    node.argv = usual + operator.script(flags, own).split()
+    with node:
+        operator.run(set_password, own)
+    node.argv = usual
+    node.start()
+
+
+@slow
 def test_the_clocks_differ(operator: Operator) -> None:
     """test_clocks.py shifts real clocks."""
     (move_leader,) = BLOCKS["The clocks differ"]
