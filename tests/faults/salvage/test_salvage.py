@@ -173,6 +173,21 @@ def test_a_lost_root_gets_a_new_password(sample: Sample) -> None:
     assert found.has_auth and bcrypt.checkpw(password.encode(), root.password)
 
 
+def test_a_stale_last_block_is_reported(tmp_path: Path) -> None:
+    """It ends with an intact mark, so only the copy of the later mark shows the loss."""
+    state, versions = LogState(CLUSTER, 1), []
+    with closing(Log.create(RealDisk(), str(tmp_path), state, segment_bytes=64 << 10)) as wal:
+        (segment,) = tmp_path.glob("*.wal")
+        for index in (1, 2):
+            wal.append([(index, 1, 0, b"acknowledged")])
+            wal.submit(here=True)
+            wal.completed()
+            versions.append(segment.read_bytes())
+    assert not SalvagedWal(str(tmp_path), 0, CLUSTER).problem
+    segment.write_bytes(versions[0][:PAGE_BYTES] + versions[1][PAGE_BYTES:])
+    assert "the end of the WAL is corrupt" in SalvagedWal(str(tmp_path), 0, CLUSTER).problem
+
+
 def test_replaced_entries_are_not_applied(tmp_path: Path) -> None:
     state = LogState(CLUSTER, 1)
     with closing(Log.create(RealDisk(), str(tmp_path), state, segment_bytes=64 << 10)) as wal:

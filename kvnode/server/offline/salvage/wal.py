@@ -8,7 +8,7 @@ Invariants:
   1. The entries continue the database without a gap. Those after a lost entry are left out, because
      their results may depend on it.
   2. The WAL counts as complete only if an unbroken chain of checksums leads from its last entry to
-     a sync mark. Otherwise the corrupt bytes may have held further entries.
+     the last sync mark. Otherwise the corrupt bytes may have held further entries.
 """
 
 from __future__ import annotations
@@ -83,7 +83,9 @@ class SalvagedWal:
             elif header.kind == log_records.SNAPSHOT:
                 self._on_snapshot(header, body)
             chained_at[offset + record_bytes(header.length)] = self._chained
-        self._marked = chained_at.get(marked_end)
+        # A stale block ends with an earlier mark. The copy of the last one is in another block.
+        _, synced_end, _ = log_records.find_proof(data, marked_end, segment.seed)
+        self._marked = None if synced_end > marked_end else chained_at.get(marked_end)
 
     def _on_entry(self, header: DecodedHeader, body: bytes | None) -> None:
         index, term = header.log_index, header.term
