@@ -111,6 +111,7 @@ class IntegrityMonitor:
         self.other_voters = OtherVoters(node, members, applier, counters)
         self.quarantine_reason = ""  # empty unless a quarantine is pending or has started
         self.hashes: dict[int, int] = {}
+        self.is_verified = False  # as the applier has last said
         self.is_verifying = False  # the hashes can't be reported yet
         self.outvoted_until = 0.0  # see invariant 5
         self.repair_terms: list[int] = []  # of the repairs since the database was last verified
@@ -164,13 +165,13 @@ class IntegrityMonitor:
 
     def on_state_hashes(self, payload: bytes) -> None:
         """Handle the applier's STATE_HASHES frame."""
-        is_verified, alarms, self.hashes = StateHashes.decode(payload)
+        self.is_verified, alarms, self.hashes = StateHashes.decode(payload)
         self.alarms = set(alarms)
         comparison = self.compare_with(self.hashes)
         is_disputed = bool(comparison.split or comparison.wrong)
         if is_disputed:
             self.applier.send(Frame.SCRUB, b"")  # a finding would show which member is wrong
-        if not is_verified:
+        if not self.is_verified:
             self.is_verifying = True
         elif self.is_verifying and not is_disputed:
             # An entry may have been misapplied, and have overwritten the corrupt data before the
@@ -297,7 +298,7 @@ class IntegrityMonitor:
         if self.node.role == Role.LEADER:
             self.compare_reports()
         else:
-            self.split_since = None
+            self.track_split(self.unreported_split())
 
     def reported_hashes(self) -> dict[int, int]:
         """Return the hashes with which this member may outvote another."""
@@ -316,6 +317,31 @@ class IntegrityMonitor:
     def compare_with(self, own_hashes: dict[int, int]) -> HashComparison:
         hashes = {member: report.hashes for member, report in self.recent_reports().items()}
         return compare(hashes | {self.member: own_hashes}, self.node.configuration.voters)
+
+    def unreported_split(self) -> tuple[int, ...]:
+        """Return the members of a split that the others can't see without this member's hashes."""
+        if self.is_verifying and not self.quarantine_reason:
+            return self.compare_with(self.hashes).split
+        return ()
+
+    def track_split(self, split: tuple[int, ...]) -> None:
+        """Raise the cluster-wide alarm if these members have differed for too long."""
+        if not split:
+            self.split_since = None
+        elif self.split_since is None:
+            self.split_since = self.now
+        elif self.now - self.split_since > self.split_seconds_max(split):
+            named = ", ".join(f"{member:x}" for member in split)
+            self.raise_for_all(
+                NO_MEMBER, f"members {named} differ and no majority has either state"
+            )
+
+    def split_seconds_max(self, split: tuple[int, ...]) -> float:
+        """Return how long a split may last. A voter that is verifying may still settle it."""
+        if self.is_verified and set(self.node.configuration.voters) <= set(split):
+            return SPLIT_SECONDS
+        hashes = [report.hashes for report in self.recent_reports().values()]
+        return SPLIT_SECONDS if all([*hashes, self.reported_hashes()]) else UNVERIFIED_SPLIT_SECONDS
 
     def applied_for(self, member: int) -> int:
         """Return the field `applied` of a report to `member`.
@@ -356,22 +382,9 @@ class IntegrityMonitor:
         metrics.HASH_COMPARISONS.add(comparison.compared)
         for member, verdict in comparison.wrong.items():
             self.send_verdict(member, verdict)
-        if not comparison.split:
-            self.split_since = None
-        elif self.split_since is None:
-            self.split_since = now
-        elif now - self.split_since > self.split_seconds_max():
-            named = ", ".join(f"{member:x}" for member in comparison.split)
-            self.raise_for_all(
-                NO_MEMBER, f"members {named} differ and no majority has either state"
-            )
+        self.track_split(comparison.split or self.unreported_split())
         self.update_restrictions()
         self.repair_members()
-
-    def split_seconds_max(self) -> float:
-        """Return how long a split may last. A voter that is verifying may still settle it."""
-        hashes = [report.hashes for report in self.recent_reports().values()]
-        return SPLIT_SECONDS if all([*hashes, self.reported_hashes()]) else UNVERIFIED_SPLIT_SECONDS
 
     def send_verdict(self, member: int, verdict: Verdict) -> None:
         """Tell a member, which may be this one, that its state differs from the majority's."""

@@ -95,6 +95,31 @@ def test_a_split_waits_for_a_voter_that_verifies(
     assert member.monitor.alarmed
 
 
+@pytest.mark.parametrize("leader", [1, 2])
+@pytest.mark.parametrize(("voters", "seconds"), [((1, 2), 10), ((1, 2, 3), 600)])
+def test_a_split_that_only_a_new_copy_sees_raises_the_alarm(
+    leader: int, voters: tuple[int, ...], seconds: int
+) -> None:
+    member = Member(leader)
+    member.parts.node.configuration.voters = voters
+    member.monitor.on_installed()
+    assert not member.exchange(OTHER)
+    member.exchange(OTHER, after=seconds)
+    assert not member.monitor.alarmed
+    assert not member.exchange(OTHER)
+    assert member.monitor.alarmed
+
+
+def test_a_split_waits_for_the_scrubber_and_ends_with_its_finding() -> None:
+    member = Member(leader=2)
+    member.parts.node.configuration.voters = (1, 2)
+    member.exchange(OTHER, verified=False)
+    member.exchange(OTHER, verified=False, after=600)
+    member.monitor.on_damage("a wrong CRC")
+    member.exchange(OTHER, verified=False, after=600)
+    assert not member.monitor.alarmed
+
+
 def test_snapshots_that_crash_the_applier_are_refused_until_the_next_term() -> None:
     member = Member(leader=2)
     parts = member.parts
