@@ -26,12 +26,14 @@ VALID = [
 HTTP1_ONLY = [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"]
 NAMES = [*dict(VALID), *HTTP1_ONLY, b"", b":", b":status", b":protocol", b"host", b"Token", b"x"]
 VALUES = [*dict(VALID).values(), b"", b"5", b"7", b"+6", b" 6 ", b"9" * 30, b"a\r\nb", b"Trailers "]
+VALUES += [b"*", b"OPTIONS", b"CONNECT"]
 TOKEN = rb"[-!#$%&'*+.^_`|~0-9a-zA-Z]+"
 GRAMMAR = {
     b":method": TOKEN,
-    b":scheme": TOKEN,
+    b":scheme": rb"(?i)[a-z][-+.a-z0-9]*",
     b":path": rb"/\S*|\*",
     b":authority": rb".*",
+    b"host": rb'\s*[^\s"#/<>?\\^`{|}\x80-\xff]+\s*',
     b"te": rb"(?i)\s*trailers\s*",
     b"content-length": rb"\s*\d{1,18}\s*",
 }
@@ -44,6 +46,8 @@ def is_well_formed(headers: Headers) -> bool:
         names[: len(pseudo)] == pseudo
         and all(names.count(name) < 2 for name in (*pseudo, b"host", b"content-length"))
         and {b":method", b":scheme", b":path"} <= set(names)
+        and (b":method", b"CONNECT") not in headers
+        and ((b":path", b"*") not in headers or (b":method", b"OPTIONS") in headers)
         and (b":authority" in names or b"host" in names)
         and all(name in GRAMMAR or re.fullmatch(TOKEN, name) for name in names)
         and all(name == name.lower() and name not in HTTP1_ONLY for name in names)
@@ -85,6 +89,24 @@ def test_what_older_clients_send_is_served(header: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize(
+    ("valid", "invalid"),
+    [
+        ({b"host": b"[::1]:2379"}, {b"host": b"a/b"}),
+        ({b"host": b"a"}, {b"host": b""}),
+        ({b":method": b"OPTIONS", b":path": b"*"}, {b":path": b"*"}),
+        ({b":method": b"GET"}, {b":method": b"CONNECT"}),
+        ({b":scheme": b"a+1"}, {b":scheme": b"1+a"}),
+    ],
+)
+def test_the_target_of_a_request_is_checked(
+    valid: dict[bytes, bytes], invalid: dict[bytes, bytes]
+) -> None:
+    for changes in (valid, invalid):
+        headers = list((dict(VALID) | changes).items())
+        assert is_refused(Server(), block(headers), last_data()) == (changes is invalid)
+
+
+@pytest.mark.parametrize(
     "end",
     [
         [last_data(BODY[:-1])],
@@ -92,6 +114,7 @@ def test_what_older_clients_send_is_served(header: dict[str, str]) -> None:
         [block([(b"x", b"y")], "END_STREAM")],
         [DataFrame(1, BODY), block([(b"x", b"y")])],
         [DataFrame(1, BODY), block([(b":path", b"/")], "END_STREAM")],
+        [DataFrame(1, BODY), block([(b"content-length", b"1")], "END_STREAM")],
         [DataFrame(1, BODY), block([(b"", b"y")], "END_STREAM")],
     ],
 )
