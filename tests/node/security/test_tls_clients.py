@@ -89,6 +89,26 @@ def test_after_auth_enable_a_password_takes_precedence_over_the_certificate(
             forbidden.take(timeout=60)
 
 
+def test_a_client_logs_in_for_the_watches_that_its_certificate_does_not_permit(
+    node: Node, tls: ClientTls
+) -> None:
+    admin = Server(node.port, tls=tls.credentials)
+    admin.make_user("client", both(b"a"))
+    admin.make_user("app", both(b"a", b"c"))
+    with (
+        Client(node.address, credentials=tls.credentials, user="app", password="pw") as client,
+        client.watch("a") as by_certificate,
+        client.watch("b") as by_password,
+        client.watch("c") as forbidden,
+    ):
+        admin.start_auth()
+        with pytest.raises(RequestError, match="permission denied"):
+            forbidden.take(timeout=60)
+        client.put("a", "")
+        client.put("b", "")
+        assert by_certificate.take(timeout=60) and by_password.take(timeout=60)
+
+
 def test_auth_enable_leaves_a_stream_with_a_permitted_watch_open(
     node: Node, tls: ClientTls
 ) -> None:
