@@ -17,7 +17,15 @@ from kvnode.cli.client_argument import CLIENT_USAGE, named_client
 from kvnode.cli.etcdctl.kv import lease_id
 from kvnode.cli.fault import EXIT_ARGS, EXIT_CONNECTION, EXIT_ERROR, EXIT_FEATURE, Fault
 from kvnode.cli.flags import Args, parse_int64, positional, switch
-from kvnode.cli.global_flags import client_command, connect, connect_with, output, request
+from kvnode.cli.global_flags import (
+    COMMAND_SECONDS,
+    client_command,
+    command_timeout,
+    connect,
+    connect_with,
+    output,
+    request,
+)
 from kvnode.cli.output.responses import SimpleOutput
 from kvnode.cli.output.stdio import write_line
 from kvnode.client.async_client import AsyncClient
@@ -114,13 +122,15 @@ def keep_alive(args: Args) -> None:
     """
     number = lease_id(*positional(args, 1, "lease keep-alive command needs lease ID as argument"))
     out = output(args, unsupported=["table"])
+    timeout = timeout_min = command_timeout(args, COMMAND_SECONDS)
     with connect(args) as client:
-        while (kept := client.keep_alive(number)).ttl > 0:
+        while (kept := client.keep_alive(number, timeout=timeout)).ttl > 0:
             out.show(kept, f"lease {kept.id:016x} keepalived with TTL({kept.ttl})")
             if args.once:
                 return
             sys.stdout.flush()
             time.sleep(kept.ttl / _RENEWALS_PER_TTL)
+            timeout = max(timeout_min, kept.ttl)  # the lease may survive an outage this long
     if args.once:
         raise Fault(str(RequestError(Code.LEASE_NOT_FOUND)), EXIT_CONNECTION)
     if out.name == "simple":
