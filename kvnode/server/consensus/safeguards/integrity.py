@@ -225,18 +225,18 @@ class IntegrityMonitor:
     def explain_wait(self) -> None:
         """Log, now and then, why this member is not being repaired."""
         if self.node.role == Role.LEADER:
-            text = "THIS LEADER'S STATE IS DAMAGED and no intact member can take over"
+            text = (
+                "THIS LEADER'S STATE IS DAMAGED and no intact member can take over. Start any "
+                "members that are down. If that doesn't help, stop this one, run `kvnode snapshot "
+                "save --data-dir` on it, and restore that"
+            )
         elif self.has_repairs_left():
             text = "this member's repair waits for a leader with a verified database"
         else:
-            text = "the leader's snapshots are corrupt, so this member waits for another leader"
+            text = "the leader's snapshots are corrupt. Run `kvnode move-leader` to another member"
         if self.repeats[text].should_log():
-            log.error(
-                f"{text}. If this lasts, start any members that are down, and run `kvnode "
-                "move-leader` to an intact one. If there is none, stop the leader, run `kvnode "
-                f"snapshot save --data-dir` on it, and restore that: {_RUNBOOK}",
-                extra={"fields": {"why": self.quarantine_reason}},
-            )
+            fields = {"why": self.quarantine_reason}
+            log.error(f"{text}. If this lasts, {_RUNBOOK}", extra={"fields": fields})
 
     def update_restrictions(self) -> None:
         """Decide whether this member serves clients, sends snapshots and accepts a repair."""
