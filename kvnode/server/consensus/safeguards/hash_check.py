@@ -33,6 +33,7 @@ def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -
     for member, rows in reports.items():
         for index, digest in rows.items():
             by_index.setdefault(index, {})[member] = digest
+    by_index.pop(0, None)  # every verified member reports the empty state, which proves nothing
     shared = sorted((index for index in by_index if len(by_index[index]) > 1), reverse=True)
     disputed = {i: by_index[i] for i in shared if len(set(by_index[i].values())) > 1}
     wrong: dict[int, Verdict] = {}
