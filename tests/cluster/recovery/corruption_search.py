@@ -70,6 +70,8 @@ def files_of(node: Node) -> dict[Path, bytes]:
     """Reads the files of a member, which may remove some of them meanwhile."""
     found = {}
     for path in sorted(node.data_dir.glob("**/*")):
+        if path.is_symlink():  # another name of the database
+            continue
         with suppress(OSError), path.open("rb") as file:
             found[path] = file.read(16 << 20)  # only the reserve is larger
     return found

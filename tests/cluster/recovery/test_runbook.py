@@ -28,6 +28,7 @@ from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.load import fetch_load
+from tests.cluster.recovery import test_verification
 from tests.cluster.recovery.runbook import BLOCKS, PAGE
 from tests.support.faults.corruption import database_file
 from tests.support.files.archives import wait_archived
@@ -193,7 +194,8 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 def test_each_section_has_a_test() -> None:
     _, *sections = BLOCKS
-    assert {f"test_{name.lower().replace(' ', '_')}" for name in sections} <= globals().keys()
+    tests = {*globals(), *vars(test_verification)}
+    assert {f"test_{name.lower().replace(' ', '_')}" for name in sections} <= tests
 
 
 @slow

@@ -122,7 +122,7 @@ def test_a_corrupt_leader_does_not_pass_its_flaw_on(cluster: Cluster) -> None:
     assert generation(healthy) == 1
 
 
-def test_every_copy_has_a_flaw(cluster: Cluster) -> None:
+def test_no_member_can_repair_the_others(cluster: Cluster) -> None:
     """One member notices first, and asks the others for a repair."""
     nodes = start(cluster)
     for node, key in zip(nodes, KEYS, strict=True):

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.client.client import Client
-from kvnode.server.process import EXIT_NO_SPACE
+from kvnode.server.process import EXIT_NO_SPACE, NodeLayout
 from kvnode.server.supervisor.child import RESTARTS_SECONDS, Child
 from kvnode.server.supervisor.supervisor import FAULTS_MAX, RESTARTS_MAX, Supervisor
 from tests.support.servers.cluster import Cluster, serving
@@ -114,12 +114,14 @@ def test_rare_crashes_are_not_taken_for_damage(
     assert supervisor.quorum_question.ask.called == quarantines
 
 
-def test_only_frequent_crashes_stop_the_node() -> None:
+def test_only_frequent_crashes_stop_the_node(tmp_path: Path) -> None:
+    supervisor = Mock(layout=NodeLayout(str(tmp_path)))
+
     def stops(status: int, seconds_apart: float) -> bool:
         child = Child("applier")
         for _ in range(RESTARTS_MAX):
             child.deaths = [at - seconds_apart for at in child.deaths]
-            why = Supervisor._handle_failure(Mock(), child, status)
+            why = Supervisor._handle_failure(supervisor, child, status)
         return bool(why)
 
     assert stops(1, 0) and not stops(1, RESTARTS_SECONDS)
