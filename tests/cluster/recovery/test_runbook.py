@@ -28,7 +28,6 @@ from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.load import fetch_load
-from tests.cluster.recovery import test_verification
 from tests.cluster.recovery.runbook import BLOCKS, PAGE
 from tests.support.faults.corruption import database_file
 from tests.support.files.archives import wait_archived
@@ -194,7 +193,8 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 def test_each_section_has_a_test() -> None:
     _, *sections = BLOCKS
-    tests = {*globals(), *vars(test_verification)}
+    sources = "".join(path.read_text() for path in Path(__file__).parent.glob("test_*.py"))
+    tests = set(re.findall(r"^def (\w+)", sources, re.MULTILINE))
     assert {f"test_{name.lower().replace(' ', '_')}" for name in sections} <= tests
 
 

@@ -68,9 +68,7 @@ def test_every_slow_test_fits_into_a_slice(pytestconfig: pytest.Config) -> None:
     too_long = [name for name, seconds in declared.items() if seconds > slow_slice.SECONDS_MAX]
     # This one has to idle for ten minutes, so only the nightly run has time for it.
     idling = "tests/ecosystem/test_long_lived.py::test_idle_time_a_renewal_and_a_rolling_restart"
-    assert set(too_long) <= {idling}, (
-        "no slice would ever run these tests: cut them into shorter ones"
-    )
+    assert set(too_long) <= {idling}, "no slice would ever run these tests: split them"
 
 
 class Worker:
