@@ -48,6 +48,7 @@ OTHER_FILES = (
     "member/state/*/flushed",
     "member/state/*/lock.mdb",
     "member/state/*/use.lock",
+    "member/state/*/verified",
 )
 WAYS = "flip", "truncate", "delete"
 CASES = {
