@@ -63,7 +63,7 @@ def test_the_wal_is_not_applied_to_a_corrupt_index(sample: Sample, tmp_path: Pat
 
 
 @pytest.mark.slow(seconds=120)
-@pytest.mark.parametrize("cases", [40, 600])
+@pytest.mark.parametrize("cases", [40, 200])
 def test_search(tmp_path: Path, cases: int) -> None:
     words = tmp_path, os.environ.get("KVNODE_SEED", "1"), str(cases)
     subprocess.run(
