@@ -20,6 +20,7 @@ from tests.support.files.copiers import copiers
 from tests.support.files.generations import delete
 from tests.support.files.store_reader import Reader
 from tests.support.files.writable_database import apply, content
+from tests.support.waiting import wait_until
 
 
 def catch_up(builder: GenerationBuilder, to: int) -> None:
@@ -60,7 +61,8 @@ def test_defrag_while_writing(tmp_path: Path) -> None:
     assert not delete(retired) and old.exists(), "a reader still has it open"
     assert reader.entries(TREE_KEYS) == len(expected[2])
     reader.close()
-    assert delete(retired) and not old.exists()
+    wait_until(retired.poll)  # the copier also holds the lock, until its process has exited
+    assert not old.exists()
     for index in range(131, 141):
         apply(database, index)
     expected = content(database.store)

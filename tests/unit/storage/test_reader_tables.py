@@ -20,9 +20,9 @@ from kvnode.storage.layout import LOCK
 from kvnode.storage.reader_tables import COUNT, ReaderTableLinks, create_files, names_of
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.files.copiers import copiers
-from tests.support.files.generations import delete
 from tests.support.files.store_reader import Reader
 from tests.support.files.writable_database import apply
+from tests.support.waiting import wait_until
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_each_generation_has_its_own_table_until_its_readers_close(
         assert made[f"data-{number:08d}-lock"] in files, "released tables must be reused"
         assert reader.entries(TREE_REVS) == 1
         reader.close()
-        assert delete(retired)
+        wait_until(retired.poll)
         assert sorted(links(run)) == [f"data-{number:08d}", f"data-{number:08d}-lock"]
         reader = Reader(root, run)
         assert reader.generation == number
