@@ -20,13 +20,18 @@ from itertools import count, takewhile
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.log import log_records
-from kvnode._core.log.log_records import HEADER_BYTES, DecodedHeader, decode_header, record_bytes
+from kvnode._core.log.log_records import (
+    BLOCK_BYTES,
+    HEADER_BYTES,
+    DecodedHeader,
+    decode_header,
+    record_bytes,
+)
 from kvnode.base.errors import CallerError
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.raft.types import Entry
 from kvnode.storage.log.state import LogState, Segment, decode_head, decode_snapshot, parse_name
 
-BLOCK_BYTES = 4096
 ALIGNMENT = 8  # of records
 
 
