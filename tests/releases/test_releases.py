@@ -41,6 +41,7 @@ FROZEN = {
     "0.1": "28ce23940ff44ee951a9d08c34f1fb459dbed5e2f9524c7a20cb5200b9906a6c",
     "0.2": "ccf9fd73454710a655ff33c953a9c3c6aa8c3f1cf109a3267d1bb262fece5205",
     "0.3": "9046b0421f4de328c5dc8c731a3de62ebcbd0d3167e1a8e9c2857ad95f876e5b",
+    "0.4": "0ecee8827cb794c1975f753344778416f4a7c343d912540e34effe1db43f6546",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RECIPE = 'Released formats are frozen: follow "Changing a format" in CONTRIBUTING.md.'
