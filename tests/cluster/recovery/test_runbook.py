@@ -398,6 +398,9 @@ def test_a_member_belongs_to_another_cluster(operator: Operator) -> None:
     for node in (restored, other):
         logged("cluster ID mismatch", node)
     assert operator.metric(other, "kvnode_cluster_id_mismatches_total") > 0
+    restored.stop()
+    (show_contents,) = BLOCKS["A member belongs to another cluster"]
+    assert "KEY" in operator.run(show_contents, {DATA_DIR: restored.data_dir})
     operator.add_again(restored, remove=True)
 
 
