@@ -73,6 +73,12 @@ def test_it_has_the_pages_that_its_code_cites(folder: Path) -> None:
     assert pages and not [page for page in pages if not (folder / page).exists()]
 
 
+def test_it_has_the_files_that_its_manual_uses(folder: Path) -> None:
+    manual = "".join(path.read_text() for path in folder.glob("docs/**/*.md"))
+    files = set(re.findall(r"\.\./((?:deploy|examples|SECURITY)[\w/.-]+)", manual))
+    assert files and not [file for file in files if not (folder / file).exists()]
+
+
 @pytest.mark.parametrize("suite", ["bullseye", "trixie"])
 def test_every_command_works(folder: Path, suite: str, tmp_path: Path) -> None:
     script = Path(__file__).with_name("every_command.sh").read_text()

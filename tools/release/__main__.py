@@ -181,9 +181,11 @@ def main() -> None:
     for parent, patterns in UNUSED.items():
         remove(*(path for pattern in patterns.split() for path in (folder / parent).glob(pattern)))
     confine_libraries(folder)
-    for name in ("LICENSE", "CHANGELOG.md", "deploy/kvnode.service"):
+    for name in ("LICENSE", "CHANGELOG.md", "SECURITY.md", "deploy/kvnode.service"):
         shutil.copy(ROOT / name, folder)
-    shutil.copytree(ROOT / "docs", folder / "docs")  # Error messages cite these pages.
+    # Error messages cite the manual, and its guides use the alert rules and the examples.
+    for name in ("docs", "deploy", "examples"):
+        shutil.copytree(ROOT / name, folder / name)
 
     say("packing")
     compile_bytecode(folder)
