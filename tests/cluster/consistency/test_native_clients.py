@@ -39,8 +39,12 @@ def endpoints_from(cluster: Cluster, first: Node) -> list[str]:
 
 @pytest.mark.slow(seconds=15)
 def test_a_large_write_becomes_late_only_without_a_leader(tmp_path: Path) -> None:
-    """The follower is stopped, so the leader holds the write until it steps down."""
-    with serving(Cluster(tmp_path, 2, "--election-timeout=3000")) as cluster:
+    """The follower is stopped, so the leader holds the write until it steps down.
+
+    Stepping down and the next election each take up to two election timeouts. Together they must
+    be shorter than the request timeout, which is 5 s plus two election timeouts.
+    """
+    with serving(Cluster(tmp_path, 2, "--election-timeout=1500")) as cluster:
         leader, (follower,) = cluster.leader(), cluster.followers()
         with closing(Binding(leader.endpoint)) as client:
             client.hello()
