@@ -46,17 +46,14 @@ SPANS = [
 ]  # fmt: skip
 
 
-@pytest.fixture(scope="module")
-def pair(
-    tmp_path_factory: pytest.TempPathFactory, tls: ClientTls
-) -> Iterator[tuple[Server, Server]]:
-    """(kvnode, etcd), as `set_up` leaves them."""
+@pytest.fixture
+def pair(tmp_path: Path, tls: ClientTls) -> Iterator[tuple[Server, Server]]:
+    """(kvnode, etcd), as `set_up` leaves them. Each test changes them, so it gets its own."""
     if find("etcd") is None:
         pytest.skip(why_missing())
-    folder: Path = tmp_path_factory.mktemp("auth")
     with (
-        tls.configure(Etcd(folder / "etcd", *FLAGS)) as etcd,
-        tls.configure(Node(folder / "kvnode", *FLAGS)) as node,
+        tls.configure(Etcd(tmp_path / "etcd", *FLAGS)) as etcd,
+        tls.configure(Node(tmp_path / "kvnode", *FLAGS)) as node,
     ):
         servers = Server(node.port, tls=tls.credentials), Server(etcd.port, tls=tls.credentials)
         set_up(servers)
