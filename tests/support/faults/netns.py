@@ -89,7 +89,7 @@ def inside(file: Path, name: str, seconds: int = 600, speed: Speed | None = None
         timeout=seconds + 30,
         env=os.environ | {INSIDE: "1", "no_proxy": "*"} | ({SPEED: str(speed)} if speed else {}),
     )
-    assert done.returncode == 0, f"{done.stdout[-6000:]}\n{done.stderr[-2000:]}"
+    assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     if skipped := re.search(r"^SKIPPED .*?: (.*)", done.stdout, re.MULTILINE):
         pytest.skip(skipped[1])
     return done.stdout
