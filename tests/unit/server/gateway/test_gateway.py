@@ -61,6 +61,15 @@ def test_one_read_after_a_head_frame_unmaps_flushed_tables(
         assert store.begin_read.return_value.end.call_count == (0 if takes_snapshot else 1)
 
 
+@pytest.mark.usefixtures("applier")
+def test_a_late_head_frame_does_not_open_a_quarantined_database(gateway: Gateway) -> None:
+    """The applier has ended a defragmentation just before it found the corruption."""
+    head = DatabaseHead(1, 1, 0, gateway.view.generation + 1)
+    quarantine(gateway)
+    gateway.on_applier(LinkMessage(Mock(), Frame.HEAD, head.encode()))
+    assert gateway.view.store is None
+
+
 def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -> None:
     for n in range(8):
         items = [(b"%d/%04d" % (n, key), b"v" * 4000) for key in range(200)]
