@@ -161,6 +161,7 @@ cdef class BoltWriter:
             )
             if level.count:
                 memcpy(body, level.heads.p, heads)
+            if level.data.n:  # an empty buffer may be NULL, which memcpy never allows
                 memcpy(body + heads, level.data.p, level.data.n)
             # The offsets count from the start of the data, but bbolt counts from each entry's own
             # header. That distance is known only now, with the number of headers.
