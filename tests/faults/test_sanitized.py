@@ -67,8 +67,10 @@ def tree(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.slow(seconds=180)
 @pytest.mark.parametrize("tests", range(TEST_PARTS))
 def test_core_under_sanitizers(libraries: str, tree: Path, tests: int) -> None:
+    # A sanitizer ends the process, so pytest's default capture would lose its report.
+    flags = "-x", "--capture=sys", "-m", "not slow"
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-x", "-m", "not slow", *TESTS[tests::TEST_PARTS]],
+        [sys.executable, "-m", "pytest", *flags, *TESTS[tests::TEST_PARTS]],
         cwd=tree,
         env=os.environ | SETTINGS | {"PYTHONPATH": str(tree), "LD_PRELOAD": libraries},
         capture_output=True,
