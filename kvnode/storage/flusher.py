@@ -255,7 +255,7 @@ class Flusher:
         self.disk_full: DiskFullError | None = None
         """Why the last flush could not be written."""
         self.retiring_bytes = 0
-        """The size of the previous generation, while it is being deleted."""
+        """The size of the previous generation, until it has been deleted."""
         self._failure: Exception | None = None
         self._flushes = 0
         self._draining = False

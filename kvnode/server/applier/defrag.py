@@ -223,6 +223,11 @@ class Defragmenter:
             return
         applied = self.copy.machine.applied_index
         target = self.state.machine.applied_index
+        # Polling estimates the disk's room, and that estimate still applies just after the switch.
+        # So it must already count the old file, or writes would be refused until the next one.
+        old_bytes = self.state.machine.used_bytes()
+        old_bytes += self.state.database.flusher.target.reusable_bytes()
+        self.copy.database.flusher.on_retiring(old_bytes)
         self.copy.database.flusher.poll()
         if self.copy.database.flusher.disk_full:
             self.abandon(str(self.copy.database.flusher.disk_full), Code.NO_SPACE)
@@ -286,8 +291,6 @@ class Defragmenter:
         assert self.builder is not None
         assert copy.machine.state_hash == self.state.machine.state_hash, "the copy has diverged"
         fields = {"generation": self.builder.number, "live-bytes": self.state.machine.used_bytes()}
-        old_bytes = self.state.machine.used_bytes()
-        old_bytes += self.state.database.flusher.target.reusable_bytes()
         hit("defrag-switch")
         try:
             retire(self.loop, self.builder.switch(), self._start_next)
@@ -295,7 +298,6 @@ class Defragmenter:
             self.abandon(str(error), Code.NO_SPACE)
             return
         hit("defrag-switched")
-        self.state.database.flusher.on_retiring(old_bytes)
         self.state.on_switched(copy.machine)
         self.on_switched()
         log.info("defragmented", extra={"fields": fields})

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -20,6 +20,7 @@ from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
+from kvnode.storage.disk.disk_space import DiskSpace, Shortage
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.layout import generations
 from kvnode.storage.snapshot.send import SnapshotCopy
@@ -87,8 +88,32 @@ def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(
     done.assert_called_once_with(Code.NO_SPACE, b"full")
 
 
+def test_a_nearly_full_disk_still_accepts_writes_after_the_switch(
+    database: WritableDatabase, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the old file's free pages leave room for writes, and it has not been deleted yet."""
+    reserve = database.flusher.target.space.reserve
+    monkeypatch.setattr(DiskSpace, "free", lambda _: reserve * 3 // 4)
+    monkeypatch.setattr(database.flusher.target, "reusable_bytes", lambda: reserve)
+    database.flusher.poll()
+    assert database.flusher.decide_shortage() == Shortage.NONE
+
+    loop = Loop()
+    done = Mock(side_effect=lambda *_: loop.stop())
+    state = StateWriter(database, Mock(return_value=Mock(used_bytes=lambda: 0)))
+    builder = partial(generation.GenerationBuilder, copiers())
+    retire = Mock()
+    monkeypatch.setattr("kvnode.server.applier.defrag.retire", retire)
+    Defragmenter(state, loop, Mock(), builder, Mock(), bool).request(done)
+    run(loop, database)
+    done.assert_called_once_with(Code.OK, b"")
+    _, retired, _ = retire.call_args.args
+    retired.old.close_database()
+    assert database.flusher.decide_shortage() == Shortage.NONE
+
+
 def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
-    loop, consensus, state, copy = Mock(), Mock(), Mock(), Mock()
+    loop, consensus, state, copy = Mock(), Mock(), MagicMock(), Mock()
     state.machine.applied_index, copy.machine.applied_index = 9, 5
     copy.database.flusher.disk_full, copy.gc_backlog.is_due = None, False
     copy.database.flusher.must_wait.side_effect = [True, False]
@@ -100,7 +125,7 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
 
 @pytest.mark.parametrize("step", ["flush", "large entry", "switch"])
 def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
-    state, copy, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
+    state, copy, builder, done, full = MagicMock(), Mock(), Mock(), Mock(), DiskFullError("full")
     state.machine.applied_index = 6
     state.machine.used_bytes = state.database.flusher.target.reusable_bytes = int
     copy.machine = state.machine if step == "switch" else Mock(applied_index=5)
@@ -148,7 +173,7 @@ def test_a_snapshot_includes_the_memtable_and_replaces_an_earlier_request(
 
 
 def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
-    state, copy, builder, done = Mock(), Mock(entries_max=None), Mock(), Mock()
+    state, copy, builder, done = MagicMock(), Mock(entries_max=None), Mock(), Mock()
     state.machine.applied_index, copy.machine.applied_index = 7, 5
     copy.database.flusher.disk_full, copy.apply.side_effect = None, FlushNeededError
     defrag = Defragmenter(
