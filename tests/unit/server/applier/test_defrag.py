@@ -125,7 +125,7 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
 
 @pytest.mark.parametrize("step", ["flush", "large entry", "switch"])
 def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
-    state, copy, builder, done, full = MagicMock(), Mock(), Mock(), Mock(), DiskFullError("full")
+    state, copy, builder, done, full = Mock(), Mock(), Mock(), Mock(), DiskFullError("full")
     state.machine.applied_index = 6
     state.machine.used_bytes = state.database.flusher.target.reusable_bytes = int
     copy.machine = state.machine if step == "switch" else Mock(applied_index=5)
