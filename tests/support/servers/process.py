@@ -36,6 +36,8 @@ READY_SECONDS_MAX = 60.0
 PORTS = range(12_000, 32_000, 800)
 PORT_BLOCKS = range(10_000, PORTS[0], 100)
 STOP_SECONDS_MAX = 20.0
+GATEWAYS = int(os.environ.get("KVNODE_TEST_GATEWAYS") or 1)
+"""A node's number of gateways, unless its test sets one. It never depends on the machine."""
 
 
 class Memory(NamedTuple):
@@ -205,7 +207,8 @@ class Server:
         env: Mapping[str, str] | None = None,
     ) -> None:
         self.argv = list(argv)
-        self.env = dict(os.environ) | dict(env or {})
+        self.env = dict(os.environ) | {"KVNODE_GATEWAYS": str(GATEWAYS)} | dict(env or {})
+        self.env.pop("KVNODE_TEST_GATEWAYS", None)  # a node would warn about an unknown variable
         self.ready_seconds = 0.0
         self.tail: deque[str] = deque(maxlen=60)
         self._is_ready = is_ready
