@@ -6,7 +6,8 @@ make bench ARGS="quiet idle --seconds 5"          some groups, in short measurem
 make bench ARGS="--against HEAD~3"                compares two builds of kvnode
 make bench-publish                                puts the full-size rows into the documents
 
-The groups `zones` and `regions` need root. Without it, a run that names no groups leaves them out.
+The groups `zones`, `regions` and `locks` need root. Without it, a run that names no groups leaves
+them out.
 """
 
 from __future__ import annotations

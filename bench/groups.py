@@ -146,6 +146,7 @@ FOR_DEVELOPERS = {
     "python_clients": Group("Python clients, on a small store", [python_clients.rows]),
     "idle_watches": Group("One member: idle watches", [watches.idle_streams]),
     "watch_events": Group("One member: watches that get every put", [watches.events]),
+    "locks": Group("Locks, with distant members", [clusters.free_locks], emulates_network=True),
     "console": Group("The console", [console.rows]),
     "move_back": Group(
         "Live migration from etcd, and rollback", [partial(live_migration.rows, goes_back=True)]

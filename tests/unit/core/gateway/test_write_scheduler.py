@@ -25,6 +25,12 @@ def scans(count: int) -> Txn:
     return Txn(success=(Delete(b"a", b"b"),) * count)
 
 
+def branches(success: int, failure: int) -> Txn:
+    """Returns a Txn with one scan, and then a nested Txn with these numbers of scans."""
+    nested = Txn(success=scans(success).success, failure=scans(failure).success)
+    return Txn(success=(*scans(1).success, nested))
+
+
 @pytest.mark.parametrize(
     ("window", "delete_bytes", "writes", "reasons"),
     [
@@ -33,6 +39,9 @@ def scans(count: int) -> Txn:
         # The third write waits behind the second, and then for the write window.
         (1000, 0, [LARGE] * 3, [None, "write-window", "write-window"]),
         (MIB, 0, [scans(OPEN_SCANS_MAX - 1), scans(1), scans(1)], [None, None, "range-scans"]),
+        # Only the larger branch counts.
+        (MIB, 0, [branches(OPEN_SCANS_MAX - 2, 9), *[scans(1)] * 2], [None, None, "range-scans"]),
+        (MIB, 0, [branches(9, OPEN_SCANS_MAX - 2), *[scans(1)] * 2], [None, None, "range-scans"]),
         (MIB, MIB, [LARGE, scans(1), LARGE], [None, "delete-estimate", "earlier-write"]),
         (MIB, 0, [SWAP] * 4, [None, None, None, "unread-output"]),
     ],
