@@ -127,7 +127,7 @@ class GatewayBudget:
         self.revision = min(total * 3 // 4, deletes // 3 if deletes else total)
         # One delete; 0 for no limit. It may take all the memory that the buffers would.
         self.deletes = deletes
-        # The deletes that run at once. Other gateways add to the same entry.
+        # The deletes that run at once, in all gateways. Other members add to the same entry.
         self.parallel_deletes = deletes // 4
         # The applier's responses to one batch of writes; 0 for no limit. Each process copies them.
         self.results = deletes * 2 // 5

@@ -18,8 +18,8 @@ from kvnode._core.gateway.deadlines cimport Deadlines
 from kvnode._core.gateway.proposer cimport Proposer, Write
 from kvnode._core.gateway.read_queue cimport ReadQueue
 from kvnode._core.gateway.responses cimport RequestHandle, ResponseWriters
+from kvnode._core.gateway.write_shares cimport WriteShares
 from kvnode._core.shared.codes cimport Code
-from kvnode._core.shared.counters cimport SharedCounters
 from kvnode._core.storage.store cimport STATUS_RAISED, Status
 from kvnode._core.watch.watch_index cimport InterestIndex
 
@@ -34,7 +34,7 @@ cdef class WriteScheduler:
         ResponseWriters writers
         MemoryAccounts accounts
         Deadlines deadlines
-        SharedCounters counters
+        WriteShares shares
         ReadQueue reads
         Admission admission
         InterestIndex watched
@@ -59,6 +59,8 @@ cdef class WriteScheduler:
     ) noexcept
     cdef bint fits_window(self, const Account *client, size_t n, double hold_until) noexcept
     cdef void record_wait(self, WaitingRequest *waiting, WaitReason reason) noexcept
+    cpdef publish_share(self)
+    cdef bint has_write_waiting_for_scans(self) noexcept
     cdef bint release_writes(
         self, Account *account, uint64_t until, vector[Refusal] &refusals
     ) except -1

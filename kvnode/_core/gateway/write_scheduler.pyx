@@ -8,7 +8,8 @@ method also resumes the reads that wait in the accounts, because both share the 
 
 A write is *open* from its proposal to its response. The *write window* is the number of bytes that
 the applier executes in 0.1 s (server/applier/write_window), and a write that waits for it is
-*held*. A *scan* is a key range in a write, which may keep the applier busy for seconds.
+*held*. A *scan* is a key range in a write, which may keep the applier busy for seconds. The
+gateways of a node share the window and the scans (write_shares.pyx).
 
 Invariants:
   1. The writes in one queue of a client are proposed in their order.
@@ -29,6 +30,7 @@ from kvnode._core.admission.memory_accounts cimport (
     GO,
     NO_WAIT,
     PLAIN_WRITES,
+    QUEUES,
     READS,
     VALUE_WRITES,
     WAIT_DELETE_ESTIMATE,
@@ -43,7 +45,6 @@ from kvnode._core.codec.request_checks cimport RequestShape
 from kvnode._core.gateway.delete_memory cimport estimate_has_started, estimate_step
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.counters cimport WRITE_WINDOW
 from kvnode._core.shared.kind_properties cimport may_only_read
 from kvnode._core.shared.work cimport (
     BYTES_PER_WORK,
@@ -119,13 +120,17 @@ cdef class WriteScheduler:
     """Passes writes to `proposer`, and reads that have waited to `reads`."""
 
     def __cinit__(
-        self, Proposer proposer not None, ReadQueue reads not None, Admission admission not None
+        self,
+        Proposer proposer not None,
+        WriteShares shares not None,
+        ReadQueue reads not None,
+        Admission admission not None,
     ):
         self.proposer = proposer
         self.writers = proposer.writers
         self.accounts = proposer.accounts
         self.deadlines = proposer.deadlines
-        self.counters = proposer.counters
+        self.shares = shares
         self.reads = reads
         self.admission = admission
         self.delete_bytes_max = self.accounts.budget.deletes
@@ -188,6 +193,8 @@ cdef class WriteScheduler:
     ) noexcept:
         """Returns the first reason why a write can't be proposed now, or NO_WAIT.
 
+        It claims the write's scans. If the write does not start, `publish_share` returns them.
+
         is_first: no other write is before it in its queue.
         hold_until: the write window releases it MARGIN_SECONDS before this time.
         """
@@ -199,7 +206,9 @@ cdef class WriteScheduler:
         if not self.fits_window(client, write.body.n, hold_until):
             return WAIT_WRITE_WINDOW
         if write.scans:
-            if self.scans_wait or self.proposer.open_scans() + write.scans > self.scans_max:
+            if self.scans_wait:
+                return WAIT_RANGE_SCANS
+            if not self.shares.claim_scans(self.proposer.open_scans(), write.scans):
                 return WAIT_RANGE_SCANS
         if not self.accounts.may_start_write(client, write.returns_values):
             return WAIT_UNREAD_OUTPUT
@@ -207,7 +216,7 @@ cdef class WriteScheduler:
 
     cdef bint fits_window(self, const Account *client, size_t n, double hold_until) noexcept:
         """Returns whether invariant 2 lets a write of `n` bytes start."""
-        cdef uint64_t window = 0 if self.counters is None else self.counters.load(WRITE_WINDOW)
+        cdef uint64_t window = self.shares.window()
         if self.proposer.open_bytes() < window:
             if is_its_turn(client, window, self.window_sharers, self.held_clients != 0):
                 return True
@@ -251,7 +260,29 @@ cdef class WriteScheduler:
             self.accounts.put_back(account)
         for refusal in refusals:  # last, because a response may close its client's account
             self.writers.of(&refusal.ref).refuse(&refusal.ref, refusal.code)
+        self.publish_share()
         return progressed
+
+    @property
+    def waits_for_other_gateways(self) -> bool:
+        """Whether the caller must poll `release_waiting`, because no result will start a turn."""
+        return self.shares.ticket != 0
+
+    cpdef publish_share(self):
+        """Tells the other gateways about the open writes. Call it at least once a second."""
+        cdef bint is_waiting = self.shares.ticket != 0 and self.has_write_waiting_for_scans()
+        self.shares.publish(self.proposer.open_bytes(), self.proposer.open_scans(), is_waiting)
+
+    cdef bint has_write_waiting_for_scans(self) noexcept:
+        """Unlike `scans_wait`, this includes the writes that a busy turn has not reached."""
+        cdef int queue
+        for account in self.accounts.backlogged:
+            for queue in range(<int> PLAIN_WRITES, <int> QUEUES):
+                if account.waiting[queue].empty():
+                    continue
+                if account.waiting[queue].front().ref.wait_reason == WAIT_RANGE_SCANS:
+                    return True
+        return False
 
     cdef bint release_writes(
         self, Account *account, uint64_t until, vector[Refusal] &refusals

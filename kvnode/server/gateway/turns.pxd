@@ -1,5 +1,5 @@
 """C types for turns.py."""
 
 cdef class TurnScheduler:
-    cdef public object loop, run, due
+    cdef public object loop, run, due, timer
     cdef list _serving_hooks, _draining_hooks, _busy_tests

@@ -29,6 +29,7 @@ class TurnScheduler:
         self.loop = loop
         self.run = run
         self.due: asyncio.Handle | None = None
+        self.timer: asyncio.TimerHandle | None = None
         self._serving_hooks: list[Hook] = []
         self._draining_hooks: list[Hook] = []
         self._busy_tests: list[Callable[[], bool]] = []
@@ -46,7 +47,13 @@ class TurnScheduler:
         self.run()
 
     def later(self, seconds: float) -> None:
-        self.loop.call_later(seconds, self.now)
+        """Schedule a turn, unless a timer is set already. Each turn could otherwise add one."""
+        if self.timer is None:
+            self.timer = self.loop.call_later(seconds, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self.timer = None
+        self.now()
 
     def every(self, seconds: float, work: Hook) -> None:
         """Call `work` immediately, and then periodically."""

@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import os
 import struct
 from math import inf
 from typing import Any
@@ -20,18 +21,29 @@ from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.read_queue import ReadQueue
 from kvnode._core.gateway.responses import OwnResponses, ResponseWriters
 from kvnode._core.gateway.write_scheduler import WriteScheduler
+from kvnode._core.gateway.write_shares import WriteShares
 from kvnode._core.http2.connection import Http2
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.store import Store
 from kvnode.base.codes import Code, Kind
+from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.ext.memory_store import MemStore
 from tests.support.in_memory.manual_loop import ManualLoop
 
 MEMBER, CLUSTER, TERM, SESSION, INCARNATION = 11, 12, 3, 77, 78
+
+
+def new_counters() -> SharedCounters:
+    """Returns zeroed counters in memory."""
+    fd = memfd_create("counters")
+    try:
+        return SharedCounters(f"fd:{fd}", create=True)
+    finally:
+        os.close(fd)
 
 
 class Call:
@@ -64,6 +76,8 @@ class OneMember:
         message_bytes_max: int = 0x7FFFFFFF,
         counters: SharedCounters | None = None,
         accounts: MemoryAccounts | None = None,
+        number: int = 0,
+        gateways: int = 1,
     ) -> None:
         self.store = store or MemStore()
         self.machine = Machine(self.store, MEMBER, CLUSTER)
@@ -72,6 +86,7 @@ class OneMember:
         self.loop: Any = ManualLoop()
         self.asked = 0
         self.proposals = 0
+        self.proposed: list[bytes] = []
         self.sinks = ResponseWriters(accounts or MemoryAccounts(GatewayBudget()))
         self.own = OwnResponses()
         self.freed = CompactionWaiters(self.sinks)
@@ -95,7 +110,8 @@ class OneMember:
             incarnation=INCARNATION,
             counters=counters,
         )
-        self.scheduler = WriteScheduler(self.front, self.reads, self.admission)
+        shares = WriteShares(counters or new_counters(), self.front.deadlines, number, gateways)
+        self.scheduler = WriteScheduler(self.front, shares, self.reads, self.admission)
         self.dispatcher = Dispatcher(
             self.scheduler,
             max_request_bytes=max_request_bytes,
@@ -121,9 +137,15 @@ class OneMember:
         """Requests another turn."""
         self.asked += 1
 
+    def propose(self) -> None:
+        """Moves the queued proposals to `proposed`, where they wait for `write`."""
+        self.proposed += [batch for _, batch, _ in self.front.take_proposals()]
+
     def write(self) -> None:
         """Applies the queued proposals."""
-        for _, batch, _ in self.front.take_proposals():
+        self.propose()
+        batches, self.proposed = self.proposed, []
+        for batch in batches:
             self.front.check()
             self.proposals += 1
             self.index += 1
