@@ -21,7 +21,7 @@ class FakeRegion:
     def store(self, meter: Meter, cells: list[int], **labels: str) -> None:
         self.cells[meter, meter.series(**labels)] = cells
 
-    def read(self, meter: Meter, series: int) -> list[int]:
+    def read(self, meter: Meter, series: int = 0) -> list[int]:
         width = len(meter.bounds) + 2 if isinstance(meter, Histogram) else 1
         return self.cells.get((meter, series), [0] * width)
 

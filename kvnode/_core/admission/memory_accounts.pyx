@@ -144,6 +144,7 @@ cdef class MemoryAccounts:
         if holder.fixed == 0:
             return 0
         self.fixed_bytes += sign * holder.fixed
+        metrics.CONNECTIONS_BYTES.set(self.fixed_bytes)  # other gateways compare theirs with it
         self.pools = self.budget.pools(self.fixed_bytes)
         if sign > 0:
             self.connections.setdefault(holder.source, OrderedDict())[holder] = None

@@ -10,6 +10,8 @@ from functools import partial
 from math import ceil
 
 from kvnode._core.gateway.native_connections import NativeConnections
+from kvnode._core.shared import meters
+from kvnode.server.gateway.etcd_port.balancer import ConnectionBalancer
 from kvnode.server.gateway.etcd_port.grpc_services import GrpcServices
 from kvnode.server.gateway.etcd_port.http_site import HttpSite
 from kvnode.server.gateway.etcd_port.listener import ClientListener
@@ -93,7 +95,19 @@ class ClientPorts:
             from kvnode.net.tls.certificates import Certificates, wait_for  # this loads OpenSSL
 
             certificates = wait_for(Certificates, self.context.config.client_tls)
-        listener = ClientListener(self.turns.loop, self.paths.http2, certificates=certificates)
+        regions = [
+            meters.Region(self.context.layout.counters, meters.GATEWAY + number)
+            for number in range(self.context.config.gateways)
+        ]
+        balancer = ConnectionBalancer(
+            self.member.counters,
+            regions,
+            self.context.number,
+            self.paths.accounts.budget.connections,
+        )
+        listener = ClientListener(
+            self.turns.loop, self.paths.http2, balancer, certificates=certificates
+        )
         self.turns.while_serving(partial(listener.listen_all, self.context.client_listeners))
         self.turns.when_serving(listener.start)
         self.turns.when_draining(listener.drain)

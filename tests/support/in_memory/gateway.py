@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.shared import meters
 from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base.system.system_calls import memfd_create
@@ -93,6 +94,7 @@ def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> 
     layout = NodeLayout(str(tmp_path), str(tmp_path), counters)
     os.makedirs(layout.state)
     SharedCounters(layout.counters, create=True)
+    meters.create(layout.counters, config.gateways)
     status, told = os.pipe()
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"

@@ -55,7 +55,7 @@ class Authenticator(StoredUsers):
         self.deadlines = requests.deadlines
         self.limits = limits
         self.request_log = request_log
-        self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost)
+        self.passwords = PasswordHasher(turns.loop, config.bcrypt_cost, config.gateways)
         self.tokens: SimpleTokens | SignedTokens
         if config.auth_token == "simple":
             self.tokens = SimpleTokens(

@@ -67,9 +67,12 @@ class Proofs:
 
 
 class PasswordHasher:
-    """`cost` is the base-2 logarithm of the number of rounds for new hashes."""
+    """`cost` is the base-2 logarithm of the number of rounds for new hashes.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, cost: int) -> None:
+    The node's `gateways` together use up to half of the cores. Threads are started on demand.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, cost: int, gateways: int = 1) -> None:
         self.loop = loop
         self.cost = cost if COST_MIN <= cost <= COST_MAX else COST_DEFAULT
         self.logins = LoginQueue()
@@ -77,7 +80,7 @@ class PasswordHasher:
         self.step_is_due = False
         self.new_passwords: OrderedDict[Callable[[bytes], None], bytes] = OrderedDict()
         """Those that wait to be hashed, by their `done` callbacks."""
-        self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2)  # started on demand
+        self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2 // gateways)
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
         self.free_hashes = self.free_threads  # so a login waits for at most one new hash
         self.dummy_hash = b""

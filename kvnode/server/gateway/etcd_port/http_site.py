@@ -144,5 +144,4 @@ class HttpSite:
         metrics.EVENTS.add(hub.events_sent - self.events_published)
         self.events_published = hub.events_sent
         metrics.GRPC_CONNECTIONS.set(self.http2.connections)
-        metrics.CONNECTIONS_BYTES.set(self.accounts.fixed_bytes)
         metrics.CONNECTIONS_LIMIT_BYTES.set(self.accounts.budget.connections)

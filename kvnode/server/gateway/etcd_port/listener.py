@@ -39,6 +39,7 @@ from kvnode.base.connections.source_address import host_of
 from kvnode.base.limits import CONNECTION_BYTES, RESERVED_CONNECTIONS, TLS_CONNECTION_BYTES
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.listening_sockets import peek
+from kvnode.server.gateway.etcd_port.balancer import DEFER_SECONDS, ConnectionBalancer
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
@@ -233,11 +234,13 @@ class ClientListener:
         self,
         loop: asyncio.AbstractEventLoop,
         http2: Http2,
+        balancer: ConnectionBalancer,
         http1: Http1Handler = no_http1,
         certificates: Certificates | None = None,
     ) -> None:
         self.loop = loop
         self.http2 = http2
+        self.balancer = balancer
         self.http1 = http1
         self.certificates = certificates
         self.sniffers: set[ProtocolSniffer] = set()
@@ -288,14 +291,17 @@ class ClientListener:
         if port in self.ports:
             self.loop.add_reader(port.sock.fileno(), self._accept, port)
 
-    def _pause(self, port: ListeningPort) -> None:
+    def _pause(self, port: ListeningPort, seconds: float = ACCEPT_PAUSE_SECONDS) -> None:
         self.loop.remove_reader(port.sock.fileno())
-        self.loop.call_later(ACCEPT_PAUSE_SECONDS, self._resume, port)
+        self.loop.call_later(seconds, self._resume, port)
 
     def _accept(self, port: ListeningPort) -> None:
         """Accept waiting clients. A full gateway first closes idle connections to make room."""
-        has_closed = self.http2.accounts.make_room()
         for accepted in range(ACCEPT_MAX):
+            if self.balancer.defer(self.http2.accounts.fixed_bytes):
+                self._pause(port, DEFER_SECONDS)
+                return
+            has_closed = not accepted and self.http2.accounts.make_room()
             is_full = not self.http2.accounts.can_connect()
             if is_full and (accepted or has_closed):
                 # Only the first client is known to wait, and a closed connection may not have freed
@@ -321,6 +327,7 @@ class ClientListener:
                 if len(self.reserve) > RESERVED_CONNECTIONS:
                     shut_down(self.reserve.pop(0))
             spawn(ProtocolSniffer(self, port, sock).connect())
+            self.balancer.report_progress()
 
     @cached_property
     def handshake_threads(self) -> HandshakeThreads:
@@ -343,6 +350,7 @@ class ClientListener:
 
     def tick(self) -> None:
         self.http2.tick()
+        self.balancer.report_progress()
         self.loop.call_later(seconds_to_next(QUIET_SECONDS, self.loop), self.tick)
 
     def drain(self) -> None:

@@ -15,9 +15,11 @@ from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Http2
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.net.tls.certificates import Certificates
+from kvnode.server.gateway.etcd_port.balancer import ConnectionBalancer
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from tests.ext.echo_calls import CHAT, ECHO, LONG, EchoMethods
 from tests.support.waiting import wait_until
+from tests.unit.core.gateway.one_member import new_counters
 
 
 class Running:
@@ -34,7 +36,8 @@ class Running:
         self.http2.routes.add(b"/t.T/Chat", methods, CHAT, True, True)
         self.http2.routes.add(b"/t.T/Long", methods, LONG, False, True)
         self.http1: list[bytes] = []
-        self.listener = ClientListener(self.loop, self.http2, self.on_http1, certificates)
+        balancer = ConnectionBalancer(new_counters(), regions=[], number=0, bytes_max=0)
+        self.listener = ClientListener(self.loop, self.http2, balancer, self.on_http1, certificates)
         sock = socket.create_server(("127.0.0.1", 0))
         self.port = sock.getsockname()[1]
         self.loop.run_until_complete(self.listener.listen(sock, certificates is not None))

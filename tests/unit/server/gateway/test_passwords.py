@@ -138,3 +138,11 @@ def test_proofs_work_without_blake2(monkeypatch: pytest.MonkeyPatch) -> None:
     right, wrong = (LoginAttempt(None, "al", word, STORED, print) for word in (b"right", b"wrong"))
     proofs.add(right)
     assert proofs.has(right) and not proofs.has(wrong)
+
+
+@pytest.mark.parametrize(("gateways", "threads"), [(4, 2), (1, 8), (16, 1)])
+def test_the_gateways_divide_half_of_the_cores(
+    monkeypatch: pytest.MonkeyPatch, gateways: int, threads: int
+) -> None:
+    monkeypatch.setattr("os.sched_getaffinity", lambda pid: range(16))
+    assert PasswordHasher(None, 4, gateways).free_threads == threads  # type: ignore[arg-type]
