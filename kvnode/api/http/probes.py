@@ -17,6 +17,8 @@ Invariants:
      can't serve such a read. They work on a learner, too.
   2. A check fails after etcd's request timeout, which is 5 s plus two election timeouts.
   3. Every check that reads also fails once a process has made no progress for HUNG_SECONDS.
+  4. Those of `/readyz` fail once a gateway has made none for STALLED_SECONDS. The other gateways
+     still answer probes, but the clients of that one get no responses.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from kvnode.api.http.site import Site
 from kvnode.api.metrics import ALARMS
 from kvnode.api.node import MemberFacts, describe_stalls
 from kvnode.base.codes import STATUS, Code
-from kvnode.base.limits import HUNG_SECONDS
+from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
 
 
@@ -60,6 +62,14 @@ def own_alarms(facts: MemberFacts) -> list[str]:
     ]
 
 
+def describe_stalled_gateways(facts: MemberFacts) -> str:
+    """Return the error text for invariant 4, which is empty if all gateways make progress."""
+    silences = {
+        title: seconds for title, seconds in facts.silences.items() if title.startswith("gateway")
+    }
+    return describe_stalls(silences, STALLED_SECONDS)
+
+
 async def try_read(site: Site, serializable: bool) -> str:
     """Read one key and return the error text, which is empty on success.
 
@@ -80,12 +90,14 @@ async def try_read(site: Site, serializable: bool) -> str:
     return text
 
 
-async def run_check(site: Site, name: str) -> str:
-    """Run one check and return the error text, which is empty on success."""
+async def run_check(site: Site, kind: str, name: str) -> str:
+    """Run one check of the page `kind`, and return the error text, which is empty on success."""
     if name == "data_corruption":
         return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.facts()) else ""
     if name == "non_learner":
         return "not supported for learner" if site.facts().learner else ""
+    if kind == "readyz" and (stalled := describe_stalled_gateways(site.facts())):
+        return stalled
     return await try_read(site, serializable=name == "serializable_read")
 
 
@@ -118,7 +130,7 @@ async def run_checks(site: Site, scope: Scope) -> HttpResponse:
     names = [name for page, name in PROBES if page == kind and name not in query.get("exclude", [])]
     report = ""
     for name in single or names:
-        error = await run_check(site, name)
+        error = await run_check(site, kind, name)
         site.count_probe(kind, name, good=not error)
         report += f"[-]{name} failed: {error}\n" if error else f"[+]{name} ok\n"
     if "[-]" in report:
