@@ -88,6 +88,8 @@ class RateLimit:
     user: str
     address: str
     rate: int
+    total_rate: int
+    """The sum over all gateways that have it. A client needs a connection to each to reach it."""
     seconds_left: float
     waiting: int
     refused: int
@@ -282,6 +284,7 @@ def _limits(answers: list[tuple[MemberAnswer, list[NamedFields]]]) -> list[RateL
         limits.append(
             RateLimit(
                 *limit,
+                total_rate=limit.rate * len(rows),
                 seconds_left=max(row.integer("left_ms") for row in rows) / 1000,
                 waiting=sum(row.integer("waiting") for row in rows),
                 refused=sum(row.integer("refused") for row in rows),

@@ -89,7 +89,7 @@ def limit_line(limit: RateLimit) -> str:
     target = f"User {limit.user}" if limit.user else f"Address {limit.address}"
     places = [f"{name} (partly)" if name in limit.missing else name for name in limit.members]
     line = (
-        f"{target} is limited to {limit.rate}/s per gateway for "
+        f"{target} is limited to {limit.rate}/s per gateway ({limit.total_rate}/s in total) for "
         f"{timedelta(seconds=round(limit.seconds_left))} on {', '.join(places)}"
     )
     if absent := [name for name in limit.missing if name not in limit.members]:
