@@ -42,8 +42,8 @@ RPC_METERS = (
 )
 """`_add_rpcs` labels their series, and reports the counters even while they are 0."""
 ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
-PROBE_FAILED, PROBE_SUCCEEDED = 1, 2
-"""What a gateway stores in LAST_PROBE. 0 means that it has not run the check."""
+OF_FULLEST_GATEWAY = (metrics.CONNECTIONS_BYTES, metrics.CONNECTIONS_LIMIT_BYTES)
+"""A sum of these would hide one full gateway from the alert."""
 
 
 @dataclass
@@ -56,8 +56,6 @@ class MetricReadings:
     """The regions of all processes, by number."""
     use: ProcessUsage
     keys: int
-    pending: int
-    """The number of proposals that have no result yet."""
     members: Sequence[int]
     """The ids of all members, including this one."""
     certificates: Mapping[str, float]
@@ -132,8 +130,11 @@ def _add_counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> N
         if isinstance(meter, Histogram):
             page.add_histogram(meter, meter.bounds, counts, total / meter.unit, **labels)
         elif meter is metrics.LAST_PROBE:
-            # It is unknown which gateway checked last, so a failure at any of them counts.
-            page.add(meter, [PROBE_FAILED] not in parts, **labels)
+            (latest,) = max(parts)
+            page.add(meter, latest % 2, **labels)
+        elif meter in OF_FULLEST_GATEWAY:
+            (largest,) = max(parts)
+            page.add(meter, largest, **labels)
         else:
             page.add(meter, total / meter.unit, **labels)
 
@@ -153,7 +154,6 @@ def _add_member(page: MetricsPage, readings: MetricReadings) -> None:
     add(metrics.IS_LEARNER, facts.learner)
     add(metrics.COMMITTED_INDEX, facts.committed_index)
     add(metrics.APPLIED_INDEX, facts.applied_index)
-    add(metrics.PROPOSALS_PENDING, readings.pending)
     add(metrics.DATABASE_BYTES, facts.db_bytes)
     add(metrics.DATABASE_USED_BYTES, facts.db_used_bytes)
     add(metrics.QUOTA_BYTES, facts.quota_bytes)
@@ -244,6 +244,11 @@ def render(readings: MetricReadings) -> bytes:
     return "".join(line for lines in page.lines.values() for line in lines).encode()
 
 
+def encode_probe(time_ns: int, good: bool) -> int:
+    """Return a value for LAST_PROBE. The gateway that has checked last has the largest."""
+    return 2 * time_ns + good
+
+
 def count_probe(kind: str, name: str, good: bool) -> None:
     """Count a health check in this process's region. `name` is empty for /health."""
     if not name:
@@ -253,4 +258,4 @@ def count_probe(kind: str, name: str, good: bool) -> None:
     results = metrics.PROBE_RESULTS
     last = metrics.LAST_PROBE
     results.add(1, results.series(type=kind, name=name, status="success" if good else "error"))
-    last.set(PROBE_SUCCEEDED if good else PROBE_FAILED, last.series(type=kind, name=name))
+    last.set(encode_probe(time.monotonic_ns(), good), last.series(type=kind, name=name))

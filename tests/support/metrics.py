@@ -6,7 +6,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import Histogram, Meter
-from kvnode.api.metrics import PROBE_FAILED, PROBE_SUCCEEDED, MetricReadings
+from kvnode.api.metrics import MetricReadings, encode_probe
 from kvnode.api.node import MemberFacts
 from kvnode.base.system.process_usage import ProcessUsage
 
@@ -62,12 +62,17 @@ def readings() -> MetricReadings:
     ]
     for number, gateway in enumerate(gateways):
         gateway.store(metrics.RANGE_TIME, [3 + number] + [0] * 20 + [500_000], success="true")
+        gateway.cells |= {
+            (metrics.PROPOSALS_PENDING, 0): [1 + number],
+            (metrics.CONNECTIONS_BYTES, 0): [10 + 80 * number],
+            (metrics.CONNECTIONS_LIMIT_BYTES, 0): [100],
+        }
         count_calls(gateway, puts=10 - 5 * number)
     probe = {"type": "readyz", "name": "linearizable_read"}
     gateways[0].store(metrics.PROBE_RESULTS, [5], **probe, status="success")
-    gateways[0].store(metrics.LAST_PROBE, [PROBE_SUCCEEDED], **probe)
+    gateways[0].store(metrics.LAST_PROBE, [encode_probe(20, good=True)], **probe)
     gateways[1].store(metrics.PROBE_RESULTS, [1], **probe, status="error")
-    gateways[1].store(metrics.LAST_PROBE, [PROBE_FAILED], **probe)
+    gateways[1].store(metrics.LAST_PROBE, [encode_probe(10, good=False)], **probe)
     return MetricReadings(
         member_id=0xABC,
         facts=MemberFacts(
@@ -76,7 +81,6 @@ def readings() -> MetricReadings:
         regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],
         use=ProcessUsage(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
         keys=12,
-        pending=3,
         members=[0xABC, 0xDEF],
         leases_renewed=8,
         certificates={"server": 1.8e9},

@@ -2,10 +2,11 @@
 
 Blocking: about 50 microseconds per process.
 
-The processes share the pages of the database and of the interpreter, so their resident sizes can't
-be added up. Memory is the sum of their private memory plus the largest file-backed size. About 10
-MB that a process still shares with the supervisor after the fork count as private. An exact figure
-would make the kernel walk every page of the database.
+The processes share the pages of the database, the memtables and the interpreter, so their resident
+sizes can't be added up. Memory is the sum of their private memory, plus the largest file-backed
+size and the largest size of shared memory. About 10 MB that a process still shares with the
+supervisor after the fork count as private. An exact figure would make the kernel walk every page of
+the database.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class ProcessUsage:
 
 def read_usage(pids: Iterable[int]) -> ProcessUsage:
     """Returns the current usage. What /proc doesn't show counts as 0, as does an ended process."""
-    cpu = own = files = virtual = 0
+    cpu = own = shared = files = virtual = 0
     descriptors = 0
     descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     start = 0.0
@@ -59,7 +60,8 @@ def read_usage(pids: Iterable[int]) -> ProcessUsage:
         started = int(fields[_START_TICKS]) / _TICKS
         start = min(start, started) if start else started
         virtual += int(fields[_VIRTUAL_BYTES])
-        own += status.get("RssAnon", 0) + status.get("RssShmem", 0)
+        own += status.get("RssAnon", 0)
+        shared = max(shared, status.get("RssShmem", 0))
         files = max(files, status.get("RssFile", 0))
         with suppress(OSError):
             # Since Linux 6.2 the directory's size is its number of entries. Before, it was 0.
@@ -72,7 +74,7 @@ def read_usage(pids: Iterable[int]) -> ProcessUsage:
     traffic = _ip_counters()
     return ProcessUsage(
         cpu_seconds=cpu / _TICKS,
-        resident_bytes=own + files,
+        resident_bytes=own + shared + files,
         virtual_bytes=virtual,
         descriptors=descriptors,
         descriptors_max=descriptors_max,

@@ -38,6 +38,8 @@ def test_values_come_from_the_right_meters() -> None:
     assert got["process_cpu_seconds_total", ""] == 1.5
     assert got["kvnode_write_stall_seconds_total", ""] == 2.5
     assert got["kvnode_connection_errors_total", ""] == 3
+    assert got["kvnode_connections_bytes", ""] == 90
+    assert got["kvnode_connections_limit_bytes", ""] == 100
     put = "grpc_method=Put,grpc_service=etcdserverpb.KV,grpc_type=unary"
     assert got["grpc_server_started_total", put] == 15
     assert got["grpc_server_handled_total", f"grpc_code=OK,{put}"] == 13
@@ -47,7 +49,7 @@ def test_values_come_from_the_right_meters() -> None:
     assert got["etcd_server_client_requests_total", "client_api_version=unknown,type=unary"] == 15
     assert got["etcd_server_client_requests_total", "client_api_version=unknown,type=stream"] == 2
     check = "name=linearizable_read,type=readyz"
-    assert got["etcd_server_healthcheck", check] == 0
+    assert got["etcd_server_healthcheck", check] == 1, "the failure at the other gateway is older"
     where = "name=linearizable_read,status={},type=readyz"
     assert got["etcd_server_healthchecks_total", where.format("success")] == 5
     assert got["etcd_server_healthchecks_total", where.format("error")] == 1
@@ -133,6 +135,17 @@ def test_incomplete_files_in_proc(
 ) -> None:
     monkeypatch.setattr("kvnode.base.system.process_usage._read", lambda path: text)
     assert read_usage([os.getpid()]).received_bytes == received
+
+
+def test_shared_memory_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = {
+        "stat": "1 (a) " + "1 " * 50,
+        "status": "RssAnon: 1 kB RssFile: 20 kB RssShmem: 300 kB",
+    }
+    monkeypatch.setattr(
+        "kvnode.base.system.process_usage._read", lambda path: files.get(os.path.basename(path), "")
+    )
+    assert read_usage([1, 2]).resident_bytes == 322 << 10
 
 
 @pytest.mark.full

@@ -5,8 +5,8 @@ HTTP is served on the client port, unless --listen-client-http-urls gives it por
 Invariants:
   1. The HTTP application is not imported before the gateway is ready.
   2. A scrape sends no request to another process. It reads shared memory and this gateway's
-     database. The other gateways' numbers of watchers and connections are up to PUBLISH_SECONDS
-     old.
+     database. The other gateways' numbers of watchers, connections and pending proposals are up to
+     PUBLISH_SECONDS old.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from kvnode.server.gateway.member import LocalMember
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 
-PUBLISH_SECONDS = 5.0
+PUBLISH_SECONDS = 1.0
 
 
 class HttpSite:
@@ -106,7 +106,6 @@ class HttpSite:
             with member.view.begin_read() as txn:
                 _, keys = counts.total(txn)
         members = [] if facts.quarantine else [row.id for row in member.members()]
-        pending = self.proposer.own_open_count
         certificates = self.listener.certificates
         expiries = dict(certificates.expiries) if certificates else {}
 
@@ -124,7 +123,6 @@ class HttpSite:
                 regions=self.regions,
                 use=read_usage(filter(None, pids)),
                 keys=keys,
-                pending=pending,
                 members=members,
                 certificates=expiries,
                 leases_renewed=member.counters.get(LEASES_RENEWED),
@@ -135,8 +133,9 @@ class HttpSite:
         return await asyncio.to_thread(read_files_and_render)
 
     def publish(self) -> None:
-        """Copy the counters of the watch hub and of HTTP/2 into this process's region."""
+        """Copy the counters of the proposer, the watch hub and HTTP/2 into this process's region."""
         hub = self.hub
+        metrics.PROPOSALS_PENDING.set(self.proposer.own_open_count)
         metrics.WATCHERS.set(hub.watchers)
         metrics.WATCH_STREAMS.set(hub.stream_count)
         metrics.SLOW_WATCHERS.set(hub.slow)
