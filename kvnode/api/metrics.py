@@ -10,7 +10,7 @@ prometheus_client is not used: it renames counters that don't end in `_total`, a
 takes 20 ms and 3 MiB.
 
 Invariants:
-  1. Counters never decrease while the node runs.
+  1. Counters never decrease while the node runs, except for the CPU time of a restarted process.
   2. Rendering changes nothing and sends no request to another process.
 """
 
@@ -185,6 +185,8 @@ def _add_processes(page: MetricsPage, use: ProcessUsage) -> None:
     add(metrics.FDS_USED, use.descriptors)
     add(metrics.FDS_LIMIT, use.descriptors_max)
     add(metrics.CPU_TIME, round(use.cpu_seconds, 2))
+    for title, seconds in use.cpu_seconds_by_title.items():
+        add(metrics.PROCESS_CPU_TIME, seconds, process=title)
     add(metrics.OPEN_FDS, use.descriptors)
     add(metrics.MAX_FDS, use.descriptors_max)
     add(metrics.RESIDENT_BYTES, use.resident_bytes)

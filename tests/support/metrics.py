@@ -79,7 +79,9 @@ def readings() -> MetricReadings:
             1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup_ms=1, silences={"applier": 1.5}
         ),
         regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],
-        use=ProcessUsage(1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9),
+        use=ProcessUsage(
+            1.5, 1 << 20, 1 << 30, 30, 1024, 1.7e9, cpu_seconds_by_title={"applier": 0.5}
+        ),
         keys=12,
         members=[0xABC, 0xDEF],
         leases_renewed=8,

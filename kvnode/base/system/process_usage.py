@@ -15,13 +15,14 @@ import os
 import re
 import resource
 import time
-from collections.abc import Iterable
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 # Positions in /proc/PID/stat, counted from the field after the name.
+_OWN_CPU_TICKS = slice(11, 13)
 _CPU_TICKS = slice(11, 15)
 _START_TICKS = 19
 _VIRTUAL_BYTES = 20
@@ -42,20 +43,27 @@ class ProcessUsage:
     sent_bytes: int = 0
     """Both byte counts are the IP traffic of the whole network namespace."""
     virtual_bytes_max: int = 0
+    cpu_seconds_by_title: Mapping[str, float] = field(default_factory=dict)
+    """The CPU time of each running process, without that of its children."""
 
 
-def read_usage(pids: Iterable[int]) -> ProcessUsage:
-    """Returns the current usage. What /proc doesn't show counts as 0, as does an ended process."""
+def read_usage(pids: Mapping[str, int]) -> ProcessUsage:
+    """Returns the current usage of the processes, given the pid for each title.
+
+    What /proc doesn't show counts as 0, as does an ended process.
+    """
     cpu = own = shared = files = virtual = 0
     descriptors = 0
     descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     start = 0.0
-    for pid in pids:
+    cpu_seconds_by_title = {}
+    for title, pid in pids.items():
         fields = _read(f"/proc/{pid}/stat").rpartition(") ")[2].split()
         if len(fields) <= _VIRTUAL_BYTES:
             continue
         sizes = re.findall(r"(Rss\w+):\s+(\d+) kB", _read(f"/proc/{pid}/status"))
         cpu += sum(map(int, fields[_CPU_TICKS]))  # its own, and that of children that have exited
+        cpu_seconds_by_title[title] = sum(map(int, fields[_OWN_CPU_TICKS])) / _TICKS
         status = {name: int(kib) << 10 for name, kib in sizes}
         started = int(fields[_START_TICKS]) / _TICKS
         start = min(start, started) if start else started
@@ -82,6 +90,7 @@ def read_usage(pids: Iterable[int]) -> ProcessUsage:
         received_bytes=traffic.get("InOctets", 0),
         sent_bytes=traffic.get("OutOctets", 0),
         virtual_bytes_max=resource.getrlimit(resource.RLIMIT_AS)[0] % 2**64,
+        cpu_seconds_by_title=cpu_seconds_by_title,
     )
 
 

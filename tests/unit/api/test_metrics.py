@@ -114,8 +114,9 @@ def test_buckets_match_etcd() -> None:
 
 
 def test_resource_usage_of_this_process() -> None:
-    use = read_usage([os.getpid(), 2**22 + 1])
+    use = read_usage({"test": os.getpid(), "ended": 2**22 + 1})
     assert use.cpu_seconds > 0 and use.resident_bytes > 1 << 20
+    assert use.cpu_seconds_by_title == {"test": pytest.approx(time.process_time(), abs=0.5)}
     assert 0 < use.descriptors < use.descriptors_max
     assert abs(use.start_seconds - time.time()) < 86400
 
@@ -134,7 +135,7 @@ def test_incomplete_files_in_proc(
     monkeypatch: pytest.MonkeyPatch, text: str, received: int
 ) -> None:
     monkeypatch.setattr("kvnode.base.system.process_usage._read", lambda path: text)
-    assert read_usage([os.getpid()]).received_bytes == received
+    assert read_usage({"test": os.getpid()}).received_bytes == received
 
 
 def test_shared_memory_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,12 +146,12 @@ def test_shared_memory_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "kvnode.base.system.process_usage._read", lambda path: files.get(os.path.basename(path), "")
     )
-    assert read_usage([1, 2]).resident_bytes == 322 << 10
+    assert read_usage({"applier": 1, "gateway-0": 2}).resident_bytes == 322 << 10
 
 
 @pytest.mark.full
 def test_cpu_time_includes_children_that_have_exited() -> None:
-    before = read_usage([os.getpid()]).cpu_seconds
+    before = read_usage({"test": os.getpid()}).cpu_seconds
     burn = "import time\nwhile time.process_time() < 0.3: pass"
     subprocess.run([sys.executable, "-c", burn], check=True)
-    assert read_usage([os.getpid()]).cpu_seconds - before > 0.2
+    assert read_usage({"test": os.getpid()}).cpu_seconds - before > 0.2

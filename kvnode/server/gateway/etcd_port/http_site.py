@@ -12,7 +12,6 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
 from functools import cached_property
 
@@ -95,6 +94,17 @@ class HttpSite:
         count = meters.GATEWAY + self.config.gateways
         return [meters.Region(self.context.layout.counters, number) for number in range(count)]
 
+    def process_ids(self) -> dict[str, int]:
+        """Return the pid of each process by its title. It is 0 for one that has never run."""
+        numbers = {
+            "supervisor": meters.SUPERVISOR,
+            "applier": meters.APPLIER,
+            "consensus": meters.CONSENSUS,
+            "relay": meters.RELAY,
+        }
+        numbers |= {f"gateway-{n}": meters.GATEWAY + n for n in range(self.config.gateways)}
+        return {title: self.regions[number].process_id for title, number in numbers.items()}
+
     async def metrics(self) -> bytes:
         """Return the body of /metrics. The parts that take milliseconds run in a thread."""
         metrics.SCRAPES.add()
@@ -116,12 +126,11 @@ class HttpSite:
                 with suppress(ConfigError, OSError):  # the relay logs these errors
                     for kind, expiry in expiries_of(self.config.peer_tls).items():
                         expiries[f"peer-{kind}"] = expiry
-            pids = [os.getppid(), *(region.process_id for region in self.regions[1:])]
             readings = MetricReadings(
                 member_id=self.member_id,
                 facts=facts,
                 regions=self.regions,
-                use=read_usage(filter(None, pids)),
+                use=read_usage(self.process_ids()),
                 keys=keys,
                 members=members,
                 certificates=expiries,
