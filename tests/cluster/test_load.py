@@ -82,6 +82,7 @@ def test_all_gateways_are_covered_and_no_quorum_is_needed(tmp_path: Path) -> Non
         run(grpc_url(second), "limit set address ::ffff:127.0.0.9 --rate 5")
         (limit,) = complete_load(operator).limits
         assert (limit.address, len(limit.members), limit.missing) == ("127.0.0.9", 3, [])
+        assert limit.total_rate == 30
         third.kill_process("gateway")
         assert len(complete_load(operator).limits[0].missing) == 1
 
@@ -90,7 +91,7 @@ def test_all_gateways_are_covered_and_no_quorum_is_needed(tmp_path: Path) -> Non
         wait_until(lambda: not cluster.status(first).leader, "the leader is lost")
         for url in (grpc_url(first), first.endpoint):
             table = run(url, "top")
-            assert "Address 127.0.0.9 is limited to 5/s" in table
+            assert "Address 127.0.0.9 is limited to 5/s per gateway (10/s in total)" in table
             assert table.count("Warning: member") == 2
         run(grpc_url(first), "limit lift address 127.0.0.9")
         wait_until(lambda: not fetch_load(operator).limits, "both gateways have lifted it")

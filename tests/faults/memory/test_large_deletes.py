@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,12 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, CompactedError, RequestError, UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
+from kvnode.config.memory_plan import GATEWAY_BYTES
 from kvnode.proto import rpc_pb2 as pb
+from tests.cluster.nemesis import Trial, suspended
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.servers.node import Node
+from tests.support.servers.process import GATEWAYS
 
 ADVICE = "delete smaller ranges"
 REFUSALS = RequestError, UncertainError  # the second if a busy machine made the client resend
@@ -24,16 +28,21 @@ REFUSALS = RequestError, UncertainError  # the second if a busy machine made the
 PARTS = [(60_000, 12, 0), (40_000, 120, 10), (5000, 1500, 10), (8000, 40, 2000), (30, 20, 600_000)]
 
 
-@pytest.fixture
-def client(tmp_path: Path) -> Iterator[Client]:
+@contextmanager
+def limited_node(folder: Path, gateways: int = GATEWAYS) -> Iterator[Node]:
     with ExitStack() as stack:
         try:
-            group = stack.enter_context(memory_cgroup(160 * MIB))
+            group = stack.enter_context(memory_cgroup(160 * MIB + (gateways - 1) * GATEWAY_BYTES))
         except OSError as error:
             pytest.skip(f"needs a memory cgroup: {error}")
-        node = stack.enter_context(Node(tmp_path / "data", prefix=group.prefix))
-        yield stack.enter_context(Client(node.endpoint, timeout=60))
+        yield stack.enter_context(Node(folder, f"--gateways={gateways}", prefix=group.prefix))
         assert group.oom_kills() == 0
+
+
+@pytest.fixture
+def client(tmp_path: Path) -> Iterator[Client]:
+    with limited_node(tmp_path / "data") as node, Client(node.endpoint, timeout=60) as made:
+        yield made
 
 
 def fill(client: Client, part: int, count: int, key_bytes: int, value_bytes: int) -> list[bytes]:
@@ -69,6 +78,26 @@ def test_following_the_advice_of_the_error(client: Client) -> None:
         del keys[: delete_most(client, keys)]
     client.put("k/last", "v")
     assert client.delete("k/", prefix=True).deleted == 1
+
+
+@pytest.mark.slow(seconds=15)
+def test_concurrent_deletes_through_four_gateways(tmp_path: Path) -> None:
+    """Each needs most of the memory, and consensus would merge them into one entry."""
+    with limited_node(tmp_path / "data", gateways=4) as node, ExitStack() as stack:
+        clients = []
+        for part in range(4):
+            with node.only_gateway(part):
+                clients.append(stack.enter_context(Client(node.endpoint, timeout=60)))
+                clients[-1].put("connected", "")
+            fill(clients[-1], part, 40_000, key_bytes=250, value_bytes=1)
+        pool = stack.enter_context(ThreadPoolExecutor(len(clients)))
+        with suspended(node, "consensus"):
+            deletes = [
+                pool.submit(client.delete, f"k/{part:02}/", prefix=True)
+                for part, client in enumerate(clients)
+            ]
+            Trial.hold(1)
+        assert [done.result().deleted for done in deletes] == [40_000] * 4
 
 
 @pytest.mark.slow(seconds=10)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import signal
 from collections.abc import Iterator
 from functools import partial
@@ -13,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.base.limits import HUNG_SECONDS
-from tests.support.clients.http_requests import ask
+from tests.faults.processes.health import is_blamed, is_live, metric
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
@@ -25,20 +24,6 @@ FAST = {"KVNODE_TEST_HEARTBEAT_SPEED": "50"}
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with serving(Cluster(tmp_path_factory.mktemp("hung"), 3, env=FAST)) as made:
         yield made
-
-
-def metric(node: Node, series: str) -> float:
-    page = ask(node.port, "GET", "/metrics")[1].decode()
-    return float(re.findall(rf"(?m)^{re.escape(series)} (\S+)$", page)[0])
-
-
-def is_blamed(node: Node, title: str, page: str = "/livez") -> bool:
-    status, text = ask(node.port, "GET", page)
-    return status == 503 and f"the process {title} has made no progress" in text.decode()
-
-
-def is_live(node: Node) -> bool:
-    return ask(node.port, "GET", "/livez")[0] == 200
 
 
 @pytest.mark.quick_cases(1)

@@ -13,7 +13,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from kvnode.cli.commands.verify import verify
@@ -106,6 +106,16 @@ class Node(Server):
         for name, pid in self.process_ids().items():
             if name.startswith(role):
                 send_signal(pid, number)
+
+    @contextlib.contextmanager
+    def only_gateway(self, number: int) -> Iterator[None]:
+        """Stops the other gateways during the block, so that this one gets all new connections."""
+        self.signal_processes(signal.SIGSTOP, "gateway")
+        os.kill(self.process_ids()[f"gateway-{number}"], signal.SIGCONT)
+        try:
+            yield
+        finally:
+            self.signal_processes(signal.SIGCONT, "gateway")
 
     def fsck(self) -> str:
         """Runs `kvnode verify` on a stopped node. Returns its output or raises AssertionError.

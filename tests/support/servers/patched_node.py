@@ -9,6 +9,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_ARCHIVE_HOUR_MS | the period whose files the archiver merges |
 | KVNODE_TEST_BUSY_FILE=PATH | the applier computes within one turn while this file exists |
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
+| KVNODE_TEST_DEFERRALS_MAX | how often a gateway leaves a connection to a slow one |
 | KVNODE_TEST_EXPORT_BYTES_PER_SECOND | the rate below which a snapshot's client gets a spool |
 | KVNODE_TEST_EXPORT_STALL_SECONDS | when a snapshot's client counts as stalled |
 | KVNODE_TEST_EARLY_CUT=1 | the log is cut below the applied index, not below the last flush |
@@ -99,6 +100,12 @@ def connection_bug(text: str) -> None:
 
     Http1Connection.data_received = broken(Http1Connection.data_received)  # type: ignore[method-assign]
     Authenticator.log_in = broken(Authenticator.log_in)  # type: ignore[method-assign]
+
+
+def deferrals_max(text: str) -> None:
+    from kvnode.server.gateway.etcd_port import balancer
+
+    balancer.DEFERRALS_MAX = int(text)
 
 
 def export_bytes_per_second(text: str) -> None:
@@ -231,6 +238,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         apply_bug,
         archive_hour_ms,
         connection_bug,
+        deferrals_max,
         early_cut,
         export_bytes_per_second,
         export_stall_seconds,

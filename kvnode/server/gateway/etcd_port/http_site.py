@@ -142,7 +142,7 @@ class HttpSite:
         return await asyncio.to_thread(read_files_and_render)
 
     def publish(self) -> None:
-        """Copy the counters of the proposer, the watch hub and HTTP/2 into this process's region."""
+        """Copy the counters of the proposer, the watch hub and HTTP/2 into shared memory."""
         hub = self.hub
         metrics.PROPOSALS_PENDING.set(self.proposer.own_open_count)
         metrics.WATCHERS.set(hub.watchers)
