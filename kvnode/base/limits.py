@@ -11,7 +11,7 @@ GIB = 1 << 30
 
 # Connections
 CLIENT_BYTES_DEFAULT = 64 * MIB  # --max-client-bytes
-CLIENTS_BYTES_DEFAULT = GIB  # --max-all-clients-bytes
+CLIENTS_BYTES_DEFAULT = GIB  # --max-all-clients-bytes, for each gateway
 CONNECTION_BYTES = 32 * KIB  # charged for an idle connection
 TLS_CONNECTION_BYTES = 72 * KIB  # the same with TLS
 RESERVED_CONNECTIONS = 16  # per gateway, for the metrics port of a node that is full

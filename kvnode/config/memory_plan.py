@@ -2,6 +2,7 @@
 
 The processes themselves take a fixed amount. If the rest is too small for all buffers at their
 usual sizes, each of them shrinks by the same factor. `GatewayBudget` divides the clients' part.
+That part grows with the number of gateways, but only into memory that the other buffers leave free.
 
 For example, the processes of a node with one gateway and without TLS take 80 MiB. A limit of 512
 MiB leaves 432 MiB for buffers that usually take 2,136 MiB, so each gets about a fifth of its size.
@@ -59,11 +60,13 @@ def fixed_bytes(gateways: int, uses_crypto: bool) -> int:
     return NODE_BYTES + gateways * GATEWAY_BYTES + crypto_bytes
 
 
-def buffers_within(size: int) -> BufferSizes:
+def buffers_within(size: int, gateways: int) -> BufferSizes:
     """Returns the largest buffers that fit in `size` bytes, from the least to the usual ones."""
     usual = BufferSizes()
     total = min(max(size, BUFFERS_BYTES_MIN), usual.total)
-    return BufferSizes(*(part * total // usual.total for part in usual))
+    buffers = BufferSizes(*(part * total // usual.total for part in usual))
+    spare = max(0, size - usual.total)
+    return buffers._replace(clients=min(buffers.clients + spare, gateways * usual.clients))
 
 
 def table_growth_within(spare: int) -> int:

@@ -75,9 +75,8 @@ class Config(OptionValues):
     @property
     def buffers(self) -> memory_plan.BufferSizes:
         """The sizes that fit the memory limit and the machine. Flags override some of them."""
-        if not self.usable_memory_bytes:
-            return memory_plan.BufferSizes()
-        return memory_plan.buffers_within(self.usable_memory_bytes - self.fixed_memory_bytes)
+        size = (self.usable_memory_bytes or sys.maxsize) - self.fixed_memory_bytes
+        return memory_plan.buffers_within(size, self.gateways)
 
     @property
     def planned_memory_bytes(self) -> int:

@@ -141,7 +141,8 @@ class OptionValues:
     max_all_clients_bytes: int = _size(
         limits.CLIENTS_BYTES_DEFAULT,
         "Memory limit for all clients together. When it is reached, the largest clients are"
-        " disconnected.",
+        " disconnected. The gateways share it equally. The default is multiplied by their number,"
+        " as far as memory allows.",
         between(16 << 20, 1 << 40),
         etcd=False,
     )

@@ -108,3 +108,24 @@ def test_memtables_grow_only_into_free_memory(flags: list[str], limit: int, grow
     growth = config.memtable_growth_bytes
     assert (growth > 0) == grows and config.memtable_bytes + growth <= GIB
     assert not grows or config.planned_memory_bytes + 3 * growth <= config.usable_memory_bytes
+
+
+@pytest.mark.parametrize("machine_bytes", [0, 6 * GIB], indirect=True)
+def test_each_of_several_gateways_has_the_thresholds_of_a_sole_one() -> None:
+    config = load_config(["--gateways=4"], {}).config
+    assert config.max_all_clients_bytes == 4 * GIB
+    assert vars(config.gateway_budget) == vars(Config().gateway_budget)
+
+
+@pytest.mark.parametrize(
+    ("limit", "clients"), [(2264, 1024), (2265, 1025), (5335, 4095), (5336, 4096), (5337, 4096)]
+)
+def test_further_gateways_take_only_spare_memory(limit: int, clients: int) -> None:
+    config, _, warnings = load_config(["--gateways=4"], {}, limit * MIB)
+    assert config.max_all_clients_bytes == clients * MIB
+    assert config.memtable_bytes == Config().memtable_bytes and not warnings
+
+
+def test_an_explicit_limit_for_all_clients_is_the_total_of_the_node() -> None:
+    config = load_config(["--gateways=4", "--max-all-clients-bytes=1GiB"], {}).config
+    assert config.gateway_budget.total == 256 * MIB
