@@ -6,8 +6,8 @@ make bench ARGS="quiet idle --seconds 5"          some groups, in short measurem
 make bench ARGS="--against HEAD~3"                compares two builds of kvnode
 make bench-publish                                puts the full-size rows into the documents
 
-The groups `zones`, `regions` and `locks` need root. Without it, a run that names no groups leaves
-them out.
+The groups `zones`, `regions`, `locks` and `cores` need root. Without it, a run that names no groups
+leaves them out.
 """
 
 from __future__ import annotations
@@ -110,11 +110,12 @@ def main() -> int:
         network.isolate()
         return run(distant, args, other, network.MEMORY_FOLDER)
 
-    if distant and (reason := network.missing()):
-        if args.groups:
-            parser.error(f"{', '.join(distant)}: the emulated network {reason}")
-        print(f"This run leaves out {', '.join(distant)}: the emulated network {reason}.")
-        distant = []
+    for name in names:
+        if reason := GROUPS[name].missing():
+            if args.groups:
+                parser.error(f"{name}: {reason}")
+            print(f"This run leaves out {name}: {reason}.")
+            (distant if name in distant else local).remove(name)
     # Building these may need the real network.
     if distant and not all(map(etcd.find, ("etcd", "caller"))):
         parser.error(etcd.why_missing())

@@ -10,6 +10,7 @@ from bench.comparisons import (
     archive,
     clusters,
     console,
+    cores,
     etcd_benchmark,
     garbage_collection,
     generator,
@@ -25,7 +26,7 @@ from bench.comparisons import (
     storage,
     watches,
 )
-from bench.harness.network import DISTANCES
+from bench.harness import emulated_cores, network
 from bench.harness.rows import Options, Row
 
 
@@ -38,10 +39,19 @@ class Group(NamedTuple):
     """It may use the filled servers that the group before it leaves."""
     emulates_network: bool = False
     """It needs root, and runs after the other groups, in namespaces."""
+    emulates_cores: bool = False
+
+    def missing(self) -> str:
+        """Returns why this machine can't run the group, or an empty string if it can."""
+        if self.emulates_network and (reason := network.missing()):
+            return f"the emulated network {reason}"
+        if self.emulates_cores and (reason := emulated_cores.missing()):
+            return f"the emulation of cores {reason}"
+        return ""
 
 
 def _at_a_distance(name: str, in_flight: Sequence[int]) -> Group:
-    distance = DISTANCES[name]
+    distance = network.DISTANCES[name]
     return Group(
         f"Three {name}: a round trip of {distance.round_trip_ms} ms, "
         f"fsyncs of {distance.sync_ms} ms",
@@ -59,6 +69,11 @@ USUAL = {
     ),
     "failover": Group("Failover, with mutual TLS", [clusters.failover], continues=True),
     "zones": _at_a_distance("zones", requests.IN_FLIGHT),
+    "cores": Group(
+        "One member on eight emulated cores, which are etcd's best case",
+        [partial(cores.rows, load=load) for load in cores.LOADS],
+        emulates_cores=True,
+    ),
 }
 IMPORT_PART = 0.2
 SHORT = {

@@ -17,7 +17,7 @@ from bench.__main__ import main, measure
 from bench.comparisons.production import single_puts
 from bench.comparisons.storage import snapshots
 from bench.groups import GROUPS, SHORT, USUAL, Group
-from bench.harness import network
+from bench.harness import emulated_cores, network
 from bench.harness.chart import chart
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
@@ -240,7 +240,7 @@ def rows_of(groups: dict[str, Group], options: Options) -> set[tuple[str, str]]:
 @pytest.mark.slow(seconds=100)
 def test_a_small_run_has_the_rows_of_the_readme(tmp_path: Path) -> None:
     require("etcd")
-    groups = {name: group for name, group in USUAL.items() if not group.emulates_network}
+    groups = {name: group for name, group in USUAL.items() if name not in ("zones", "cores")}
     needed = {(group, name) for group, name in README_ROWS if group in groups}
     assert rows_of(groups, Options(50_000, 0.5, 1, tmp_path / "files")) >= needed
 
@@ -274,17 +274,18 @@ def test_one_run_measures_on_loopback_and_in_zones() -> None:
     assert all(f"| {name} |" in output for group, name in README_ROWS if group == "zones")
 
 
-def test_without_root_zones_are_left_out_unless_they_are_named(
+def test_without_root_emulations_are_left_out_unless_they_are_named(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = Mock(return_value=0)
     monkeypatch.setattr("bench.__main__.run", run)
     monkeypatch.setattr("bench.__main__.signal", Mock())
     monkeypatch.setattr(network, "missing", lambda: "needs root")
+    monkeypatch.setattr(emulated_cores, "missing", lambda: "needs root")
     monkeypatch.setattr(sys, "argv", ["bench"])
     assert main() == 0
     assert run.call_args.args[0] == ["quiet", "production", "failover"]
-    assert "leaves out zones" in capsys.readouterr().out
+    assert re.findall(r"leaves out (\w+)", capsys.readouterr().out) == ["zones", "cores"]
     monkeypatch.setattr(sys, "argv", ["bench", "quiet", "zones"])
     with pytest.raises(SystemExit):
         main()
