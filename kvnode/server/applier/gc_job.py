@@ -150,10 +150,12 @@ class GcJob:
         else:
             self.time_backlog.clear()
         self.steps += database.store.commits - commits
+        if self.steps:
+            # A step can make a flush due, and idle work runs after its turn has looked for that.
+            self.loop.turn_within(0)
         if self.steps and not more:
             if self.steps > UNFLUSHED_STEPS_MAX:
                 database.flusher.request(lambda: None)
-                self.loop.turn_within(0)
             self.steps = 0
             self.on_done()
         return more
