@@ -11,6 +11,7 @@ class LeaseBatch: ...
 class ListingJob: ...
 
 class LeaseCalls(MethodHandler):
+    awake: Final[bool]
     keep_alives: Final[int]
     wants_turn: Final[bool]
     open_count: Final[int]

@@ -148,7 +148,7 @@ cdef class LeaseCalls(MethodHandler):
         CallTransport calls
         Admission admission
         object wake
-        bint awake  # a turn has been requested
+        readonly bint awake  # a turn has been requested
         vector[vector[LeaseRequest]] queued  # by method
         unordered_map[uint64_t, KeepAliveStream] streams
         dict sent  # by token: batches that wait for their reply

@@ -11,6 +11,7 @@ from kvnode.base.connections.source_address import SocketAddress
 class NativeConnections(ResponseWriter):
     reports: Final[RequestReports]
     sends: Final[int]
+    needs_flush: Final[bool]
     def __init__(
         self, functions: Callable[[str], int | None], socket: int, sockets: AcceptedSockets
     ) -> None: ...

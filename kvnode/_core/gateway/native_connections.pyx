@@ -624,6 +624,14 @@ cdef class NativeConnections(ResponseWriter):
         """Whether events wait for `take_events`."""
         return bool(self.events)
 
+    @property
+    def needs_flush(self) -> bool:
+        """Whether responses are waiting that the socket has not refused. For tests."""
+        for conn in self.active:
+            if in_use(conn) and conn.responses and not conn.blocked:
+                return True
+        return False
+
     cdef int add_event(self, tuple event) except -1:
         self.events.append(event)
         return 0

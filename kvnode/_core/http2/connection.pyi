@@ -14,7 +14,7 @@ class Http2(InProcessStreams):
     connections: Final[int]
     goaways: Final[int]
     reading: Final[bool]
-    on_unblocked: Callable[[], object] | None
+    needs_flush: Final[bool]
     def __init__(
         self,
         *,
@@ -32,7 +32,6 @@ class Http2(InProcessStreams):
         self,
         *,
         on_work: Callable[[], object],
-        on_unblocked: Callable[[], object],
         on_parked: Callable[[int, int], object],
     ) -> None: ...
     def drain(self) -> None: ...

@@ -56,6 +56,7 @@ from tests.support.waiting import wait_until
 
 ATTACKS = {**GRPC, **HTTP1, **NATIVE}
 ONE, ALL = 32 * MIB, 128 * MIB
+SMALL_LIMITS = (f"--max-client-bytes={ONE}", f"--max-all-clients-bytes={ALL}")
 
 
 def fill(node: Node, count: int) -> None:
@@ -78,13 +79,7 @@ def disconnected_clients(node: Node) -> int:
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
     """A node with small memory limits."""
-    node = Node(
-        tmp_path_factory.mktemp("hoard") / "data",
-        "--max-client-bytes",
-        str(ONE),
-        "--max-all-clients-bytes",
-        str(ALL),
-    )
+    node = Node(tmp_path_factory.mktemp("hoard") / "data", *SMALL_LIMITS)
     node.start()
     try:
         fill(node, 200)
@@ -204,12 +199,25 @@ class Frames:
             self.rest = self.rest[at:]
 
 
-def test_ten_thousand_watches_on_one_connection(small: Node) -> None:
-    with socket.create_connection(("127.0.0.1", small.port), timeout=30) as sock:
+def test_ten_thousand_watches_on_one_connection(tmp_path: Path) -> None:
+    """It has its own node, because the attacks leave memory in use."""
+    with Node(tmp_path / "data", *SMALL_LIMITS) as node:
+        watch_on_one_connection(node, 10_000)
+
+
+def test_an_idle_node_confirms_twenty_thousand_watches(tmp_path: Path) -> None:
+    """A flush parses the last requests, and no other client wakes the gateway after it."""
+    with Node(tmp_path / "data") as node:
+        watch_on_one_connection(node, 20_000)
+
+
+def watch_on_one_connection(node: Node, count: int) -> None:
+    """Opens `count` streams, 500 at a time, and waits for an event on each."""
+    with socket.create_connection(("127.0.0.1", node.port), timeout=30) as sock:
         sock.sendall(PREFACE + h2_frame(8, 0, 0, struct.pack(">I", 1 << 30)))
         frames = Frames(sock)
         create = watch_create(b"watched", start=0)
-        for first in range(0, 10_000, 500):
+        for first in range(0, count, 500):
             sock.sendall(
                 b"".join(
                     head(stream, "/etcdserverpb.Watch/Watch") + data(stream, create, end=False)
@@ -217,9 +225,9 @@ def test_ten_thousand_watches_on_one_connection(small: Node) -> None:
                 )
             )
             frames.wait(first + 500, 1)
-        with Client(small.endpoint) as client:
+        with Client(node.endpoint) as client:
             client.put(b"watched", b"x" * 1000)
-        frames.wait(10_000, 2)
+        frames.wait(count, 2)
 
 
 RESPONSES = 60  # concurrent responses of VALUE_BYTES each, about twice the limit

@@ -240,20 +240,20 @@ def test_a_stream_that_never_had_a_send_window_resumes(server: Server) -> None:
     assert len(pair.answers[late].messages) == 1000 and pair.answers[late].status == 0
 
 
-def test_an_opened_send_window_has_its_own_notification(server: Server) -> None:
-    """It must also work for a flush in the middle of a turn, when `on_work` is ignored."""
-    given: list[bool] = []
-    server.http2.on_unblocked = lambda: given.append(True)
+def test_a_flush_that_unblocks_a_stream_requests_another_turn(server: Server) -> None:
+    """A watch, for example, produces more output only in a turn."""
     pair = Pair(server.http2, ack_data=False)
     stream = pair.open("/t.T/Flood")
     pair.client.send_data(stream, message(b"1000"), end_stream=True)
     pair.run()
-    while not given:
+    needs_flush: list[bool] = []
+    server.http2.on_work = lambda: needs_flush.append(server.http2.needs_flush)
+    while all(needs_flush):  # until a turn is requested for nothing but the unblocked stream
         before = len(pair.answers[stream].data)
         pair.client.increment_flow_control_window(100_000)
         pair.client.increment_flow_control_window(100_000, stream)
         pair.run()
-        assert given or len(pair.answers[stream].data) > before
+        assert len(pair.answers[stream].data) > before
 
 
 def test_hold(server: Server, pair: Pair) -> None:

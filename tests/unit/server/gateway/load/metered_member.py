@@ -47,7 +47,7 @@ class MeteredMember(OneMember):
         self.turns = TurnScheduler(self.loop, self.run)
         self.watches = WatchCalls(WatchHub(self.http2))
         self.http2.routes.add(Kind.WATCH.request.rpc.encode(), self.watches, 0, True, True)
-        self.http2.attach(on_work=self.wake, on_unblocked=self.wake, on_parked=lambda *_: None)
+        self.http2.attach(on_work=self.wake, on_parked=lambda *_: None)
         self.limits = RateLimits(
             self.turns, self.front.deadlines, queue_bytes, self.sinks.accounts.load.unbind_all
         )
