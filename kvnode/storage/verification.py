@@ -8,7 +8,8 @@ Invariants:
   1. A database without that file is unverified. That covers a new snapshot, every database of
      release 0.3, and a crash that loses the file. It costs one more pass, so nothing is fsynced.
   2. A database that a snapshot replaces stays in the folder `previous`, as of its last flush.
-     Further snapshots don't replace that one, because none of them has been verified.
+     Further snapshots don't replace that one, because none of them has been verified. The
+     applier deletes it early if its space is needed (server/applier/scrub_job).
 """
 
 from __future__ import annotations
@@ -60,12 +61,15 @@ def keep_previous(root: Path) -> None:
         log.warning(f"can't keep the database until its replacement is verified: {error.strerror}")
 
 
-def remove_previous(root: Path) -> None:
-    """Deletes the previous database, if there is one."""
+def remove_previous(root: Path) -> bool:
+    """Deletes the previous database. Returns whether there was one."""
     previous = root / layout.PREVIOUS
+    is_removed = False
     with suppress(OSError):
         file = private(previous / layout.DATA, os.O_RDONLY)
         (previous / layout.DATA).unlink()
+        is_removed = True
         # The last close frees gigabytes of blocks. Writes must not wait for that.
         Thread(target=os.close, args=(file,), name="remove", daemon=True).start()
     shutil.rmtree(previous, ignore_errors=True)
+    return is_removed

@@ -62,6 +62,7 @@ ctypedef struct mem_env:
     bint writing
     size_t readers
     uint64_t cursor_steps
+    uint64_t lookups[TREE_COUNT]
     uint64_t faults
     unsigned int fault_us
     const char *error
@@ -374,6 +375,7 @@ cdef void wait_for_page(mem_env *env) noexcept nogil:
 
 cdef Status mem_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept nogil:
     wait_for_page((<mem_txn *>txn).env)
+    (<mem_txn *>txn).env.lookups[tree] += 1
     cdef item *it = find((<mem_txn *>txn).roots[tree], key)
     count_work(WORK_LOOKUP + (it.vlen // BYTES_PER_WORK if it != NULL else 0))
     if it == NULL:
@@ -540,6 +542,10 @@ cdef class MemStore(Store):
     def cursor_steps(self):
         """How often any cursor has moved to its next key."""
         return (<mem_env *>self.ops.env).cursor_steps
+
+    def lookups(self, int tree):
+        """How often a single key of the tree was looked up."""
+        return (<mem_env *>self.ops.env).lookups[tree]
 
     def slow_down(self, unsigned int fault_us):
         """Makes each lookup and each step of a cursor sleep, as if its page were on a disk."""

@@ -209,4 +209,4 @@ def test_a_copy_that_does_not_fit_waits_for_gc_that_has_not_begun() -> None:
         space = applier.state.database.flusher.target.space
         patch.setattr(space, "fits", lambda _: False)
         applier.defrag.request(Mock())
-        assert applier.defrag.phase is DefragPhase.COLLECTING_GARBAGE
+        assert applier.defrag.phase is DefragPhase.WAITING_FOR_SPACE

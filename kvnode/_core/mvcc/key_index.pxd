@@ -76,6 +76,8 @@ cdef bint write_version(
 # with it: then it returns True. `key` must not point into the store.
 cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except -1 nogil
 
+# The hash in the keys of TREE_HIST. A client can construct collisions.
+cdef uint64_t hash64(kv_slice key) noexcept nogil
 # Builds the TREE_HIST key for a version of `key` in `space` (HIST_KEY_BYTES).
 cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil
 # Reads the revision in a key of TREE_HIST. Returns False if the key is malformed.

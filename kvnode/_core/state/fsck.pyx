@@ -23,6 +23,9 @@ The checks:
  9. In every tree, the keys rise, a search finds each of them, and the store accepts each entry's
     checksum (storage/lmdb_store). A tree that fits into one step has as many entries as it counts.
 
+Checks 3 to 7 follow pointers to records. They skip that read if this checker has already checked
+the record (state/check_cache). So a pass should check the records first, and the keys next.
+
 This module repairs nothing and does not check LMDB's own pages. A page that LMDB cannot parse
 either causes a finding for the whole tree, or crashes the process, which the supervisor counts.
 """
@@ -82,6 +85,14 @@ from kvnode._core.mvcc.records cimport (
 from kvnode._core.mvcc.stamps cimport check_stamp_entry, read_stamp
 from kvnode._core.shared.codes cimport CODE_OK
 from kvnode._core.shared.work cimport work_clock_after, work_clock_reached
+from kvnode._core.state.check_cache cimport (
+    NOT_CACHED,
+    CheckCache,
+    cache_free,
+    cache_get,
+    cache_init,
+    cache_put,
+)
 from kvnode._core.storage.store cimport (
     STATUS_CORRUPT,
     STATUS_FAILED,
@@ -139,12 +150,14 @@ cdef class CheckedStep:
     cdef StoreTxn txn
     cdef uint64_t compact
     cdef int tree
+    cdef CheckCache *cache
     cdef bint full  # FINDINGS_MAX is reached
     cdef uint64_t until  # on the work clock
     cdef kv_buf buf
 
-    cdef start(self, ReadTxn txn, int tree, uint64_t work_max):
+    cdef start(self, ReadTxn txn, int tree, uint64_t work_max, CheckCache *cache):
         cdef StoredCompaction compaction
+        self.cache = cache
         self.until = work_clock_after(work_max)
         self.findings = []
         self.txn = txn.txn
@@ -192,6 +205,35 @@ cdef const char *compare_head(
     return NULL
 
 
+# ---- the cache ---------------------------------------------------------------------------------
+# A record is cached under the key that it would have in TREE_HIST, which names both its key and
+# its revision. The value is twice its depth, plus 1 for a tombstone.
+
+ctypedef struct CachedRecord:
+    bint found
+    int depth
+    bint is_tombstone
+
+
+cdef void cache_record(CheckedStep step, kv_slice key, const Record *record) noexcept nogil:
+    cdef uint8_t space[HIST_KEY_BYTES]
+    cdef int value = 2 * record.depth + ((record.flags & REC_TOMBSTONE) != 0)
+    if record.depth < HIST_STRIDE:
+        cache_put(step.cache, TREE_HIST, hist_key(space, key, record.main, record.sub), value)
+
+
+cdef CachedRecord cached_by_name(CheckedStep step, kv_slice name) noexcept nogil:
+    cdef int value = cache_get(step.cache, TREE_HIST, name)
+    return CachedRecord(found=value != NOT_CACHED, depth=value // 2, is_tombstone=value % 2)
+
+
+cdef CachedRecord cached_record(
+    CheckedStep step, kv_slice key, uint64_t main, uint32_t sub
+) noexcept nogil:
+    cdef uint8_t space[HIST_KEY_BYTES]
+    return cached_by_name(step, hist_key(space, key, main, sub))
+
+
 # ---- records -----------------------------------------------------------------------------------
 
 cdef int check_prev(
@@ -199,6 +241,9 @@ cdef int check_prev(
 ) except -1 nogil:
     cdef Record prev
     cdef kv_slice prev_key
+    cdef CachedRecord cached = cached_record(step, key, record.prev_main, record.prev_sub)
+    if cached.found and (cached.depth + 1) % HIST_STRIDE == record.depth:
+        return 0
     cdef Status rc = read_head(step.txn, record.prev_main, record.prev_sub, &prev)
     if rc == STATUS_NOT_FOUND:
         report(step, at, b"previous record of the key is missing")
@@ -222,6 +267,8 @@ cdef int check_prev_position(
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint64_t main
     cdef uint32_t sub, chunk
+    if cached_record(step, key, record.prev_main, record.prev_sub).found:
+        return 0
     if read_head(step.txn, record.prev_main, record.prev_sub, &candidate) != STATUS_NOT_FOUND:
         return 0
     cdef kv_slice start = record_key(space, record.prev_main, sub=0, chunk=0)
@@ -284,6 +331,7 @@ cdef int check_record(CheckedStep step, kv_slice at, Record *record) except -1 n
         check_prev_position(step, at, record, kv.key)
     if record.depth == 0:
         check_in_hist(step, at, record, kv.key)
+    cache_record(step, kv.key, record)
 
 
 # Each scan_* function returns False if the store could not be read.
@@ -327,19 +375,23 @@ cdef int check_leased(CheckedStep step, kv_slice key, const IndexEntry *entry) e
     step.leased += 1
     if store_get(step.txn, TREE_LEASE_KEYS, attachment, &value) != STATUS_OK:
         report(step, key, b"the key is missing among its lease's keys")
+    else:
+        cache_put(step.cache, TREE_LEASE_KEYS, attachment, value=0)
 
 
 cdef int check_entry(CheckedStep step, kv_slice key, const IndexEntry *entry) except -1 nogil:
     cdef Record record
     cdef KeyValue kv
     cdef kv_slice stored_key
-    cdef Status rc = read_head(step.txn, entry.mod_main, entry.mod_sub, &record)
     step.records += 1
     step.size += key.n + sizeof(IndexEntry)
     if entry.is_tombstone:
         step.tombstones += 1
     elif entry.lease:
         check_leased(step, key, entry)
+    if cached_record(step, key, entry.mod_main, entry.mod_sub).found:
+        return 0  # `check_record` has compared it with this entry
+    cdef Status rc = read_head(step.txn, entry.mod_main, entry.mod_sub, &record)
     if rc == STATUS_NOT_FOUND:
         report(step, key, b"the key's latest record is missing")
     elif rc != STATUS_OK:
@@ -408,6 +460,11 @@ cdef bint scan_blocks(CheckedStep step, kv_slice start, uint64_t count_max) exce
 cdef bint matches_record(CheckedStep step, const ChangeIter *change_iter) noexcept nogil:
     cdef Record record
     cdef kv_slice key
+    cdef CachedRecord cached = cached_record(
+        step, change_iter.key, change_iter.change.main, change_iter.change.sub
+    )
+    if cached.found and change_iter.change.live == (-1 if cached.is_tombstone else 1):
+        return True
     cdef Status rc = read_head(step.txn, change_iter.change.main, change_iter.change.sub, &record)
     if rc != STATUS_OK or key_of_kv(record.kv, &key) != STATUS_OK:
         return False
@@ -461,6 +518,9 @@ cdef int check_hist(CheckedStep step, kv_slice name, kv_slice value) except -1 n
         return report(step, name, b"the entry has a value")
     if not decode_hist_key(name, &main, &sub):
         return report(step, name, b"key is not (hash, revision)")
+    cdef CachedRecord cached = cached_by_name(step, name)
+    if cached.found and cached.depth == 0:
+        return 0
     if read_head(step.txn, main, sub, &record) != STATUS_OK:
         report(step, name, b"points to a record that is missing or corrupt")
     elif (
@@ -494,6 +554,8 @@ cdef int check_attached(CheckedStep step, kv_slice name, kv_slice value) except 
         return report(step, name, b"key is not (lease, revision)")
     if lease_get(step.txn, <int64_t>id, &lease) == STATUS_NOT_FOUND:
         report(step, name, b"points to a lease that does not exist")
+    if cache_get(step.cache, TREE_LEASE_KEYS, name) != NOT_CACHED:
+        return 0  # `check_leased` has come here from the key
     if (
         read_head(step.txn, main, sub, &record) != STATUS_OK
         or key_of_kv(record.kv, &key) != STATUS_OK
@@ -610,20 +672,26 @@ cdef class StoreChecker:
     """Checks one store, one step per call. Each call starts at the first key >= `start`.
 
     A step also ends after `work_max` on the work clock (shared/work), unless that is 0.
+    With `cache_bytes`, use a new checker for each pass, because it trusts what it has checked.
     """
 
     cdef Store store
     cdef uint64_t work_max
+    cdef CheckCache cache
 
-    def __cinit__(self, Store store not None, uint64_t work_max=0):
+    def __cinit__(self, Store store not None, uint64_t work_max=0, size_t cache_bytes=0):
         self.work_max = work_max
         self.store = store
+        cache_init(&self.cache, cache_bytes)
+
+    def __dealloc__(self):
+        cache_free(&self.cache)
 
     cdef CheckedStep run(self, scan_fn scan, int tree, kv_slice start, uint64_t limit):
         cdef ReadTxn txn = ReadTxn(self.store)
         cdef CheckedStep step = CheckedStep()
         cdef bint readable
-        step.start(txn, tree, self.work_max)
+        step.start(txn, tree, self.work_max, &self.cache)
         try:
             with nogil:
                 readable = scan(step, start, limit)

@@ -21,6 +21,7 @@ Invariants:
   7. A build starts automatically only if the disk is nearly full and the copy at least halves the
      file.
   8. If the copy would not fit, the build first waits until GC has removed the compacted history.
+     Then it takes the space of the database that a snapshot has replaced (storage/verification).
   9. The copy collects garbage as it catches up, but keeps every record that the current database
      still has.
 
@@ -82,7 +83,7 @@ class DefragPhase(Enum):
     """The steps of a defragmentation, in their order. A failure leads back to IDLE."""
 
     IDLE = auto()
-    COLLECTING_GARBAGE = auto()  # the copy does not fit yet (invariant 8); usually skipped
+    WAITING_FOR_SPACE = auto()  # the copy does not fit yet (invariant 8); usually skipped
     FLUSHING = auto()  # the memtable is being written (invariant 4)
     COPYING = auto()  # the copier is running
     CATCHING_UP = auto()  # the log is being applied to the copy
@@ -100,6 +101,7 @@ class Defragmenter:
     new_builder: Callable[[WritableDatabase, int], GenerationBuilder]
     on_switched: Callable[[], None]
     is_collecting_garbage: Callable[[], bool]
+    free_space: Callable[[], bool]  # returns whether more space is about to be free
     waiting: list[Callable[[Code, bytes], None]] = field(default_factory=list)
     phase: DefragPhase = DefragPhase.IDLE
     attempt: int = 0  # counts the flushes that were requested
@@ -173,10 +175,9 @@ class Defragmenter:
         if flusher.is_blocked():
             self._finish(Code.NO_SPACE, str(flusher.disk_full or "the disk is full"))
             return
-        if self.is_collecting_garbage() and not flusher.target.space.fits(
-            self.state.machine.used_bytes()
-        ):
-            self.phase = DefragPhase.COLLECTING_GARBAGE
+        fits = flusher.target.space.fits(self.state.machine.used_bytes())
+        if not fits and (self.is_collecting_garbage() or self.free_space()):
+            self.phase = DefragPhase.WAITING_FOR_SPACE
             self.loop.after(POLL_SECONDS, self._start_next)
             return
         self.started_us = self.loop.clock_us()
@@ -306,7 +307,7 @@ class Defragmenter:
 
     def abandon(self, why: str, code: Code = Code.UNAVAILABLE) -> None:
         """Cancels a running build. Requests that wait for a build to start keep waiting."""
-        if self.phase in (DefragPhase.IDLE, DefragPhase.COLLECTING_GARBAGE, DefragPhase.RETIRING):
+        if self.phase in (DefragPhase.IDLE, DefragPhase.WAITING_FOR_SPACE, DefragPhase.RETIRING):
             return
         if self.builder is not None:
             if self.phase is DefragPhase.COPYING:

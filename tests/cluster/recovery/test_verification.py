@@ -14,23 +14,36 @@ import pytest
 
 from kvnode import Client, put, version
 from kvnode.base.errors import KvnodeError
+from kvnode.base.limits import MIB
 from kvnode.base.trees import TREE_KEYS
 from kvnode.storage.layout import DATA, PREVIOUS
+from kvnode.storage.store import open_for_write
 from kvnode.storage.verification import is_verified
 from tests.cluster.recovery.runbook import BLOCKS
 from tests.cluster.versions.builds import NEW, build_release
+from tests.faults.disk.disk_faults import fill, small_disk, why_not
+from tests.oracle import key_index
 from tests.support.faults.corruption import REFUSAL, database_file, disarm, member_id, page, refusal
 from tests.support.faults.flipped_bits import flip
 from tests.support.files.live_database import read_database, wait_flushed
-from tests.support.servers.catch_up import cut_logs, generation, short_log_cluster
-from tests.support.servers.cluster import Cluster
+from tests.support.servers.catch_up import (
+    FLAGS,
+    KEPT_BYTES,
+    cut_logs,
+    generation,
+    short_log_cluster,
+)
+from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import Node
+from tests.support.servers.node_storage import metric
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow(seconds=30)
 
 KEYS = [b"lock-%d-a" % number for number in range(3)]
 KEY = KEYS[0]
+PAUSE = "KVNODE_TEST_SCRUB_PAUSE_FILE"
+VERIFIED = "kvnode_database_verified"
 NO_SUCCESSOR = "no intact member can take over"
 
 
@@ -160,6 +173,76 @@ def test_a_corrupt_majority_starts_and_elects_the_intact_member(cluster: Cluster
     healthy.start()
     check_repaired(cluster, b"old")
     assert generation(healthy) == 1
+
+
+def test_two_copies_of_an_entry_without_a_record_do_not_outvote_a_healthy_member(
+    tmp_path: Path,
+) -> None:
+    """The members restart unverified, and without periodic passes."""
+    pause = tmp_path / "pause"
+    pause.touch()
+    with serving(Cluster(tmp_path, 3, "--scrub-period=0", env={PAUSE: str(pause)})) as cluster:
+        *corrupt, healthy = cluster.nodes
+        with Client(healthy.endpoint, timeout=60) as client:
+            revision = client.put(KEY, b"old").header.revision
+        cluster.settle()
+        cluster.stop()
+        for node in corrupt:
+            database = open_for_write(database_file(node).parents[1])
+            with database.store.begin_write() as txn:
+                entry = key_index.decode(txn.get(TREE_KEYS, KEY))
+                txn.put(TREE_KEYS, KEY, key_index.encode(entry._replace(sub=1, version=7)))
+                txn.commit()
+            database.close_clean()
+        cluster.start()
+        swap(healthy)
+        wait_until(lambda: cluster.status(healthy).header.revision > revision)
+        assert [metric(node, VERIFIED) for node in cluster.nodes] == [0, 0, 0]
+        pause.unlink()
+        for node in cluster.nodes:
+            node.wait_line("the database is verified")
+            wait_until(lambda node=node: value_on(node) == b"new", retry_on=KvnodeError)
+            wait_until(lambda node=node: metric(node, VERIFIED) == 1)
+        assert generation(healthy) == 1
+
+
+@pytest.mark.parametrize("copy", ["defragmented", "received", "sent"])
+def test_a_copy_takes_the_space_of_the_previous_database(tmp_path: Path, copy: str) -> None:
+    if reason := why_not("mount"):
+        pytest.skip(reason)
+    pause = tmp_path / "pause"
+    env = {PAUSE: str(pause), "KVNODE_TEST_LOG_KEPT_BYTES": str(KEPT_BYTES)}
+    with (
+        small_disk(tmp_path, 160) as disk,
+        serving(Cluster(tmp_path, 3, *FLAGS, env=env, folders={0: disk / "data"})) as cluster,
+        Client(cluster.nodes[1].endpoint, timeout=60) as client,
+    ):
+        node, _, other = cluster.nodes
+
+        def lag(lagging: Node) -> None:
+            lagging.stop()
+            cut_logs(cluster, [peer for peer in cluster.nodes if peer is not lagging], client)
+
+        for number in range(30):
+            client.put(b"large/%d" % number, bytes(MIB))
+        cluster.settle()
+        pause.touch()
+        lag(node)
+        node.start()
+        cluster.settle()
+        with Client(cluster.leader().endpoint, timeout=60) as leader:
+            leader.move_leader(member_id(cluster, node))
+        if copy != "defragmented":
+            lag(node if copy == "received" else other)
+        fill(disk, leave_bytes=40 * MIB)  # enough for writes, but not for a copy and the reserve
+        assert previous_file(node).exists()
+        if copy == "defragmented":
+            with Client(node.endpoint, timeout=60) as own:
+                own.defragment()
+        else:
+            (node if copy == "received" else other).start()
+        cluster.settle()
+        node.wait_line("deleted the previous database")
 
 
 # --- beside release 0.3 ---------------------------------------------------------------------------

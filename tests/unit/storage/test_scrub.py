@@ -14,7 +14,7 @@ import pytest
 
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DiskError
-from kvnode.base.trees import TREE_HIST, TREE_KEYS, TREE_REVS, TREE_TAILS
+from kvnode.base.trees import TREE_HIST, TREE_KEYS, TREE_LEASE_KEYS, TREE_REVS, TREE_TAILS
 from kvnode.storage import scrub
 from kvnode.storage.disk.files import InUseError
 from kvnode.storage.flusher import FlushPolicy
@@ -26,6 +26,7 @@ from tests.support.in_memory.mvcc_writer import Writer
 from tests.support.paths import ROOT
 
 LONG = b"p" * 511
+NO_CACHE, SMALL_CACHE = 1, 400 * scrub.CACHE_PART  # sizes of the memory
 
 
 def history(store, seed: int = 3) -> Writer:
@@ -56,9 +57,10 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MemStore |
     database.close()
 
 
-def scan(store) -> tuple[ScanTotals, list[Finding]]:
+def scan(store, memory_bytes: int = 0) -> tuple[ScanTotals, list[Finding]]:
     totals = ScanTotals()
-    return totals, [finding for found, _ in scrub.scan(store, totals) for finding in found]
+    steps = scrub.scan(store, totals, memory_bytes=memory_bytes)
+    return totals, [finding for found, _ in steps for finding in found]
 
 
 def test_a_good_store_has_no_findings(store, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,6 +103,14 @@ def corrupt(writer: Writer, how: str) -> None:
             txn.delete(TREE_REVS, name)
         case "no key":
             txn.delete(TREE_KEYS, b"hot")
+        case "stray key":
+            txn.put(TREE_KEYS, b"hou", keys[b"hot"])
+        case "future key":
+            txn.put(TREE_KEYS, b"hot", key_index.encode(hot._replace(sub=hot.sub + 1)))
+        case "stray lease key":
+            txn.put(TREE_LEASE_KEYS, struct.pack(">qQI", 1, hot.main, hot.sub), b"")
+        case "history of another depth":
+            txn.put(TREE_HIST, struct.pack(">Q", key_index.hash64(b"hot")) + name[:12], b"")
         case "old key":
             older = next(k for k in single if k[8:12] == name[8:12] and k != name)
             hot = hot._replace(main=int.from_bytes(older[:8], "big"))
@@ -134,6 +144,10 @@ CORRUPTION = {
     "stray chunk": "belongs to no",
     "no record": "missing",
     "no key": "not in the key tree",
+    "stray key": "a record of another key",
+    "future key": "latest record is missing",
+    "stray lease key": "another lease",
+    "history of another depth": "not a 64th version",
     "old key": "newer than",
     "version": "disagree in create",
     "lease": "disagree in create",
@@ -158,6 +172,57 @@ def test_corruption_is_detected(store, how: str) -> None:
     _, found = scan(store)
     assert any(CORRUPTION[how] in f.text for f in found), found
     assert all(str(f).startswith(f"tree {f.tree}") for f in found)
+
+
+def test_a_pass_follows_no_pointer_to_a_record() -> None:
+    """Beyond memory, each would be a random read from the disk."""
+    store, rng = MemStore(), random.Random(1)
+    writer = Writer(store)
+    for _ in range(1000):
+        key = b"k%d" % rng.randrange(200)
+        change = (key, None) if rng.random() < 0.2 else (key, b"v", rng.randrange(50))
+        writer.write(change, (b"hot", b"v"))
+    writer.compact(300)
+    writer.free(0, 300)
+    writer.commit()
+    writer.close()
+
+    def pointers_followed(memory_bytes: int) -> int:
+        before = store.lookups(TREE_REVS)
+        totals, found = scan(store, memory_bytes)
+        assert found == []
+        # The check of the tree's structure searches for each record as it passes it.
+        return store.lookups(TREE_REVS) - before - totals.records
+
+    assert pointers_followed(NO_CACHE) > pointers_followed(SMALL_CACHE) > 1000
+    assert pointers_followed(1 << 30) <= 1
+
+
+@pytest.mark.quick_cases(1)
+@pytest.mark.parametrize("seed", range(20))
+def test_the_cache_hides_no_corruption(seed: int) -> None:
+    """Changes one entry at random, and compares the first finding with and without a cache."""
+    intact, rng = MemStore(), random.Random(seed)
+    history(intact, seed).close()
+    with intact.begin_read() as reading:
+        trees = TREE_REVS, TREE_KEYS, TREE_TAILS, TREE_HIST, TREE_LEASE_KEYS
+        entries = {tree: list(reading.items(tree)) for tree in trees}
+
+    def flipped(data: bytes) -> bytes:
+        return (int.from_bytes(data) ^ 1 << rng.randrange(8 * len(data))).to_bytes(len(data))
+
+    for _ in range(30):
+        store, tree = intact.clone(), rng.choice(trees)
+        (key, value), (_, other_value) = rng.sample(entries[tree], 2)
+        with store.begin_write() as txn:
+            if rng.random() < 0.5:
+                txn.delete(tree, key)
+            changes = (flipped(key), value), (key, value and flipped(value)), (key, other_value)
+            if rng.random() < 0.8:
+                txn.put(tree, *rng.choice(changes))
+            txn.commit()
+        (_, cached), (_, uncached) = scan(store), scan(store, NO_CACHE)
+        assert cached[:1] == uncached[:1], (tree, key)
 
 
 def time_a_pass(period: float, step_seconds: float) -> tuple[float, float]:

@@ -205,6 +205,8 @@ class IncomingSnapshots:
                     self.meters.end_all(succeeded=False)
                     acks = self.receiver.on_broken(name)
                     connection_errors.log.error("a snapshot could not be received: %s", why)
+                    if name.size > self.folder.room_bytes():
+                        self.applier.send(Frame.FREE_SPACE, b"")  # for the next attempt
             self.send_acks(acks)
 
     def send_acks(self, acks: list[AddressedAck]) -> None:

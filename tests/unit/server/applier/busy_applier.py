@@ -50,6 +50,7 @@ class Busy:
             counters = SharedCounters(f"fd:{file.fileno()}", create=True)
         io = Mock(
             counters=counters,
+            is_verified=lambda _: True,
             open_database=partial(open_for_write, self.folder),
             machine=lambda store: Machine(store, 1, 1),
             builder=partial(GenerationBuilder, copiers()),

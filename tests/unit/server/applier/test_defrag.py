@@ -37,6 +37,10 @@ def database(tmp_path: Path) -> Iterator[WritableDatabase]:
         yield made
 
 
+def writer_of(database: WritableDatabase) -> StateWriter:
+    return StateWriter(database, lambda _: Mock(used_bytes=int))
+
+
 def run(loop: Loop, database: WritableDatabase) -> None:
     """Runs the loop and the flushes until the test stops it."""
     loop.add(database.flusher.fileno(), database.flusher.poll)
@@ -52,7 +56,7 @@ def test_a_failed_copy_is_reported_and_the_applier_continues(
     loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
     builder = partial(generation.GenerationBuilder, copiers())
-    Defragmenter(StateWriter(database, Mock()), loop, Mock(), builder, Mock(), bool).request(done)
+    Defragmenter(writer_of(database), loop, Mock(), builder, Mock(), bool, bool).request(done)
     run(loop, database)
     code, text = done.call_args.args
     assert code == Code.UNAVAILABLE and b"I/O error" in text
@@ -66,7 +70,7 @@ def test_a_defragmentation_starts_after_its_own_flush(database: WritableDatabase
         flushed.append(database.flusher.index)
         raise DiskFullError("no space")
 
-    defrag = Defragmenter(StateWriter(database, Mock()), Loop(), Mock(), builder, Mock(), bool)
+    defrag = Defragmenter(writer_of(database), Loop(), Mock(), builder, Mock(), bool, bool)
     defrag.request(done)
     database.flusher.flush_now()
     defrag.abandon("abandoned")
@@ -84,7 +88,7 @@ def test_a_defragmentation_does_not_wait_for_a_flush_that_has_no_space(
     database: WritableDatabase,
 ) -> None:
     database.flusher.disk_full, done = DiskFullError("full"), Mock()
-    Defragmenter(StateWriter(database, Mock()), Loop(), Mock(), Mock(), Mock(), bool).request(done)
+    Defragmenter(writer_of(database), Loop(), Mock(), Mock(), Mock(), bool, bool).request(done)
     done.assert_called_once_with(Code.NO_SPACE, b"full")
 
 
@@ -104,7 +108,7 @@ def test_a_nearly_full_disk_still_accepts_writes_after_the_switch(
     builder = partial(generation.GenerationBuilder, copiers())
     retire = Mock()
     monkeypatch.setattr("kvnode.server.applier.defrag.retire", retire)
-    Defragmenter(state, loop, Mock(), builder, Mock(), bool).request(done)
+    Defragmenter(state, loop, Mock(), builder, Mock(), bool, bool).request(done)
     run(loop, database)
     done.assert_called_once_with(Code.OK, b"")
     _, retired, _ = retire.call_args.args
@@ -117,7 +121,7 @@ def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:
     state.machine.applied_index, copy.machine.applied_index = 9, 5
     copy.database.flusher.disk_full, copy.gc_backlog.is_due = None, False
     copy.database.flusher.must_wait.side_effect = [True, False]
-    Defragmenter(state, loop, consensus, Mock(), Mock(), bool, copy=copy).catch_up()
+    Defragmenter(state, loop, consensus, Mock(), Mock(), bool, bool, copy=copy).catch_up()
     consensus.send.assert_not_called()
     loop.after.call_args.args[1]()
     consensus.send.assert_called_once()
@@ -137,6 +141,7 @@ def test_a_full_disk_ends_the_build_but_not_the_applier(step: str) -> None:
         Mock(),
         Mock(),
         Mock(),
+        bool,
         bool,
         [done],
         DefragPhase.CATCHING_UP,
@@ -182,6 +187,7 @@ def test_the_copy_takes_only_the_entries_that_follow_it() -> None:
         Mock(),
         Mock(),
         Mock(),
+        bool,
         bool,
         [done],
         DefragPhase.CATCHING_UP,

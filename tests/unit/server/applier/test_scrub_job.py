@@ -79,6 +79,24 @@ def test_a_start_verifies_for_up_to_a_second(steps: int, seconds: float) -> None
     assert member.job.is_verified == member.io.remove_previous.called == (steps < 100)
 
 
+def test_only_a_verification_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO")
+    member = Member(steps=200)
+    assert caplog.messages == ["verifying the database"]
+    member.run(20, fails=True)
+    member.job.on_installed()
+    member.run(20)
+    assert caplog.messages == 2 * ["verifying the database", "the database is verified"]
+
+
+def test_the_wait_for_the_previous_databases_space_is_bounded() -> None:
+    member = Member(steps=10**6)
+    member.io.remove_previous.side_effect = [False, True, False, False]
+    assert [member.job.free_space() for _ in range(3)] == [False, True, True]
+    member.run(11)
+    assert not member.job.free_space()
+
+
 def test_a_restart_of_only_the_applier_does_not_block() -> None:
     member = Member(steps=10, in_use=True)
     assert member.now == 0
@@ -114,7 +132,7 @@ def test_only_a_snapshot_clears_a_finding() -> None:
     member = Member(steps=10, flaw=5)
     member.flaw = 0
     member.job.on_switched()
-    member.job.on_full_disk()
+    member.job.free_space()
     member.run(5)
     assert not member.job.is_verified and not member.io.remove_previous.called
     member.job.on_installed()
