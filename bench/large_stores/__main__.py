@@ -3,6 +3,7 @@
     python -m bench.large_stores three_members large_values
     python -m bench.large_stores beside_etcd --operations load restart --rounds 3
     python -m bench.large_stores large_values --scale 0.03 --seconds 5
+    python -m bench.large_stores beyond_memory leased_keys --operations verification
 
 Meanwhile a probe client reads and writes one key, renews a lease of 5 s, and asks /livez. The run
 fails if the probe client waits for over 2 s or loses its lease, if there is an election, if a

@@ -6,6 +6,7 @@ depend on the one before it, and that one may have failed.
 
 from __future__ import annotations
 
+import math
 import shutil
 import signal
 import time
@@ -23,6 +24,8 @@ from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import open_storage
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import MIB
+from kvnode.storage.layout import DATA
+from kvnode.storage.verification import is_verified, set_verified
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.servers import etcd
 from tests.support.waiting import wait_until
@@ -30,6 +33,7 @@ from tests.support.waiting import wait_until
 PIPELINE_PREFIX = FOLDERS[0] + "namespace-00/"
 ARCHIVE = "archive"
 BACKUP_MEMORY_BYTES = 512 * MIB
+LEASE_SECONDS = 86_400
 SHORT_PART = 0.1  # of a sample, for what precedes or follows a start
 SCRUB_PHASES = ("structure", "records", "keys", "blocks")
 """The other phases read trees that are almost empty here."""
@@ -39,9 +43,12 @@ KILLED_LINES = ("did not stop in time", "a process died", "a copier died")
 def fill(trial: Trial, outcome: Outcome) -> None:
     for disk in trial.disks:
         disk.unthrottle()
-    with trial.measuring(outcome):
+    with trial.measuring(outcome), trial.client() as client:
         store = trial.store
-        outcome.keys = put_new_keys(trial.urls[0], store.keys, store.value_sizes, seed=0)
+        leases = [client.grant(LEASE_SECONDS).id for _ in range(store.leases)]
+        outcome.keys = put_new_keys(
+            trial.urls[0], store.keys, store.value_sizes, seed=0, leases=leases
+        )
 
 
 def cold_start(trial: Trial, outcome: Outcome) -> None:
@@ -105,6 +112,16 @@ def scrub(phase: str, trial: Trial, outcome: Outcome) -> None:
             stack.enter_context(patch.dict(node.env, settings))
         with trial.measuring(outcome):
             time.sleep(trial.sample_seconds)
+
+
+def verification(trial: Trial, outcome: Outcome) -> None:
+    """From a start with an unverified database, as after a restore, until it is verified."""
+    (database,) = trial.disks[0].folder.rglob(f"state/0*/{DATA}")
+    set_verified(database.parent, False)
+    with trial.timing(outcome):
+        trial.boot()
+        with trial.watching(outcome):
+            wait_until(lambda: is_verified(database.parent), "verification", math.inf, pause=0.1)
 
 
 def delete(trial: Trial, outcome: Outcome) -> None:
@@ -218,6 +235,7 @@ OPERATIONS = {
         f"scrub_{phase}": Operation(partial(scrub, phase), suits=lambda trial: not trial.is_etcd)
         for phase in SCRUB_PHASES
     },
+    "verification": Operation(verification, is_whole=True, suits=lambda trial: not trial.is_etcd),
     "delete": Operation(delete, is_whole=True, held_up=("put", "get")),
     "compaction": Operation(compaction, is_whole=True),
     "pipeline": Operation(pipeline, is_whole=True),

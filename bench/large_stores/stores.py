@@ -22,6 +22,8 @@ class Store:
     """The room for each member's databases. A defragmentation needs two."""
     loaded_part: float
     """The load ends early once it has added this part of `keys`, so that the size stays known."""
+    leases: int = 0
+    """The fill attaches each key to one of so many leases, at random."""
     members: int = 1
     products: tuple[str, ...] = ("kvnode",)
 
@@ -34,6 +36,14 @@ class Store:
         )
 
 
+BEYOND_MEMORY = Store(
+    "1.3 GB in values of 2 to 8 kB, with 384 MiB of memory",
+    keys=240_000,
+    value_sizes=LARGE_VALUES,
+    memory_bytes=384 * MIB,
+    disk_bytes=4 * GIB,
+    loaded_part=0.05,
+)
 STORES = {
     "small_values": Store(
         "10 million keys of 256 bytes, with 8 GiB of memory",
@@ -59,6 +69,10 @@ STORES = {
         memory_bytes=4 * GIB,
         disk_bytes=44 * GIB,
         loaded_part=0.05,
+    ),
+    "beyond_memory": BEYOND_MEMORY,
+    "leased_keys": replace(
+        BEYOND_MEMORY, title=f"{BEYOND_MEMORY.title}, and 1,000 leases", leases=1000
     ),
     "beside_etcd": Store(
         "2.5 million keys of 256 bytes, with 8 GiB of memory",

@@ -6,7 +6,7 @@ import asyncio
 import math
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 from kvnode import AsyncClient
 from kvnode.base.codes import Kind
@@ -23,7 +23,12 @@ RANDOM_PART = 16
 
 
 def put_new_keys(
-    url: str, count: int, value_sizes: range, seed: int, seconds: float = math.inf
+    url: str,
+    count: int,
+    value_sizes: range,
+    seed: int,
+    seconds: float = math.inf,
+    leases: Sequence[int] = (),
 ) -> int:
     """Writes about `count` keys of 58 bytes, for at most `seconds`. Returns their number."""
     rng = random.Random(seed)
@@ -35,7 +40,8 @@ def put_new_keys(
         key = f"{folder}namespace-{namespace:02}/object-{rng.getrandbits(64):016x}"
         size = rng.choice(value_sizes)
         value = rng.randbytes(size // RANDOM_PART).hex().ljust(size, "x")
-        return messages.op_put(messages.put_request(key, value))
+        lease = rng.choice(leases) if leases else 0
+        return messages.op_put(messages.put_request(key, value, lease=lease))
 
     async def write(client: AsyncClient, _: int) -> None:
         nonlocal written

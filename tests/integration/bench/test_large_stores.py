@@ -53,6 +53,7 @@ def test_no_operation_passes_over_a_store_too_often(
     assert size > 1.5 * store.memory_bytes
     passes = {name: outcomes[name].traffic.total_bytes / size for name in WHOLE}
     expected = {"compaction": 1.5, "hashes": 1, "backup": 2, "defrag": 2, "restore": 1.5}
+    expected["verification"] = 2
     assert passes == pytest.approx(dict.fromkeys(WHOLE, 0) | expected, abs=0.6)
 
 
