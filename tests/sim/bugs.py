@@ -63,6 +63,7 @@ from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.wal.log import Log
 from tests.sim import databases, faults, proposal_bugs, readers
 from tests.sim.simulation import Simulation
+from tests.sim.wakeup_bugs import WAKEUP_BUGS
 from tests.sim.world import SECOND
 from tests.support import compiled
 from tests.support.faults.repeating import forget_sessions
@@ -548,6 +549,7 @@ BUGS: list[Callable[[Patch], None]] = [
     login_survives_a_new_password,
     users_forgotten_in_a_snapshot,
     read_allowed_after_revocation,
+    *WAKEUP_BUGS,
 ]
 # No seed can catch this change. A configuration takes effect when it commits, and the sole-voter
 # flag is stored before that commit index is sent. Until then, no other member can commit.

@@ -28,6 +28,7 @@ from tests.sim.readers import View
 from tests.sim.users import Users
 from tests.sim.watchers import Hub
 from tests.sim.world import SECOND, Crashed
+from tests.support.checkers.wakeups import unscheduled_work
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -146,6 +147,8 @@ class KnownCluster(ClusterView):
 
 
 class CheckedGateway(real.Gateway):
+    host: Member
+
     def turn(self) -> None:
         super().turn()
         self.check_invariants()
@@ -153,6 +156,8 @@ class CheckedGateway(real.Gateway):
     def check_invariants(self) -> None:
         """Unlike the compiled `check`, this shows in a stack, so profiles can leave it out."""
         self.check()
+        if self.turns.due is None:
+            self.host.sim.world.check_no_work(f"the gateway of {self.host.id}", self.pump)
 
 
 class Gateway:
@@ -194,6 +199,7 @@ class Gateway:
             readiness=readiness,
             on_session_lost=self.loop.stop,
         )
+        self.real.host = host
         self.clients = LocalClients()
         self.paths.writers.add(self.clients)
         self.users: Any = Users(self) if host.sim.accounts is not None else None
@@ -220,6 +226,8 @@ class Gateway:
 
     def tick(self) -> None:
         self.real.tick()
+        if work := unscheduled_work(self.real):
+            raise self.host.sim.violated(f"a gateway sleeps although it has {work[0]}")
         self.hub.has_work = True  # for progress notifications and slow watchers
         self.turns.soon()
 

@@ -2,7 +2,7 @@
 
 A turn handles the ready descriptors, then the due timers, then the `at_end` callbacks. If no
 descriptor was ready, idle work follows. A process that was stopped therefore sees its input before
-any timer.
+any timer. Before the loop sleeps, it checks that another turn would find no work.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ class Loop:
         self.member = member
         self.world = member.sim.world
         self.process = applier or member
+        self.name = f"{'the applier' if applier else 'consensus'} of {member.id}"
         self.clock_us = member.own_clock
         self.now = self.clock_us() / SECOND
         self._callbacks: dict[int, Callback] = {}
@@ -91,6 +92,7 @@ class Loop:
 
     def ready(self, fd: int) -> None:
         """Makes a descriptor readable."""
+        self.world.wake_ups += 1
         if fd not in self._ready:
             self._ready.append(fd)
             self._schedule()
@@ -139,3 +141,9 @@ class Loop:
             self._idle_wanted = bool(ready) or self._idle()
             if self._idle_wanted:
                 self._schedule()
+        if not self._scheduled and self._turn_by < 0:
+            self.world.check_no_work(self.name, self._turn_without_input)
+
+    def _turn_without_input(self) -> None:
+        for callback in self._at_end:
+            callback()

@@ -24,11 +24,12 @@ from tests.sim.fault_free import FaultFreeCluster, fault_free_cluster
 from tests.sim.gateway import CheckedGateway
 from tests.sim.links import Net, Server
 from tests.sim.member import Member
-from tests.sim.world import SECOND
+from tests.sim.world import SECOND, World
 
 PUT, READ = Put(b"k", b"v"), Range(b"k")
 SPARE_CALLS = 10
 """Room for clearer code. The count of frames is exact, because each one wakes a process."""
+CHECKS = {CheckedGateway.check_invariants.__code__, World.check_no_work.__code__}
 SENDS = {Server.send.__code__, Server.arrive.__code__, Net.send.__code__}
 
 
@@ -56,7 +57,7 @@ def start(member: Member, request: Put | Range) -> list[int]:
 def is_work_of_a_node(frame: FrameType) -> bool:
     """The simulated links check each frame's header, whereas the real ones remember the result."""
     callers = [caller for caller, _ in walk_stack(frame)]
-    if any(caller.f_code is CheckedGateway.check_invariants.__code__ for caller in callers):
+    if any(caller.f_code in CHECKS for caller in callers):
         return False
     modules = [caller.f_globals.get("__name__", "") for caller in callers]
     return modules[0].startswith(("kvnode.", "namedtuple_")) and "tests.sim.links" not in modules

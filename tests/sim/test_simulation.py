@@ -15,6 +15,7 @@ from tests.sim import bugs, proposal_bugs
 from tests.sim.__main__ import is_full_run, summary
 from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
 from tests.sim.simulation import Report, Simulation
+from tests.sim.wakeup_bugs import WAKEUP_BUGS
 from tests.sim.watchers import Watcher
 from tests.sim.world import SECOND, SafetyError
 from tests.unit.raft.seeded_bugs import own_write_counted_before_the_sync
@@ -114,6 +115,14 @@ def test_the_checks_notice_a_lost_event(monkeypatch: Patch, loses: str) -> None:
 def test_an_early_commit_is_noticed_without_a_crash() -> None:
     caught = catch(own_write_counted_before_the_sync, seeds=3)
     assert caught is not None and "no majority" in caught[1], caught
+
+
+@pytest.mark.from_source
+@pytest.mark.parametrize("bug", WAKEUP_BUGS, ids=lambda bug: bug.__name__)
+def test_a_lost_wake_up_is_noticed_although_timers_hide_it(bug: Callable[[Patch], None]) -> None:
+    process = bug.__name__.partition("_")[0]
+    caught = catch(bug, seeds=3)
+    assert caught is not None and process in caught[1] and "sleeps" in caught[1], caught
 
 
 FAST_BUGS = [

@@ -35,6 +35,7 @@ class World:
         self.random = Random(seed)
         self.now = 0
         self.steps = 0
+        self.wake_ups = 0  # of consensus or an applier, even if its turn was scheduled already
         self.faults: Counter[str] = Counter()
         self.trace: list[str] | None = None
         self._due: list[tuple[int, int, Callable[[], None]]] = []
@@ -56,6 +57,17 @@ class World:
             except Crashed as crashed:
                 crashed.end()
         self.now = until
+
+    def check_no_work(self, process: str, turn: Callable[[], None]) -> None:
+        """Checks a process that is about to sleep: one more turn must have no effect.
+
+        Frames, responses and disk writes take time here, so they show as new events.
+        """
+        before = self._count, self.wake_ups
+        turn()
+        if (self._count, self.wake_ups) != before:
+            text = f"{process} sleeps although it has work"
+            raise SafetyError(f"seed {self.seed} at {self.now / SECOND:.3f} s: {text}")
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability

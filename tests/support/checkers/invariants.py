@@ -1,4 +1,4 @@
-"""Collects the violations that the checks in _core/mvcc and _core/txn report.
+"""Collects the violations that the checks in _core/mvcc, _core/txn and `wakeups` report.
 
 Under pytest, the tests and their nodes append them to one file. An exit would not do, because a
 supervisor restarts its processes. Benchmarks start the same nodes, but without the checks.

@@ -1,4 +1,4 @@
-"""A pytest plugin that fails a test if it, or a node, violates an invariant of the storage core."""
+"""A pytest plugin that fails a test if it, or a node, violates a checked invariant."""
 
 from __future__ import annotations
 

@@ -22,6 +22,7 @@ LOADED = (
     "kvnode.server.gateway.gateway",
     "kvnode.server.consensus.consensus",
     "kvnode.server.applier.applier",
+    "tests.support.checkers.wakeups",
     "tests.support.files.live_database",
     "kvnode.cli.commands.node",
     "kvnode.base.system.cgroup",

@@ -22,6 +22,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_FORMAT=N | base/versions.FORMAT, to simulate a future version of kvnode |
 | KVNODE_TEST_NO_WINDOW=1 | exactly-once execution is disabled |
 | KVNODE_TEST_READ_INDEX=1 | a sole voter confirms its reads with consensus too |
+| KVNODE_TEST_SCRUB_PAUSE_FILE=PATH | the scrubber makes no progress while this file exists |
 | KVNODE_TEST_SCRUB_PHASE=NAME | the scrubber runs only this method of its StoreChecker |
 | KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's steps |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/files/live_database) |
@@ -31,6 +32,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -191,6 +193,13 @@ def read_index(_: str) -> None:
     linearizable_reads.SOLE = 0  # type: ignore[attr-defined]
 
 
+def scrub_pause_file(path: str) -> None:
+    from kvnode.storage.scrub import Scrubber
+
+    keep = Scrubber.run_step
+    Scrubber.run_step = lambda self: [] if os.path.exists(path) else keep(self)  # type: ignore[method-assign]
+
+
 def scrub_phase(name: str) -> None:
     from kvnode.storage import scrub
 
@@ -251,6 +260,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         map_bytes_max,
         no_window,
         read_index,
+        scrub_pause_file,
         scrub_phase,
         scrub_slice_bytes,
         share_tables,
@@ -274,6 +284,10 @@ def run() -> None:
         if value := os.environ.pop(name, ""):
             change(value)
     invariants.enable_under_pytest()
+    if "serve" in sys.argv and (path := os.environ.get(invariants.FILE_VARIABLE)):
+        from tests.support.checkers.wakeups import check_gateways
+
+        check_gateways(partial(invariants.record, path))
     main()
 
 

@@ -1,0 +1,67 @@
+"""Checks that a gateway never sleeps while it has work that could run.
+
+A timer or another client's request usually hides a lost wake-up, so no test of the responses would
+notice it. The rule is checked instead: between two callbacks of the event loop, a gateway with
+runnable work has a turn scheduled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvnode.server.gateway.gateway import Gateway, GatewayProcess
+from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
+from kvnode.server.gateway.turns import QUIET_SECONDS
+
+
+def unscheduled_work(gateway: Gateway) -> list[str]:
+    """Names the work that waits for nothing but a turn, unless one is scheduled."""
+    if gateway.turns.due is not None:
+        return []
+    paths, reads = gateway.paths, gateway.paths.reads.queue
+    work = {
+        "HTTP/2 input or output": paths.http2.needs_flush,
+        "responses to its own requests": paths.own.responses.wants_turn,
+        "writes": paths.proposer.queued_bytes and paths.proposer.own_open_count <= OWN_OPEN_MAX,
+    }
+    if gateway.view.reader is not None:
+        work |= {
+            "serializable reads": reads.reads_serializable,
+            "linearizable reads": reads.reads_queued and not reads.reads_waiting,
+            "lease requests": paths.leases.calls.awake,
+            "hashes": paths.hashes.wants_turn,
+            "watches": gateway.watches.wants_turn,
+        }
+    if gateway.ports is not None:
+        native = gateway.ports.native
+        work |= {
+            "native input": native.messages.wants_turn and native.serving and not native.overloaded,
+            "native requests": native.admin.wants_turn or native.conns.wants_turn,
+            "native responses": native.conns.needs_flush,
+        }
+    return [name for name, is_runnable in work.items() if is_runnable]
+
+
+def check_gateways(report: Callable[[str], None]) -> None:
+    """Makes the gateways that this process forks check the rule after each turn, and regularly."""
+    run = GatewayProcess.run
+
+    def run_with_checks(process: GatewayProcess) -> None:
+        turns, native = process.gateway.turns, process.ports.native
+
+        def check() -> None:
+            for name in unscheduled_work(process.gateway):
+                report(f"a gateway sleeps although it has {name}")
+
+        def checked(turn: Callable[[], object]) -> Callable[[], None]:
+            def checked_turn() -> None:
+                turn()
+                turns.loop.call_soon(check)  # the turn's caller may still schedule another
+
+            return checked_turn
+
+        turns.run, native.pump = checked(turns.run), checked(native.pump)
+        run(process)
+        turns.every(QUIET_SECONDS, check)  # for work that a callback has queued outside a turn
+
+    GatewayProcess.run = run_with_checks  # type: ignore[method-assign,assignment]
