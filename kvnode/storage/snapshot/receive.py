@@ -88,6 +88,7 @@ class FileFailed(NamedTuple):
 
     name: SnapshotID
     why: str
+    lacks_space: bool = False
 
 
 IncomingEvent = FileOpened | ChunkWritten | FileCompleted | FileFailed
@@ -331,4 +332,4 @@ class IncomingThread(Worker[IncomingEvent | _TransferStart]):
             self._use(None)
             with suppress(OSError):
                 remove_folder(folder.path)
-            return FileFailed(folder.name, str(error))
+            return FileFailed(folder.name, str(error), isinstance(error, files.DiskFullError))

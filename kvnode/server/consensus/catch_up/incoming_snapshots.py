@@ -201,11 +201,11 @@ class IncomingSnapshots:
                         "a snapshot was received, verified and fsynced",
                         extra={"fields": {"index": name.index, "bytes": name.size}},
                     )
-                case FileFailed(name, why):
+                case FileFailed(name, why, lacks_space):
                     self.meters.end_all(succeeded=False)
                     acks = self.receiver.on_broken(name)
                     connection_errors.log.error("a snapshot could not be received: %s", why)
-                    if name.size > self.folder.room_bytes():
+                    if lacks_space:
                         self.applier.send(Frame.FREE_SPACE, b"")  # for the next attempt
             self.send_acks(acks)
 
