@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from kvnode._core.etcd_files.exporter import Exporter
 from kvnode._core.state.stored_records import encode_record_key
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError
 from kvnode.server.offline.snapshot import save_stopped
 from tests.faults.salvage.pages import COUNT_OFFSET, page_of, used_spans
@@ -43,6 +47,18 @@ def test_a_page_of_another_value_of_its_revision_fails_it(sample: Sample, tmp_pa
     sample.database.write_bytes(data)
     with pytest.raises(CorruptionError):
         back_up(sample, tmp_path / "s.db")
+
+
+def test_the_garbage_collector_can_free_a_failed_export(sample: Sample) -> None:
+    flip(sample.database, sample.find("revs", b"newest"), 0)
+    with closing(LmdbStore(sample.database.parent, 1 << 28)) as store, store.begin_read() as txn:
+        exporter = Exporter(txn, {})
+        with pytest.raises(CorruptionError):
+            exporter.read(exporter.plan())
+    cycle: list[object] = [exporter]  # as through the frames of a traceback
+    cycle.append(cycle)
+    del exporter, cycle
+    gc.collect()
 
 
 @pytest.mark.parametrize(("tree", "text"), [("keys", b"counter"), ("meta", b"hash")])
