@@ -38,16 +38,16 @@ def _mallinfo() -> _Mallinfo:
     return _libc.mallinfo2()
 
 
-def _heap_kib() -> int:
+def heap_kib() -> int:
     info = _mallinfo()
     return (info.uordblks + info.hblkhd) >> 10
 
 
 def own_usage() -> Usage:
-    with_garbage = _heap_kib()
+    with_garbage = heap_kib()
     gc.collect()
     sys._clear_type_cache()  # It keeps up to 4,096 names alive.
-    heap = _heap_kib()
+    heap = heap_kib()
     levels = {
         "heap KiB": heap,
         "free KiB": _mallinfo().fordblks >> 10,

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator
+from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 
@@ -77,16 +78,18 @@ class SalvagedRecords:
     def _is_complete(self, revision: int) -> bool:
         """Returns whether all chunks form records, and these have each uncompacted revision."""
         chunk_count = newest = 0
-        in_revision: set[int] = set()
+        in_revision: set[bytes] = set()
         with self.staging.begin_read() as txn:
             for record in _records(txn):
                 main, _ = record.position
                 if main != newest:
                     in_revision.clear()
-                # A wrong page number can lead to another record of the same revision.
-                if hash(record.message) in in_revision or main > max(newest, self.compacted, 1) + 1:
+                # A wrong page number can lead to another record of the same revision. A Txn may
+                # delete a key twice, so valid records can differ only in their previous record.
+                digest = sha256(b"%r %s" % (record.previous, record.key)).digest()
+                if digest in in_revision or main > max(newest, self.compacted, 1) + 1:
                     return False
-                in_revision.add(hash(record.message))
+                in_revision.add(digest)
                 chunk_count += record.chunk_count
                 newest = main
             reaches_revision = max(newest, self.compacted, 1) >= revision
