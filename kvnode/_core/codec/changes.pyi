@@ -1,7 +1,8 @@
+from collections.abc import Callable
 from typing import Final
 
 def whole_fields_size(data: bytearray) -> int: ...
-def checksum_between(data: bytes, first: int, last: int, crc: int) -> int: ...
+def hash_events(data: bytes, first: int, last: int, update: Callable[[bytes], None]) -> None: ...
 
 class ChangeBuffer:
     first: Final[int]

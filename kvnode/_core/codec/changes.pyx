@@ -190,17 +190,26 @@ def whole_fields_size(bytearray data not None):
     return size
 
 
-def checksum_between(bytes data not None, int64_t first, int64_t last, uint32_t crc):
-    """Adds these revisions' events to a checksum, without their stamps. Errors: DecodeError."""
+def hash_events(bytes data not None, int64_t first, int64_t last, update):
+    """Passes these revisions' events, without stamps, to a hash's `update`. Errors: DecodeError."""
     cdef Fields message = fields_of(slice_of(data).p, len(data))
     cdef EncodedEvent change
     cdef KeyValueParts parts
+    cdef int64_t numbers[6]
     while next_change(&message, &change) and change.revision <= last:
         if change.revision >= first:
             parts = parts_of(&change)
-            parts.time_ms = 0
-            crc = add_contents(crc, &parts)
-    return crc
+            numbers = [
+                change.revision,
+                parts.create_revision,
+                parts.version,
+                parts.lease,
+                parts.key.n,
+                parts.value.n,
+            ]
+            update((<char *>numbers)[:sizeof(numbers)])
+            update(bytes_of(parts.key))
+            update(bytes_of(parts.value))
 
 
 cdef class ChangeBuffer:

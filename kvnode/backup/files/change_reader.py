@@ -15,8 +15,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import partial
+from hashlib import sha256
 
-from kvnode._core.codec.changes import checksum_between
+from kvnode._core.codec.changes import hash_events
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.changes import (
     ChangeFile,
@@ -204,13 +205,9 @@ def _small_files(file: ChangeFile, stored: bytes) -> list[StoredFile]:
 
 
 def _select(files: list[ChangeFile], first: int, last: int, backward: bool) -> list[ChangeFile]:
-    """Returns the files with any of these revisions, without duplicates from another archiver."""
-    distinct = {
-        (file.first, file.last, file.fingerprint): file
-        for file in files
-        if max(file.first, first) <= min(file.last, last)
-    }
-    return sorted(distinct.values(), key=lambda file: -file.last if backward else file.first)
+    """Returns the files with any of these revisions, in the order of reading."""
+    selected = [file for file in files if max(file.first, first) <= min(file.last, last)]
+    return sorted(selected, key=lambda file: -file.last if backward else file.first)
 
 
 def _compare(
@@ -222,7 +219,7 @@ def _compare(
     """Checks the revisions that both files have. Errors: CorruptionError."""
     first = max(file.first, other_file.first)
     last = min(file.last, other_file.last)
-    if first <= last and _checksum(pieces, first, last) != _checksum(other_pieces, first, last):
+    if first <= last and _digest(pieces, first, last) != _digest(other_pieces, first, last):
         raise CorruptionError(
             f"this file and {file.name} disagree about the revisions {first} to {last}: two "
             f"clusters with the same ID have written them; --at {first - 1} is before that",
@@ -230,11 +227,11 @@ def _compare(
         )
 
 
-def _checksum(pieces: Iterable[Changes], first: int, last: int) -> int:
-    checksum = 0
+def _digest(pieces: Iterable[Changes], first: int, last: int) -> bytes:
+    digest = sha256()  # A client could give different events the same CRC.
     for piece in pieces:
-        checksum = checksum_between(piece.data, first, last, checksum)
-    return checksum
+        hash_events(piece.data, first, last, digest.update)
+    return digest.digest()
 
 
 def _removed(revision: int) -> NotArchivedError:

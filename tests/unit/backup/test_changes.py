@@ -26,6 +26,7 @@ from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError,
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
+from tests.support.crc_collisions import SAME_CRC_VALUES
 from tests.support.files.handmade_archives import (
     TIMELINE,
     MemoryStorage,
@@ -127,6 +128,16 @@ def test_files_of_two_clusters_are_not_mixed(archive: Archive, last: int) -> Non
     add_file(archive, 1, last)
     add_file(archive, 3, 8, value=b"other")
     with pytest.raises(CorruptionError, match=f"disagree about the revisions 3 to {min(last, 8)}"):
+        revisions(archive)
+
+
+@pytest.mark.parametrize("first", [1, 3], ids=["the same revisions", "an overlap"])
+def test_equal_crcs_do_not_make_files_equal(archive: Archive, first: int) -> None:
+    value, other_value = SAME_CRC_VALUES
+    add_snapshot(archive, 1, 1000)
+    add_file(archive, 1, 5, value=value)
+    add_file(archive, first, 5, value=other_value)
+    with pytest.raises(CorruptionError, match=f"disagree about the revisions {first} to 5"):
         revisions(archive)
 
 
