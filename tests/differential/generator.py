@@ -6,6 +6,7 @@ A `Step` is a list of requests that are sent together. It holds one request of a
 pipelined writes (one or more log entries), or several reads, whose order does not matter. Requests
 collide on purpose. There are about fifty keys, with shared prefixes, zero bytes and 0xff bytes.
 Some are 511 bytes or longer and differ only at the end. There are few values, so sorting has ties.
+Some keys and some values have equal CRCs.
 
 These cases are omitted because they cannot be compared with etcd 3.7.1:
 - A put with ignore_value or ignore_lease in the same transaction as a from-key delete. etcd's
@@ -21,6 +22,7 @@ from typing import NamedTuple
 
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
+from tests.support.crc_collisions import SAME_CRC_KEYS, SAME_CRC_VALUES, with_same_crc
 
 FROM_KEY = b"\0"
 TXN_OPS_MAX = 128
@@ -58,10 +60,12 @@ KEYS = (
     LONG + b"L" + b"y" * 3585,
     LONG + b"M",
     LONG[:-1] + b"M",
+    *SAME_CRC_KEYS,
 )
 LEASES = (1, 2, 3, 77, -5, (1 << 63) - 1, -(1 << 63))
 TTL_SECONDS = 100_000
 VALUES = (b"", b"v", b"v", b"w", b"w\0", b"\xff", b"same", b"same", b"same", b"x" * 700)
+VALUES += SAME_CRC_VALUES
 
 
 class Op(NamedTuple):
@@ -126,6 +130,8 @@ class Generator:
             return Op(Kind.PUT, self.put())
         if roll < 0.55:
             return Op(Kind.DELETE_RANGE, self.delete())
+        if roll < 0.57:
+            return Op(Kind.TXN, self.same_crc_txn())
         if roll < 0.90:
             return Op(Kind.TXN, self.txn(self.random.choice((0, 0, 1, 2))))
         if roll < 0.97:
@@ -205,6 +211,16 @@ class Generator:
         if self.chance(0.25):
             put.lease = self.random.choice((*LEASES, 1 << 62))
         return put
+
+    def same_crc_txn(self) -> pb.TxnRequest:
+        """Puts two keys whose whole records have equal CRCs. For that, the keys must be new."""
+        self._count += 1
+        size = self.random.choice((8, 2000, 3000, 5000))
+        txn = pb.TxnRequest()
+        for key in SAME_CRC_KEYS:
+            value = with_same_crc(self.random.choice((b"x", b"y")) * size)
+            txn.success.add(request_put={"key": b"%s%d" % (key, self._count), "value": value})
+        return txn
 
     def lease(self) -> Op:
         """A grant with an explicit id, or a revoke. The lease may or may not exist."""

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import FROM_KEY, Generator, Op, Step
+from tests.support.crc_collisions import SAME_CRC_VALUES
 
 # Sorting has ties, and has to read the two values that differ only after 16 bytes.
-VALUES = (b"", b"v", b"v", b"w", b"a long common prefix 1", b"a long common prefix 2")
+VALUES = (b"", b"v", b"v", b"w", *(b"a long common prefix " + end for end in SAME_CRC_VALUES))
 
 
 def numbered_key(number: int) -> bytes:

@@ -19,6 +19,7 @@ from google.protobuf.message import Message
 from kvnode.api.rpc_table import RPCS
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
+from tests.differential.final_checks import check_data
 from tests.differential.responses import blank
 from tests.support.clients.users import FLAGS, E, Server
 from tests.support.servers.client_tls import ClientTls
@@ -58,6 +59,7 @@ def pair(tmp_path: Path, tls: ClientTls) -> Iterator[tuple[Server, Server]]:
         servers = Server(node.port, tls=tls.credentials), Server(etcd.port, tls=tls.credentials)
         set_up(servers)
         yield servers
+    check_data(node)
 
 
 def alike(pair: tuple[Server, Server], name: str, request: Message, user: str = "") -> Any:

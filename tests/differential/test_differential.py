@@ -15,6 +15,7 @@ import pytest
 
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential import runner
+from tests.differential.final_checks import check_data
 from tests.differential.generator import TXN_OPS_MAX, Generator, Step
 from tests.differential.oracle import OracleTarget
 from tests.differential.runner import Answer, EtcdTarget, KvnodeTarget, Report, Start, Target
@@ -44,7 +45,7 @@ def etcd_start(tmp_path: Path) -> Start:
 
 
 def node_start(tmp_path: Path) -> Start:
-    """Returns a function that starts a fresh node on each call and runs fsck after it stops."""
+    """Returns a function that starts a fresh node on each call, and finally checks its data."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
@@ -52,7 +53,7 @@ def node_start(tmp_path: Path) -> Start:
         node = Node(tmp_path / f"node-{next(numbers)}")
         with node, contextlib.closing(KvnodeTarget(node.endpoint)) as target:
             yield target
-        node.fsck()
+        check_data(node)
 
     return start
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.differential import runner
+from tests.differential.final_checks import check_data
 from tests.differential.grpc_history import Call, GrpcGenerator, GrpcTarget
 from tests.differential.runner import Answer, Report, Start, Target
 from tests.support.servers.client_tls import ClientTls
@@ -46,7 +47,7 @@ def etcd_start(folder: Path, tls: ClientTls) -> Start:
 
 
 def node_start(folder: Path, tls: ClientTls) -> Start:
-    """Returns a function that starts a fresh node on each call and runs fsck after it stops."""
+    """Returns a function that starts a fresh node on each call, and finally checks its data."""
     numbers = iter(range(1 << 30))
 
     @contextlib.contextmanager
@@ -57,7 +58,7 @@ def node_start(folder: Path, tls: ClientTls) -> Start:
             contextlib.closing(GrpcTarget(node.address, tls.credentials)) as target,
         ):
             yield target
-        node.fsck()
+        check_data(node)
 
     return start
 

@@ -14,10 +14,11 @@ from kvnode.base.codes import STATUS, Code, Kind
 from kvnode.proto import rpc_pb2 as pb
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Poison
+from tests.support.crc_collisions import SAME_CRC_KEYS, with_same_crc
 from tests.support.in_memory.state_machine import encode_entry
 from tests.support.servers.etcd import Etcd, find, why_missing
 
-KEYS = [b"a", b"b", b"c", b"p/1", b"p/2", b"p/3", b"\0", b"\xff", b"k" * 600]
+KEYS = [b"a", b"b", b"c", b"p/1", b"p/2", b"p/3", b"\0", b"\xff", b"k" * 600, *SAME_CRC_KEYS]
 ENDS = [b"", b"", b"", b"c", b"p0", b"\0"]
 
 
@@ -74,7 +75,8 @@ class Both:
 
 def operation(rng: random.Random) -> pb.RequestOp:
     if rng.random() < 0.6:
-        put = pb.PutRequest(key=rng.choice(KEYS), value=rng.randbytes(rng.choice([0, 1, 30])))
+        value = with_same_crc(rng.randbytes(rng.choice([0, 1, 30])))
+        put = pb.PutRequest(key=rng.choice(KEYS), value=value)
         return pb.RequestOp(request_put=put)
     return pb.RequestOp(
         request_delete_range=pb.DeleteRangeRequest(key=rng.choice(KEYS), range_end=rng.choice(ENDS))

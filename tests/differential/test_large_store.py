@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.differential.final_checks import check_data
 from tests.differential.large_store import LargeStoreGenerator
 from tests.differential.runner import EtcdTarget, KvnodeTarget, compare
 from tests.support.servers.etcd import Etcd, find, why_missing
@@ -38,6 +39,6 @@ def test_a_large_store_matches_etcd(tmp_path: Path, protocol: str, clock: str) -
         if report.mismatch:
             pytest.fail(f"KVNODE_SEED={seed}: {report.mismatch}", pytrace=False)
         assert metric(node, "kvnode_memtable_flush_duration_seconds_count") > 1
-    node.fsck()
+    check_data(node)
     print(f"KVNODE_SEED={seed}: {report.requests} requests, by error: {report.texts}")
     assert report.texts.get(TOO_MUCH_WORK, 0) < STEP_COUNT / 5

@@ -22,10 +22,12 @@ import pytest
 
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2
+from tests.differential.final_checks import check_data
 from tests.oracle.key_index import History
 from tests.oracle.watch import WatchChecker, WatchSpec, events
 from tests.support.clients.binding import WATCH, Binding
 from tests.support.clients.watch_stream import Kv, WatchStream, dial
+from tests.support.crc_collisions import with_same_crc
 from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.etcd import Etcd, find, require, server_kinds
 from tests.support.servers.node import Node
@@ -48,7 +50,7 @@ def servers(
                 stack.enter_context(tls.configure(Etcd(folder / "etcd", "--unsafe-no-fsync")))
             )
         yield [(server.name, server, server.address) for server in started]
-    node.fsck()
+    check_data(node)
 
 
 class Stream:
@@ -143,7 +145,7 @@ class Site:
             for written in sorted(call.result().header.revision for call in calls):
                 h.write(written, 0, request.key, request.value)
         elif what < 0.5:
-            key, put = self.key(), rng.randbytes(rng.choice([0, 5, 900]))
+            key, put = self.key(), with_same_crc(rng.randbytes(rng.choice([0, 5, 900])))
             assert self.kv.put(key, put) == revision
             h.write(revision, 0, key, put)
         elif what < 0.7:

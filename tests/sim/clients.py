@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from kvnode.base.codes import Code
 from tests.oracle.requests import Compact, Compare, Delete, Put, Range, Request, SessionOpen, Txn
 from tests.sim.world import MS, SECOND
+from tests.support.crc_collisions import with_same_crc
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -111,9 +112,10 @@ class Client:
     def write(self, roll: float) -> Request:
         random = self.sim.world.random
         if roll < 0.352:
-            return Put(random.choice(KEYS), random.randbytes(LARGE_BYTES))
+            return Put(random.choice(KEYS), with_same_crc(random.randbytes(LARGE_BYTES)))
         if roll < 0.6:
-            return Put(random.choice(KEYS), random.randbytes(random.choice([0, 3, 30, 900])))
+            key, size = random.choice(KEYS), random.choice([0, 3, 30, 900])
+            return Put(key, with_same_crc(random.randbytes(size)))
         if roll < 0.68:
             return Delete(random.choice(KEYS[:4]), b"")
         if roll < 0.70:

@@ -51,6 +51,7 @@ from tests.oracle.requests import (
     encode_batch,
 )
 from tests.oracle.state_machine import SessionLimits, StateMachine
+from tests.support.crc_collisions import SAME_CRC_KEYS, SAME_CRC_VALUES
 
 Entry = tuple[int, int, list[Group] | None]
 
@@ -207,8 +208,7 @@ KEYS = [
     b"\xff\xff",
     b"ab",
     b"p/1",
-    b"p/2",
-    b"p/3",
+    *(b"p" + key for key in SAME_CRC_KEYS),
     LONG,
     LONG + b"1",
     LONG + b"2",
@@ -219,7 +219,7 @@ KEYS = [
 ENDS = [b"", b"", b"\0", b"b", b"c", b"p0", b"\xff", b"\xff\xff\xff", b"a\0", LONG + b"2", b"\0\0"]
 LEASES = [1, 2, 2, 3, 3, 77, -5, (1 << 63) - 1, 0]
 AUTHORS = [b"", b"\4", b"\3::1", b"\2::1", b"\x0310.0.0.1", b"\2" + b"n" * 500]
-VALUES = [b"", b"0", b"1", b"2", b"v" * 40]
+VALUES = [b"", b"0", *SAME_CRC_VALUES, b"v" * 40]
 
 
 class LogMaker:
