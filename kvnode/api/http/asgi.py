@@ -2,6 +2,9 @@
 
 Each scope has a "holder": the `AccountHolder` that is charged for the memory of the request. Its
 "client" is the address of the connection.
+
+In a chunked HTTP/1.1 response, the body of each event is one chunk. To send a chunk in several
+events, give each a "chunk_bytes_left": the number of the chunk's bytes that follow its body.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ Invariants:
   5. A call is cancelled when its connection is lost. For a stream and for BLOCKING_RPCS, a
      half-close is enough.
   6. Bodies and responses are charged to the client. A large body waits while memory is short.
+  7. Each line of a stream is one HTTP chunk, however long, because etcd3gw parses each by itself.
 """
 
 from __future__ import annotations
@@ -367,6 +368,8 @@ class JsonCall:
         self.send = send
         self.metadata, self.timeout = metadata_of(scope)
         self.started = False
+        self.line_bytes_left = 0
+        """The unsent bytes of a stream's current line."""
 
     async def start(self, status: int, headers: asgi.Headers) -> None:
         """Start a chunked response, unless it has already started."""
@@ -376,7 +379,11 @@ class JsonCall:
 
     async def write(self, text: str, more: bool = True) -> None:
         await self.start(200, _HEADERS)
-        await self.send({"type": "http.response.body", "body": text.encode(), "more_body": more})
+        body = text.encode()
+        bytes_left = max(self.line_bytes_left - len(body), 0)
+        event = {"type": "http.response.body", "body": body, "more_body": more}
+        await self.send(event | {"chunk_bytes_left": bytes_left})
+        self.line_bytes_left = bytes_left
 
     def is_gone(self) -> bool:
         return self.holder.evict is None
@@ -401,6 +408,20 @@ class JsonCall:
             await self.wait_turn()
             text = chunk
         return text
+
+    async def measure(self, message: Message) -> tuple[int, Iterator[str]]:
+        """Return the size of a message's JSON in bytes, and its text as from `encode_chunks`.
+
+        A long message is encoded twice, because keeping its text could take five times its size.
+        """
+        chunks = json_mapping.encode_chunks(message)
+        first = next(chunks)
+        rest_bytes = 0
+        for chunk in chunks:
+            rest_bytes += len(chunk.encode())
+            await self.wait_turn()
+        size = len(first.encode()) + rest_bytes
+        return size, json_mapping.encode_chunks(message) if rest_bytes else iter([first])
 
     async def respond(self, response: Message) -> None:
         """Send a unary response: with a Content-Length, or chunked if it is large."""
@@ -483,13 +504,17 @@ class JsonCall:
         """Send one line per response. As in etcd, the headers are sent with the first line."""
 
         async def on_response(raw: bytes) -> None:
-            chunks = json_mapping.encode_chunks(await self.decode(raw))
-            last = await self.write_all_but_last(chunks, '{"result":')
-            await self.write(last + "}\n")
+            prefix, suffix = '{"result":', "}\n"
+            size, chunks = await self.measure(await self.decode(raw))
+            self.line_bytes_left = len(prefix) + size + len(suffix)
+            last = await self.write_all_but_last(chunks, prefix)
+            await self.write(last + suffix)
 
         try:
             await self.relay(parse_stream(self.rpc.request, self.receive), on_response)
         except Refused as refused:
+            if self.line_bytes_left:
+                return  # The deadline has passed within a line, so the response is truncated.
             await self.start(HTTP_STATUS[refused.status], [JSON])
             await self.write(f'{{"error":{refusal_json(refused)}}}\n')
         await self.start(200, [])

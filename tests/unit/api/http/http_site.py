@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
@@ -21,6 +21,8 @@ from kvnode.config.memory_plan import GatewayBudget
 from kvnode.config.node_config import Config
 from kvnode.proto import rpc_pb2
 
+PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
+WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
 FACTS = MemberFacts(4096, 2048, 1 << 31, 7, 20, 20, 2)
 
 
@@ -177,6 +179,21 @@ class Served:
         lines = [f"{method} {target} HTTP/1.1", *(f"{k}: {v}" for k, v in given.items())]
         raw = await self.raw("\r\n".join([*lines, "", ""]).encode() + (body or b""))
         return parse_response(raw)
+
+
+Case = Callable[[FakeSite, Served], Awaitable[None]]
+
+
+def serve(case: Case, site: FakeSite | None = None, metrics_only: bool = False) -> None:
+    """Runs a test case against a new server."""
+
+    async def run() -> None:
+        made = site or FakeSite()
+        made.handlers.setdefault(PUT, lambda request: rpc_pb2.PutResponse())
+        async with Served(made, metrics_only) as served:
+            await asyncio.wait_for(case(made, served), 30)
+
+    asyncio.run(run())
 
 
 def parse_response(raw: bytes) -> tuple[int, dict[str, str], bytes]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import json
-from collections.abc import Awaitable, Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
@@ -25,23 +24,16 @@ from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import kv_pb2
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.waiting import async_wait_until
-from tests.unit.api.http.http_site import FakeSite, Served, parse_response
-
-PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
-WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
-Case = Callable[[FakeSite, Served], Awaitable[None]]
-
-
-def serve(case: Case, site: FakeSite | None = None, metrics_only: bool = False) -> None:
-    """Runs a test case against a new server."""
-
-    async def run() -> None:
-        made = site or FakeSite()
-        made.handlers.setdefault(PUT, lambda request: rpcpb.PutResponse())
-        async with Served(made, metrics_only) as served:
-            await asyncio.wait_for(case(made, served), 30)
-
-    asyncio.run(run())
+from tests.unit.api.http.http_site import (
+    ALIVE,
+    PUT,
+    RANGE,
+    WATCH,
+    FakeSite,
+    Served,
+    parse_response,
+    serve,
+)
 
 
 def test_rpcs_have_http_paths_as_in_etcd() -> None:

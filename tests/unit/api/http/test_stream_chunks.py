@@ -1,0 +1,94 @@
+"""Each message of a JSON stream is one HTTP chunk, but its text is never in memory as a whole."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import tracemalloc
+
+import pytest
+
+from kvnode.api.http import json_mapping
+from kvnode.base.limits import MIB
+from kvnode.proto import rpc_pb2 as rpcpb
+from tests.unit.api.http.http_site import WATCH, FakeSite, Served, serve
+
+
+def response_with(count: int, value_bytes: int) -> rpcpb.WatchResponse:
+    kv = {"key": b"k", "value": bytes(value_bytes), "stamp": {"message": "größer"}}
+    return rpcpb.WatchResponse(events=[{"kv": kv}] * count)
+
+
+async def watch(
+    site: FakeSite, served: Served, raw: bytes
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Opens a stream whose first message is `raw`, and reads the response's headers."""
+    site.handlers[WATCH] = lambda call, request: call.reply(raw)
+    reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
+    writer.write(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}")
+    await reader.readuntil(b"\r\n\r\n")
+    return reader, writer
+
+
+async def read_chunk(reader: asyncio.StreamReader) -> bytes:
+    chunk = await reader.readexactly(int(await reader.readline(), 16))
+    assert await reader.readline() == b"\r\n"
+    return chunk
+
+
+@pytest.mark.parametrize(("count", "value_bytes"), [(100, 1000), (90, 1000), (1, MIB), (5000, 1)])
+def test_a_message_is_one_chunk(count: int, value_bytes: int) -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        first = response_with(count, value_bytes)
+        reader, writer = await watch(site, served, first.SerializeToString())
+        others = response_with(1, 1), first
+        for response in others:
+            site.calls[0].reply(response.SerializeToString())
+        site.calls[0].end(14, "stopped")
+        for response in first, *others:
+            assert (
+                await read_chunk(reader)
+                == b'{"result":%s}\n' % json_mapping.encode(response).encode()
+            )
+        assert json.loads(await read_chunk(reader))["error"]["message"] == "stopped"
+        assert await read_chunk(reader) == b""
+        writer.close()
+
+    serve(case)
+
+
+@pytest.mark.full
+def test_a_huge_message_takes_little_memory() -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        raw = response_with(2000, 10_000).SerializeToString()
+        tracemalloc.start()
+        try:
+            reader, writer = await watch(site, served, raw)
+            bytes_left = int(await reader.readline(), 16)
+            assert bytes_left > len(raw)
+            while bytes_left:
+                bytes_left -= len(await reader.readexactly(min(bytes_left, 65536)))
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert peak_bytes < len(raw) / 4
+        writer.close()
+
+    serve(case)
+
+
+@pytest.mark.full
+def test_a_deadline_within_a_message_truncates_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        deadline = asyncio.timeout(None)
+        with monkeypatch.context() as patch:
+            patch.setattr(asyncio, "timeout", lambda seconds: deadline)
+            raw = response_with(2000, 10_000).SerializeToString()
+            reader, writer = await watch(site, served, raw)
+        deadline.reschedule(0)
+        size = int(await reader.readline(), 16)
+        rest = await reader.read()
+        assert len(rest) < size and b"error" not in rest
+        writer.close()
+
+    serve(case)
