@@ -13,4 +13,4 @@ def test_etcd3(server: Target) -> None:
     folder = Path(str(need(programs.node)))
     script = programs.HERE / "node" / "suite.mjs"
     argv = ["node", script, server.endpoints]
-    run("node etcd3 1.1.2", server.name, argv, cases_min=19, cwd=folder)
+    run("node etcd3 1.1.2", server.name, argv, cases_min=21, cwd=folder)

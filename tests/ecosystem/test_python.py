@@ -1,6 +1,6 @@
-"""Tests Python's etcd3 and aetcd with our own cases and with their upstream test suites.
+"""Tests Python's etcd3, aetcd and etcd3gw with our own cases, and the first two with theirs.
 
-Both take only one endpoint. In a cluster, that is a follower.
+They take only one endpoint. In a cluster, that is a follower.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from tests.ecosystem.targets import TARGETS, Target, serve
 from tests.support.servers.etcd import find, why_missing
 
 OWN_SECONDS_MAX = 280
-VERSIONS = {"etcd3": "0.12.0", "aetcd": "1.0.0"}
+VERSIONS = {"etcd3": "0.12.0", "aetcd": "1.0.0", "etcd3gw": "2.8.0"}
+CASES_MIN = {"etcd3": 17, "aetcd": 16, "etcd3gw": 10}
 # Upstream tests that cannot pass with a single member, no users and etcdctl 3.7.
 LEFT_OUT = {
     "etcd3": {
@@ -44,7 +45,7 @@ def test_cases(server: Target, client: str) -> None:
         f"python {client} {VERSIONS[client]}",
         server.name,
         [interpreter, script, "127.0.0.1", server.port, len(server.members)],
-        cases_min=14,
+        cases_min=CASES_MIN[client],
         env={"PYTHONPATH": str(script.parent)},
     )
 
@@ -127,7 +128,7 @@ def own(request: pytest.FixtureRequest) -> Iterator[dict[tuple[str, str], Future
 
 
 @pytest.mark.parametrize("kind", TARGETS)
-@pytest.mark.parametrize("client", sorted(VERSIONS))
+@pytest.mark.parametrize("client", sorted(LEFT_OUT))
 def test_own_tests(client: str, kind: str, own: dict[tuple[str, str], Future[Result]]) -> None:
     try:
         result = own[client, kind].result()

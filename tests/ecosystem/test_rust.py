@@ -25,7 +25,7 @@ _LINE = re.compile(r"^test (\w+) \.\.\. (ok|FAILED|ignored)$", re.MULTILINE)
 
 def test_cases(server: Target) -> None:
     folder = need(programs.rust)
-    run(NAME, server.name, [Path(str(folder)), server.endpoints], cases_min=14)
+    run(NAME, server.name, [Path(str(folder)), server.endpoints], cases_min=16)
 
 
 def test_own_tests(server: Target) -> None:

@@ -34,7 +34,7 @@ def secure(
 
 def test_clientv3(secure: Target) -> None:
     program = need(programs.go, "go", "suite")
-    run("go clientv3 3.7.1", secure.name, [program, secure.endpoints], cases_min=92)
+    run("go clientv3 3.7.1", secure.name, [program, secure.endpoints], cases_min=94)
 
 
 def test_node(secure: Target) -> None:
@@ -44,7 +44,7 @@ def test_node(secure: Target) -> None:
         programs.HERE / "node" / "suite.mjs",
         secure.urls.replace("127.0.0.1", "localhost"),
     ]
-    run("node etcd3 1.1.2", secure.name, argv, cases_min=19, cwd=folder)
+    run("node etcd3 1.1.2", secure.name, argv, cases_min=21, cwd=folder)
 
 
 def test_python(secure: Target) -> None:
@@ -54,11 +54,11 @@ def test_python(secure: Target) -> None:
         "python etcd3 0.12.0",
         secure.name,
         [interpreter, script, "127.0.0.1", secure.port, len(secure.members)],
-        cases_min=14,
+        cases_min=16,
         env={"PYTHONPATH": str(script.parent)},
     )
 
 
 def test_jetcd(secure: Target) -> None:
     command = cast(Sequence[str], need(programs.java, "java", "Suite"))
-    run("java jetcd 0.8.6", secure.name, [*command, secure.urls], cases_min=15)
+    run("java jetcd 0.8.6", secure.name, [*command, secure.urls], cases_min=17)

@@ -154,6 +154,32 @@ add('watch-from-history', async c => {
   await watcher.cancel();
 });
 
+// Puts a value under 100 keys in one revision. Resolves to a text KEY=VALUE for each.
+async function putAll(c, value) {
+  const keys = [...Array(100).keys()].map(i => `w${i}`);
+  await c.if('none', 'Create', '==', 0).then(...keys.map(key => c.put(key).value(value))).commit();
+  return keys.map(key => `${key}=${value}`);
+}
+
+add('watch-large-revision', async c => {
+  const watcher = await c.watch().prefix('w').create();
+  const puts = received(watcher, 'put', 100);
+  const expected = await putAll(c, 'v'.repeat(10_000));
+  assert.deepEqual((await puts).map(kv => `${kv.key}=${kv.value}`), expected);
+  await watcher.cancel();
+});
+
+add('watch-long-backlog', async c => {
+  const { header } = await c.put('a').value('');
+  const expected = [];
+  for (let i = 0; i < 100; i++) expected.push(...(await putAll(c, `${i}`.padStart(100, '0'))));
+  const watcher = c.watch().prefix('w').startRevision(header.revision).watcher();
+  const puts = received(watcher, 'put', expected.length + 100);
+  expected.push(...(await putAll(c, 'live')));
+  assert.deepEqual((await puts).map(kv => `${kv.key}=${kv.value}`), expected);
+  await watcher.cancel();
+});
+
 add('watch-options', async c => {
   await c.put('a').value('1');
   await settle();

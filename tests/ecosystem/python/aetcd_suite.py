@@ -6,7 +6,7 @@ import asyncio
 import sys
 
 import aetcd
-from cases import case, equal, main_async
+from cases import BACKLOG_VALUES, LARGE_VALUE, case, equal, main_async, pairs_of
 
 
 @case
@@ -93,6 +93,35 @@ async def watch_from_history(c, p):
             break
     await watching.cancel()
     equal("history", got, [(b"1", b""), (b"2", b"1")])
+
+
+async def put_all(c, p, value):
+    await c.transaction([], [c.transactions.put(*pair) for pair in pairs_of(p, value)], [])
+
+
+async def expect_puts(watching, p, *values):
+    events = aiter(watching)
+    for pair in pairs_of(p, *values):
+        event = await anext(events)
+        equal("event", (event.kv.key, event.kv.value), pair)
+    await watching.cancel()
+
+
+@case
+async def watch_large_revision(c, p):
+    watching = await c.watch_prefix(p)
+    await put_all(c, p, LARGE_VALUE)
+    await expect_puts(watching, p, LARGE_VALUE)
+
+
+@case
+async def watch_long_backlog(c, p):
+    seen = (await c.put(p, b"")).header.revision
+    for value in BACKLOG_VALUES:
+        await put_all(c, p, value)
+    watching = await c.watch_prefix(p, start_revision=seen + 1)
+    await put_all(c, p, b"live")
+    await expect_puts(watching, p, *BACKLOG_VALUES, b"live")
 
 
 @case

@@ -12,6 +12,9 @@ from typing import Any
 
 CASES: list[Callable] = []
 SECONDS_MAX = 30.0
+LARGE_VALUE = b"v" * 10_000
+BACKLOG_VALUES = [b"%0100d" % number for number in range(100)]
+"""One for each revision. etcd sends them in one response, and gRPC's clients accept 4 MiB."""
 
 
 def case(function: Callable) -> Callable:
@@ -23,6 +26,11 @@ def case(function: Callable) -> Callable:
 def equal(what: str, found: object, expected: object) -> None:
     """Asserts that the values are equal."""
     assert found == expected, f"{what}: {found!r}, expected {expected!r}"
+
+
+def pairs_of(prefix: bytes, *values: bytes) -> list[tuple[bytes, bytes]]:
+    """Returns 100 keys with each of the values. A case puts those of one value in one revision."""
+    return [(b"%s%02d" % (prefix, number), value) for value in values for number in range(100)]
 
 
 def until(what: str, holds: Callable[[], object]) -> None:

@@ -8,7 +8,7 @@ import sys
 import threading
 
 import etcd3
-from cases import case, equal, main, until
+from cases import BACKLOG_VALUES, LARGE_VALUE, case, equal, main, pairs_of, until
 
 
 @case
@@ -105,6 +105,35 @@ def watch_from_history(c, p):
     event = next(events)
     equal("live event", (event.value, event.prev_value), (b"3", b"2"))
     cancel()
+
+
+def put_all(c, p, value):
+    c.transaction([], [c.transactions.put(*pair) for pair in pairs_of(p.encode(), value)], [])
+
+
+def expect_puts(watch, p, *values):
+    events, cancel = watch
+    for pair in pairs_of(p.encode(), *values):
+        event = next(events)
+        equal("event", (event.key, event.value), pair)
+    cancel()
+
+
+@case
+def watch_large_revision(c, p):
+    watching = c.watch_prefix(p)
+    put_all(c, p, LARGE_VALUE)
+    expect_puts(watching, p, LARGE_VALUE)
+
+
+@case
+def watch_long_backlog(c, p):
+    seen = c.put(p, "").header.revision
+    for value in BACKLOG_VALUES:
+        put_all(c, p, value)
+    watching = c.watch_prefix(p, start_revision=seen + 1)
+    put_all(c, p, b"live")
+    expect_puts(watching, p, *BACKLOG_VALUES, b"live")
 
 
 @case

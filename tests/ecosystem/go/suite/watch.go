@@ -36,6 +36,18 @@ func (t *T) watching(key string, options ...clientv3.OpOption) clientv3.WatchCha
 	return channel
 }
 
+// putAll puts a value under 100 keys in one revision. It returns what events makes of that.
+func (t *T) putAll(value string) string {
+	var ops []clientv3.Op
+	var words []string
+	for i := range 100 {
+		ops = append(ops, clientv3.OpPut(t.key(fmt.Sprint(i)), value))
+		words = append(words, fmt.Sprintf("put %d=%s", i, value))
+	}
+	must(t.Txn(t).Then(ops...).Commit())
+	return strings.Join(words, ", ")
+}
+
 func init() {
 	add("watch/key", func(t *T) {
 		channel := t.watching(t.key("a"))
@@ -120,6 +132,21 @@ func init() {
 		for _, event := range answer.Events {
 			t.equal("revision", event.Kv.ModRevision, done.Header.Revision)
 		}
+	})
+	add("watch/large-revision", func(t *T) {
+		channel := t.watching(t.prefix, clientv3.WithPrefix())
+		expected := t.putAll(strings.Repeat("v", 10_000))
+		t.true("all events", t.events(channel, 100) == expected)
+	})
+	add("watch/long-backlog", func(t *T) {
+		seen := must(t.Put(t, t.prefix, "")).Header.Revision
+		var expected []string
+		for i := range 100 {
+			expected = append(expected, t.putAll(fmt.Sprintf("%0100d", i)))
+		}
+		channel := t.watching(t.prefix, clientv3.WithPrefix(), clientv3.WithRev(seen+1))
+		expected = append(expected, t.putAll("live"))
+		t.true("all events", t.events(channel, 100*len(expected)) == strings.Join(expected, ", "))
 	})
 	add("watch/fragments", fragments)
 	add("watch/compacted", func(t *T) {

@@ -264,6 +264,39 @@ final class Suite {
         }
     }
 
+    /** Puts a value under 100 keys in one revision. Returns what `events` makes of that. */
+    private String putAll(String value) throws Exception {
+        Op[] ops = new Op[100];
+        List<String> words = new ArrayList<>();
+        for (int i = 0; i < ops.length; i++) {
+            ops[i] = Op.put(key("" + i), bytes(value), PutOption.DEFAULT);
+            words.add("put " + i + "=" + value);
+        }
+        get(kv.txn().Then(ops).commit());
+        return String.join(", ", words);
+    }
+
+    private void watchLargeRevision() throws Exception {
+        try (Watching watching = new Watching("", WatchOption.builder().isPrefix(true))) {
+            String expected = putAll("v".repeat(10_000));
+            equal("all events", watching.events(100).equals(expected), true);
+        }
+    }
+
+    private void watchLongBacklog() throws Exception {
+        long seen = put("", "");
+        List<String> expected = new ArrayList<>();
+        for (int i = 0; i < 100; i++) {
+            expected.add(putAll("%0100d".formatted(i)));
+        }
+        WatchOption.Builder since = WatchOption.builder().isPrefix(true).withRevision(seen + 1);
+        try (Watching watching = new Watching("", since)) {
+            expected.add(putAll("live"));
+            String found = watching.events(100 * expected.size());
+            equal("all events", found.equals(String.join(", ", expected)), true);
+        }
+    }
+
     private void watchOptions() throws Exception {
         put("a", "1");
         settle();
@@ -416,6 +449,8 @@ final class Suite {
         cases.put("namespace", Suite::namespace);
         cases.put("watch", Suite::watch);
         cases.put("watch-history", Suite::watchHistory);
+        cases.put("watch-large-revision", Suite::watchLargeRevision);
+        cases.put("watch-long-backlog", Suite::watchLongBacklog);
         cases.put("watch-options", Suite::watchOptions);
         cases.put("many-watches", Suite::manyWatches);
         cases.put("leases", Suite::leases);

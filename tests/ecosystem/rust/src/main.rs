@@ -57,6 +57,14 @@ impl T {
         Ok(answer.header().unwrap().revision())
     }
 
+    /// Puts a value under 100 keys in one revision. Returns what `events` makes of that.
+    async fn put_all(&mut self, value: &str) -> Result<String, Failure> {
+        let puts = (0..100).map(|i| TxnOp::put(self.key(&i.to_string()), value, None));
+        let txn = Txn::new().and_then(puts.collect::<Vec<_>>());
+        self.client.txn(txn).await?;
+        Ok((0..100).map(|i| format!("put {i}={value}")).collect::<Vec<_>>().join(", "))
+    }
+
     async fn value(&mut self, name: &str) -> Result<Option<String>, Failure> {
         let answer = self.client.get(self.key(name), None).await?;
         Ok(answer.kvs().first().map(|kv| kv.value_str().unwrap().to_string()))
@@ -197,6 +205,24 @@ async fn watch_history(mut t: T) -> Done {
     let answer = late.message().await?.unwrap();
     holds("cancelled", answer.canceled())?;
     equal("compact revision", answer.compact_revision(), last)
+}
+
+async fn watch_large_revision(mut t: T) -> Done {
+    let mut stream = t.watch("", WatchOptions::new().with_prefix()).await?;
+    let expected = t.put_all(&"v".repeat(10_000)).await?;
+    holds("all events", events(&mut stream, 100).await? == expected)
+}
+
+async fn watch_long_backlog(mut t: T) -> Done {
+    let seen = t.put("", "").await?;
+    let mut expected = Vec::new();
+    for i in 0..100 {
+        expected.push(t.put_all(&format!("{i:0100}")).await?);
+    }
+    let since = WatchOptions::new().with_prefix().with_start_revision(seen + 1);
+    let mut stream = t.watch("", since).await?;
+    expected.push(t.put_all("live").await?);
+    holds("all events", events(&mut stream, 100 * expected.len()).await? == expected.join(", "))
 }
 
 async fn watch_filters_and_ids(mut t: T) -> Done {
@@ -350,6 +376,8 @@ async fn main() {
     suite.case("namespace", namespace).await;
     suite.case("watch", watch).await;
     suite.case("watch-history", watch_history).await;
+    suite.case("watch-large-revision", watch_large_revision).await;
+    suite.case("watch-long-backlog", watch_long_backlog).await;
     suite.case("watch-filters-and-ids", watch_filters_and_ids).await;
     suite.case("leases", leases).await;
     suite.case("lease-expires", lease_expires).await;
