@@ -69,6 +69,7 @@ class RaftConfig:
     applied: Index = _NO_INDEX
     election_ticks: int = 10
     heartbeat_ticks: int = 1
+    read_retry_ticks: int = 5  # until a follower repeats an unanswered READ_INDEX
     pre_vote: bool = True
     check_quorum: bool = True
     message_bytes_max: int = MIB  # entries in one APPEND; a larger entry is sent alone

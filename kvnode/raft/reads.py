@@ -144,7 +144,7 @@ def _forward(r: RaftState) -> None:
     """Repeat the batches that the leader has not answered, and send it the new reads."""
     reads = r.reads
     for number, (sent_at, contexts) in reads.forwarded.items():
-        if r.now - sent_at >= r.config.election_ticks:
+        if r.now - sent_at >= r.config.read_retry_ticks:
             _send_batch(r, number, contexts)
     if reads.waiting:
         _send_batch(r, reads.next_batch, reads.waiting)

@@ -50,6 +50,8 @@ from kvnode.storage.wal.state import LogState
 
 log = logging.getLogger("consensus")
 
+READ_RETRY_MS = 500  # as in etcd; all reads of a gateway wait behind a lost read index
+
 
 class RaftLogStorage:
     """Adapts `Log` to Raft's `LogStorage`."""
@@ -197,6 +199,7 @@ def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: Consen
     applied = max(hello.applied_index, state.snapshot_index)
     if hello.flags & QUARANTINED:
         applied = max(applied, wal.first_index - 1)
+    read_retry_ms = min(READ_RETRY_MS, config.election_timeout)
     raft_config = RaftConfig(
         id=MemberID(context.member),
         random=io.random,
@@ -209,6 +212,7 @@ def make_node(context: ProcessContext, wal: Log, hello: ProcessHello, io: Consen
         snapshot_term=Term(state.snapshot_term),
         applied=Index(applied),
         election_ticks=config.election_timeout // config.heartbeat_interval,
+        read_retry_ticks=max(1, read_retry_ms // config.heartbeat_interval),
         pre_vote=config.pre_vote,
         tail_bytes_max=config.buffers.queue,
         window_bytes_max=max(MIB, config.buffers.queue // 4),
