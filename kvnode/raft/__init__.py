@@ -2,9 +2,9 @@
 
 `node.RaftNode` accepts messages, ticks and proposals, and returns one `Ready` at a time.
 
-Reading order: the values (types, configuration, config), the parts of the state (log, progress,
-state), the rules (quorum, transitions, reads, replication, election, heartbeats, membership), and
-the interface (ready, node). `codec` has the wire format.
+Reading order: the values (types, events, configuration, config), the parts of the state (log,
+progress, state), the rules (quorum, transitions, reads, replication, election, heartbeats,
+membership), and the interface (ready, node). `codec` has the wire format.
 
 The caller's contract
 ---------------------
@@ -12,7 +12,7 @@ The caller's contract
 After each turn of the loop, call `ready()` until it returns None. Handle each Ready in this order:
 
 1. Publish `soft_state` and `RaftNode.sole_voter`. The gateways' shared counter, which holds that
-   flag and the commit index, must be stored before anything below is sent.
+   flag and the commit index, must be stored before anything below is sent. Log `election_events`.
 2. Send `messages`. They depend only on durable state.
 3. If `needs_persist` is set, queue these for the log, in the order of `number`: `configuration`,
    `snapshot` (the log restarts after it), `entries` (an existing index replaces that entry and all

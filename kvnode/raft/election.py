@@ -23,6 +23,7 @@ from dataclasses import replace
 
 from kvnode.base.integer_types import MemberID, Term
 from kvnode.raft import replication, transitions, types
+from kvnode.raft.events import Cause
 from kvnode.raft.progress import SNAPSHOT
 from kvnode.raft.quorum import VoteResult, majority_value, tally
 from kvnode.raft.state import RaftState
@@ -32,12 +33,33 @@ STAGGER_TICKS = 2  # between the early campaigns of two voters
 RECONNECT_TICKS = 6  # a leader tries to reconnect within half a second
 
 
+def on_timeout(r: RaftState) -> None:
+    """Handle the election timeout of a member that does not lead."""
+    if r.leader != NO_MEMBER:
+        r.add_event(Cause.LEADER_SILENT, r.leader)
+    elif r.role != FOLLOWER:
+        votes = r.votes if r.role == CANDIDATE else r.pre_votes
+        r.add_event(Cause.VOTES_MISSING, *_voters_without(r, votes))
+    if r.promotable():
+        r.election_elapsed = 0
+        maybe_campaign(r)
+    else:
+        r.leader = NO_MEMBER  # this member can't campaign, but its leader is gone
+
+
+def _voters_without(r: RaftState, votes: dict[MemberID, bool]) -> list[MemberID]:
+    """Return the voters whose vote is negative or missing."""
+    return [voter for voter in r.configuration.voters if not votes.get(voter)]
+
+
 def maybe_campaign(r: RaftState) -> bool:
     """Start an election. Return False if this member is the leader or may not campaign now."""
     if r.role == LEADER or not r.promotable():
         return False
     if r.leader == NO_MEMBER and r.vote != NO_MEMBER and not r.vote_is_durable():
         return False
+    if r.role == FOLLOWER and not r.sole:
+        r.add_event(Cause.NO_LEADER)
     if r.config.pre_vote and not r.sole:
         _pre_campaign(r)
     else:
@@ -106,6 +128,8 @@ def on_vote_request(r: RaftState, message: Message) -> None:
         or (is_pre_vote and message.term > r.term)
     )
     up_to_date = r.log.is_up_to_date(message.index, message.log_term)
+    if may_vote and not up_to_date:
+        r.add_event(Cause.LOG_BEHIND, message.sender)
     if r.in_quarantine or not may_vote or not up_to_date:
         refuse_vote(r, message)
         lost_its_leader = r.leader_exited and r.role == FOLLOWER and r.leader == NO_MEMBER
@@ -153,7 +177,7 @@ def _count_pre_vote(r: RaftState, member: MemberID, granted: bool) -> None:
     r.pre_votes.setdefault(member, granted)
     result = tally(r.configuration.voters, r.pre_votes)
     if result == VoteResult.LOST:
-        transitions.become_follower(r, r.term, NO_MEMBER)
+        _lose(r, r.pre_votes)
     elif result == VoteResult.WON:
         campaign(r, transfer=False)
 
@@ -162,9 +186,23 @@ def _count_vote(r: RaftState, member: MemberID, granted: bool) -> None:
     r.votes.setdefault(member, granted)
     result = tally(r.configuration.voters, r.votes)
     if result == VoteResult.LOST:
-        transitions.become_follower(r, r.term, NO_MEMBER)
+        _lose(r, r.votes)
     elif result == VoteResult.WON and r.own_vote_is_durable():
         transitions.become_leader(r)
+
+
+def _lose(r: RaftState, votes: dict[MemberID, bool]) -> None:
+    r.add_event(Cause.VOTES_REJECTED, *(voter for voter in sorted(votes) if not votes[voter]))
+    transitions.become_follower(r, r.term, NO_MEMBER)
+
+
+def cause_of_new_term(r: RaftState, message: Message) -> Cause:
+    """Return why this member has to enter the higher term of a message."""
+    if message.type == types.VOTE and message.context == types.CONTEXT_TRANSFER:
+        return Cause.OTHER_TAKING_OVER
+    if r.role == LEADER:
+        return Cause.DEPOSED
+    return Cause.OTHER_ELECTION if message.type == types.VOTE else Cause.HIGHER_TERM
 
 
 def report_gone(r: RaftState, member: MemberID) -> None:
@@ -174,6 +212,7 @@ def report_gone(r: RaftState, member: MemberID) -> None:
     """
     if r.role != FOLLOWER or r.leader != member:
         return
+    r.add_event(Cause.LEADER_EXITED, member)
     request = r.ignored_pre_vote  # from a member that noticed the exit first
     transitions.become_follower(r, r.term, NO_MEMBER)
     r.leader_exited = True
@@ -231,8 +270,9 @@ def maybe_successor(r: RaftState, excluded: Collection[int] = ()) -> MemberID | 
     return max(eligible, key=lambda member: r.progress[member].match, default=None)
 
 
-def give_up_leadership(r: RaftState) -> None:
+def give_up_leadership(r: RaftState, cause: Cause) -> None:
     """Step down now, and ask the successor to take over."""
+    r.add_event(cause)
     if successor := maybe_successor(r):
         r.send_to(successor, types.TIMEOUT_NOW)
     transitions.become_follower(r, r.term, NO_MEMBER)
@@ -245,13 +285,15 @@ def maybe_step_down(r: RaftState) -> None:
     """
     known = majority_value([r.progress[voter].known_commit for voter in r.configuration.voters])
     if known >= r.configuration_index:
-        give_up_leadership(r)
+        give_up_leadership(r, Cause.REMOVED)
 
 
 def check_quorum(r: RaftState) -> None:
     """Step down unless a majority has responded. Runs once per election timeout."""
     active = {member: progress.recent_active for member, progress in r.progress.items()}
-    if tally(r.configuration.voters, active | {r.id: True}) != VoteResult.WON:
+    active[r.id] = True
+    if tally(r.configuration.voters, active) != VoteResult.WON:
+        r.add_event(Cause.QUORUM_LOST, *_voters_without(r, active))
         transitions.become_follower(r, r.term, NO_MEMBER)
         return
     for progress in r.progress.values():

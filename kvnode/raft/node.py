@@ -19,6 +19,7 @@ from kvnode.raft.errors import (
     OverloadedError,
     TransferringError,
 )
+from kvnode.raft.events import Cause
 from kvnode.raft.progress import REPLICATE, SNAPSHOT
 from kvnode.raft.ready import Ready, maybe_take
 from kvnode.raft.state import RaftState
@@ -89,17 +90,15 @@ class RaftNode(RaftState):
         if self.role == LEADER:
             self._tick_leader()
         elif self.election_elapsed >= self.random_election_ticks:
-            if self.promotable():
-                self.election_elapsed = 0
-                election.maybe_campaign(self)
-            else:
-                self.leader = NO_MEMBER  # this member can't campaign, but its leader is gone
+            election.on_timeout(self)
 
     def _tick_leader(self) -> None:
         config = self.config
         if self.election_elapsed >= config.election_ticks:
             self.election_elapsed = 0
-            self.transferee = NO_MEMBER
+            if self.transferee:
+                self.add_event(Cause.TRANSFER_TIMED_OUT, self.transferee)
+                self.transferee = NO_MEMBER
             if config.check_quorum:
                 election.check_quorum(self)
                 if self.role != LEADER:
@@ -139,7 +138,7 @@ class RaftNode(RaftState):
         """
         self.in_quarantine = in_quarantine
         if in_quarantine and self.role == LEADER:
-            election.give_up_leadership(self)
+            election.give_up_leadership(self, Cause.QUARANTINED)
         elif in_quarantine and self.role != FOLLOWER:
             transitions.become_follower(self, self.term, NO_MEMBER)
 
@@ -194,7 +193,7 @@ class RaftNode(RaftState):
             raise TransferringError(f"leadership is going to member {self.transferee}")
         return membership.propose(self, change, context)
 
-    def transfer_leadership(self, member: MemberID) -> None:
+    def transfer_leadership(self, member: MemberID, cause: Cause = Cause.REQUESTED) -> None:
         """Transfer leadership to a voter. The attempt is abandoned after an election timeout."""
         if self.role != LEADER:
             if self.leader == NO_MEMBER:
@@ -205,6 +204,7 @@ class RaftNode(RaftState):
             return
         if member not in self.configuration.voters:
             raise TransferringError(f"member {member} is not a voter")
+        self.add_event(cause, member)
         self.transferee = member
         self.election_elapsed = 0
         progress = self.progress[member]
@@ -307,12 +307,14 @@ class RaftNode(RaftState):
         if message.term > self.term:
             transfer = message.context == CONTEXT_TRANSFER
             if kind in _VOTE_REQUESTS and not transfer and self.hears_leader():
+                self.add_event(Cause.LEADER_ACTIVE, message.sender)
                 if kind == PRE_VOTE:
                     self.ignored_pre_vote = message
                 return False
             # Requesting or granting a pre-vote never changes a term.
             if kind == PRE_VOTE or (kind == PRE_VOTE_RESPONSE and not message.reject):
                 return True
+            self.add_event(election.cause_of_new_term(self, message), message.sender)
             leader = message.sender if kind in _FROM_LEADER else NO_MEMBER
             transitions.become_follower(self, message.term, leader)
             return True
@@ -336,7 +338,7 @@ class RaftNode(RaftState):
             if not self.is_voter():
                 election.maybe_step_down(self)
             elif self.leaves_one_voter() and message.sender in self.configuration.voters:
-                self.transfer_leadership(message.sender)
+                self.transfer_leadership(message.sender, Cause.LEAVING)
         elif kind == READ_INDEX:
             reads.on_read_index(self, message)
         elif kind == PROPOSE:
@@ -361,6 +363,7 @@ class RaftNode(RaftState):
             election.learn_commit(self, message)
             reads.on_read_index_response(self, message)
         elif kind == TIMEOUT_NOW and self.promotable():
+            self.add_event(Cause.TAKING_OVER, message.sender)
             election.campaign(self, transfer=True)
 
     def _on_leader_contact(self, leader: MemberID) -> None:

@@ -10,7 +10,7 @@ cdef class Ready:  # in the order of the dataclass
     cdef public Py_ssize_t entry_bytes
     cdef public object committed
     cdef public list messages, messages_after_persist, read_states, snapshot_requests
-    cdef public object soft_state, hard_state, configuration, snapshot
+    cdef public object soft_state, hard_state, configuration, snapshot, election_events
     cdef public bint needs_persist
     cdef public uint64_t number
 

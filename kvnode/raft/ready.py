@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.tuples import new_tuple
 from kvnode.raft.configuration import Configuration
+from kvnode.raft.events import ElectionEvent
 from kvnode.raft.log import PendingWrite
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import (
@@ -43,6 +44,7 @@ class Ready:
     hard_state: HardState | None = None
     configuration: tuple[Index, Configuration] | None = None
     snapshot: Snapshot | None = None  # to install before `entries`
+    election_events: list[ElectionEvent] | None = None
     needs_persist: bool = False
     number: int = 0  # counts the Readies with needs_persist; else 0
 
@@ -68,6 +70,8 @@ def maybe_take(r: RaftState) -> Ready | None:
     r.messages_after_persist = []
     reads.answered = []
     r.snapshot_requests = []
+    if r.election_events:
+        ready.election_events, r.election_events = r.election_events, []
     _add_changed_state(r, ready)
     awaits_earlier_write = bool(ready.messages_after_persist and log.in_flight)
     if entries or ready.hard_state is not None or awaits_earlier_write:
@@ -87,6 +91,7 @@ def maybe_take(r: RaftState) -> Ready | None:
         or ready.soft_state
         or ready.read_states
         or ready.snapshot_requests
+        or ready.election_events
     )
     return ready if has_work else None
 
@@ -101,6 +106,7 @@ def _may_have_work(r: RaftState) -> object:
         or r.messages_after_persist
         or r.reads.answered
         or r.snapshot_requests
+        or r.election_events
         or r.term != r.term_handed
         or r.vote != r.vote_handed
         or r.configuration_index != r.configuration_handed

@@ -30,6 +30,7 @@ cdef class RaftState:
     cdef public Py_ssize_t uncommitted_bytes, forwarding_bytes
     cdef public dict progress, votes, pre_votes
     cdef public list forwarding, messages, messages_after_persist, snapshot_requests
+    cdef public list election_events
     cdef public uint64_t term_handed, vote_handed, commit_handed, leader_handed
     cdef public uint64_t configuration_handed
     cdef public object role_handed, snapshot_handed, uncommitted

@@ -22,6 +22,7 @@ from typing import Any
 from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.config import RaftConfig
 from kvnode.raft.configuration import Change, ChangeType
+from kvnode.raft.events import Cause, ElectionEvent
 from kvnode.raft.log import RaftLog
 from kvnode.raft.progress import Progress
 from kvnode.raft.types import (
@@ -122,6 +123,7 @@ class RaftState:
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
         self.snapshot_requests: list[MemberID] = []
+        self.election_events: list[ElectionEvent] = []
 
         # As of the last Ready.
         self.ready_number = 0
@@ -151,6 +153,10 @@ class RaftState:
     def send_to_leader(self, kind: int, **fields: Any) -> None:
         """Queue a request for the leader. It carries no term, so it never waits for the disk."""
         self.messages.append(Message(kind, self.leader, self.id, Term(0), **fields))
+
+    def add_event(self, cause: Cause, *members: MemberID) -> None:
+        """Queue an event for the caller to log."""
+        self.election_events.append(ElectionEvent(cause, members, self.term))
 
     # Questions.
 

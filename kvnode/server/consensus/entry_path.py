@@ -19,6 +19,7 @@ Invariants:
   2. A message that depends on an fsync is sent after that fsync.
 """
 
+import logging
 from collections.abc import Callable
 
 from kvnode._core.codec.envelope import merge
@@ -34,8 +35,11 @@ from kvnode.raft.ready import Ready
 from kvnode.raft.types import APPEND, PROPOSE, SNAPSHOT, Message
 from kvnode.server.consensus.applier_link import SEND_BYTES, ApplierLink
 from kvnode.server.consensus.proposals import Proposal, Proposals
+from kvnode.server.consensus.safeguards.disk_monitor import SLOW_US
 from kvnode.server.loop import Loop
 from kvnode.storage.wal.log import Log
+
+log = logging.getLogger("consensus")
 
 QUICK_US = 2000  # after a slower fsync, the WAL's thread does the next one
 SMALL_BYTES = 16 * KIB
@@ -166,6 +170,13 @@ class EntryPath:
             hit("submitted")
         if blocking:
             self.on_log()
+            if not self._syncs_quickly:
+                self._log_if_slow(self._loop.clock_us() - started_us)
+
+    def _log_if_slow(self, blocked_us: int) -> None:
+        """Log a slow blocking fsync. The disk monitor can't see it, because no tick runs then."""
+        if blocked_us > SLOW_US:
+            log.warning("slow fdatasync: the WAL's disk took %.3f s", blocked_us / 1e6)
 
     def on_log(self) -> None:
         """Complete the Readies that the WAL has made durable."""

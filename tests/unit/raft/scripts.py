@@ -51,6 +51,7 @@ from kvnode.raft.configuration import (
     decode_change,
 )
 from kvnode.raft.errors import LogLostError, MessageError, ProposalRefusedError
+from kvnode.raft.events import Cause
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import (
     APPEND,
@@ -132,7 +133,10 @@ def format_snapshot(snapshot: Snapshot) -> str:
 
 
 def format_ready(ready: Ready) -> list[str]:
-    lines = []
+    lines = [
+        cause.value.format(", ".join(map(str, members)))
+        for cause, members, _ in ready.election_events or ()
+    ]
     if ready.soft_state is not None:
         leader, role = ready.soft_state
         lines.append(f"{role.name.lower().replace('_', '-')}, leader {leader}")
@@ -344,7 +348,7 @@ class Script(Cluster):
         self.of(member).node.mute(True)
 
     def do_resign(self, member: str) -> None:
-        self.of(member).node.give_up_leadership()
+        self.of(member).node.give_up_leadership(Cause.DISK_STALLED)
 
     def do_reached(self, member: str, *others: str) -> None:
         done = self.of(member).node.report_reached([MemberID(int(other)) for other in others])

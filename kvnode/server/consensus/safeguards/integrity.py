@@ -52,6 +52,7 @@ from kvnode.base.errors import SALVAGE
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, ProcessHello, StateHashes
 from kvnode.net.peers.peer_frames import EMPTY_STATE, HashReport, PeerFrame, Verdict
+from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
 from kvnode.server.consensus.applier_link import ApplierLink
@@ -220,9 +221,8 @@ class IntegrityMonitor:
         voters = set(self.node.configuration.voters)
         verified = {member for member, report in reports.items() if report.is_verified}
         reporting = {member for member, report in reports.items() if report.hashes}
-        return self.leadership_transfer.start(voters - verified) or self.leadership_transfer.start(
-            voters - reporting
-        )
+        start = self.leadership_transfer.start
+        return start(Cause.CORRUPT, voters - verified) or start(Cause.CORRUPT, voters - reporting)
 
     def explain_wait(self) -> None:
         """Log, now and then, why this member is not being repaired."""

@@ -7,14 +7,12 @@ date, and tells it to campaign at once.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Collection
 
+from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.loop import Loop
-
-log = logging.getLogger("consensus")
 
 STOP_SECONDS = 0.5
 FULL_DISK_SECONDS = 10.0
@@ -27,17 +25,17 @@ class LeadershipTransfer:
         self.loop = loop
         self.full_disk_at = -FULL_DISK_SECONDS  # when a full disk last caused a transfer
 
-    def start(self, excluded: Collection[int] = ()) -> bool:
+    def start(self, cause: Cause, excluded: Collection[int] = ()) -> bool:
         """Start a transfer. Return False if this member does not lead, or has no successor."""
         successor = self.node.maybe_successor(excluded)
         if successor is not None:
-            self.node.transfer_leadership(successor)
+            self.node.transfer_leadership(successor, cause)
         return successor is not None
 
     def before_stop(self, done: Callable[[], None]) -> None:
         """Transfer leadership if possible. Call `done` after that, or after STOP_SECONDS."""
         until = self.loop.now
-        if self.start():
+        if self.start(Cause.STOPPING):
             until += STOP_SECONDS
 
         def poll() -> None:
@@ -51,6 +49,5 @@ class LeadershipTransfer:
     def on_full_disk(self, also_full: Collection[int]) -> None:
         """Try to transfer leadership to a member that has space, once in FULL_DISK_SECONDS."""
         is_due = self.loop.now >= self.full_disk_at + FULL_DISK_SECONDS
-        if is_due and not self.node.transferee and self.start(excluded=also_full):
+        if is_due and not self.node.transferee and self.start(Cause.DISK_FULL, excluded=also_full):
             self.full_disk_at = self.loop.now
-            log.warning("transferring leadership to another member, whose disk has free space")

@@ -9,7 +9,7 @@ elect a new one. Consensus also stops updating CONSENSUS_LIVENESS. The gateways 
 there is no leader, so that clients move to another member. A leader whose WAL is stalled steps
 down. docs/internals/safeguards.md has the times.
 
-This module also triggers the early election after startup, and counts late heartbeats.
+This module also triggers the early election after startup, and reports late heartbeats.
 """
 
 from __future__ import annotations
@@ -24,8 +24,10 @@ from kvnode._core.shared.counters import (
     SharedCounters,
 )
 from kvnode.base.integer_types import MemberID
+from kvnode.base.system.repeats import Repeats
 from kvnode.base.system.thread_activity import ActivityMonitor
 from kvnode.config.node_config import Config
+from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.applier_link import ApplierLink
@@ -62,8 +64,11 @@ class StallMonitor:
         self.may_campaign_early = config.initial_election_tick_advance
         self.stall_seconds = config.stall_seconds
         self.late_seconds = 2 * config.heartbeat_interval / 1000
+        self.election_seconds = config.election_timeout / 1000
         now = loop.clock_us() / 1e6
         self.ticked_at = now
+        self.was_leader = False  # at that tick
+        self.repeats = Repeats()
         self.report = (0, 0)  # the applier's APPLIED and APPLIER_LIVENESS
         self.reported_at = now
         self.kept_up_at = now  # when all committed entries were last durable here
@@ -74,20 +79,32 @@ class StallMonitor:
         net = self.members.net
         now_us = self.loop.clock_us()
         now = now_us / 1e6
-        is_late = now - self.ticked_at > self.late_seconds
+        pause_seconds = now - self.ticked_at
         self.ticked_at = now
         if net is None:
             self.reported_at = now
             self.counters.set(CONSENSUS_LIVENESS, now_us)
             return
-        if is_late and node.role == Role.LEADER:
-            metrics.HEARTBEAT_FAILURES.add()
+        # After a long pause, the next leader's messages may have deposed this member already.
+        if self.was_leader and pause_seconds > self.late_seconds:
+            self.report_late_heartbeat(pause_seconds)
         if self.may_campaign_early:
             reached = [MemberID(peer) for peer in net.reached() if peer in self.members.admitted]
             if reached and node.report_reached(reached):
                 self.may_campaign_early = False
         self.check_applier(now_us)
         self.check_log(now)
+        self.was_leader = node.role == Role.LEADER
+
+    def report_late_heartbeat(self, pause_seconds: float) -> None:
+        """Log each pause that can cause an election, and shorter ones once a minute."""
+        metrics.HEARTBEAT_FAILURES.add()
+        if pause_seconds >= self.election_seconds or self.repeats.should_log():
+            log.warning(
+                "this leader sent no heartbeat for %.3f s: it was paused, or its CPU or disk is "
+                "overloaded",
+                pause_seconds,
+            )
 
     def check_applier(self, now_us: int) -> None:
         """Stop the heartbeats to the members and the gateways while the applier is stalled."""
@@ -95,7 +112,7 @@ class StallMonitor:
         stalled = self.sample_applier(now_us / 1e6) > self.stall_seconds / 2
         if not stalled:
             self.counters.set(CONSENSUS_LIVENESS, now_us)
-        elif not node.muted and node.role == Role.LEADER:
+        elif node.role == Role.LEADER and not (node.muted and self.was_leader):
             log.warning("the applier is stalled: no heartbeats are sent until it continues")
         node.mute(stalled)
 
@@ -106,8 +123,7 @@ class StallMonitor:
             self.kept_up_at = now
         stalled = self.log_stall(now) >= self.stall_seconds
         if stalled and node.role == Role.LEADER and not node.sole:
-            log.warning("the WAL's disk is stalled: this member gives up its leadership")
-            node.give_up_leadership()
+            node.give_up_leadership(Cause.DISK_STALLED)
 
     def sample_applier(self, now: float) -> float:
         """Sample the applier. Return for how many seconds it has had work, but made no progress."""

@@ -15,6 +15,7 @@ from kvnode.net.frames import ChangeMember, MemberChanged, Members
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
+from kvnode.raft.events import Cause
 from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, Entry, Message
 from kvnode.server.consensus.membership import Membership
 from kvnode.server.process import EXIT_FATAL
@@ -96,7 +97,7 @@ def test_a_leader_of_two_confirms_its_removal_if_the_other_commits_it(replicated
         assert leader.cluster.members[TWO].node.sole_voter
     else:
         log, term = leader.node.log, Term(leader.node.term + 1)
-        leader.node.give_up_leadership()
+        leader.node.give_up_leadership(Cause.DISK_STALLED)
         leader.membership.on_role()
         assert not leader.codes
         other = Entry(log.last_index, term, ENTRY_NORMAL, b"")
