@@ -19,6 +19,7 @@ from kvnode.base.codes import STATUS, Code
 from kvnode.base.trees import TREE_AUTH
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
+from tests.cluster.nemesis import suspended
 from tests.cluster.network.peer_proxy import Outbox, PeerProxy
 from tests.support.clients.users import FLAGS, Server, both
 from tests.support.files.live_database import read_database
@@ -232,3 +233,13 @@ def test_a_revocation_while_members_and_processes_die(made: Setup) -> None:
         timer = threading.Timer(0.1 * (turn % 5), restart, (leader_of(made), role))
         revoked_under_load(made, f"hurt{turn}", timer)
         timer.join()
+
+
+@pytest.mark.slow(seconds=12)
+def test_a_login_right_after_a_pause(made: Setup) -> None:
+    """The pause exceeds the request timeout, so a write would fail."""
+    leader = leader_of(made)
+    at = next(at for at, node in enumerate(made.cluster.nodes) if node is not leader)
+    with suspended(made.cluster.nodes[at]):
+        time.sleep(8)
+    assert isinstance(made.servers[at].log_in("root"), Message)

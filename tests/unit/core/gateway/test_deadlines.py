@@ -76,3 +76,13 @@ def test_the_log_says_why_writes_fail_after_a_pause(
     member.put()
     member.put()
     assert caplog.text.count("writes may time out") == lines
+
+
+@pytest.mark.parametrize("kind", [Kind.TOKENS, Kind.SESSION_OPEN])
+def test_a_login_after_a_pause_has_the_whole_timeout_and_extends_no_write(kind: Kind) -> None:
+    member = TimedMember()
+    member.loop.advance(8)
+    member.put()
+    member.front.propose(2, kind, b"")
+    member.put()
+    assert [deadline for _, _, deadline in member.front.take_proposals()] == [107, 115, 107]
