@@ -28,6 +28,7 @@ from kvnode.base.text.times import format_iso
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
 from kvnode.client.load import fetch_load
+from tests.cluster.nemesis import suspended
 from tests.cluster.recovery.runbook import BLOCKS, PAGE
 from tests.support.faults.corruption import database_file
 from tests.support.files.archives import wait_archived
@@ -254,6 +255,19 @@ def test_the_quorum_is_lost(operator: Operator) -> None:
     survivor.start()
     for node in lost:
         operator.add_again(node)
+
+
+@slow
+def test_the_leader_has_changed(operator: Operator) -> None:
+    """tests/sim/test_election_log.py has the other causes."""
+    leader = next(n for n in operator.nodes if operator.metric(n, "etcd_server_is_leader"))
+    others = [node for node in operator.nodes if node is not leader]
+    cause = f"no heartbeat from leader {operator.ids[leader]}"
+    with suspended(leader):
+        wait_until(lambda: any(operator.metric(node, "etcd_server_is_leader") for node in others))
+        wait_until(lambda: any(cause in "".join(node.tail) for node in others), cause)
+    logged("this leader sent no heartbeat for", leader)
+    logged("stepping down:", leader)
 
 
 @pytest.mark.slow(seconds=60)

@@ -48,7 +48,8 @@ def check_is_new(cluster: Cluster) -> None:
             assert not client.get("old")
 
 
-def test_the_refusal_holds_until_its_file_is_deleted(cluster: Cluster) -> None:
+def test_a_member_of_a_rebuilt_cluster_is_refused(cluster: Cluster) -> None:
+    """The refusal holds until its file is deleted."""
     (command,) = BLOCKS["A member of a rebuilt cluster is refused"]
     for node in cluster.nodes[:2]:
         words = [word.replace("/var/lib/kvnode", str(node.data_dir)) for word in command.split()]
