@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Generic, TypeVar
 
@@ -93,6 +94,16 @@ class StoreReader(Generic[_Store]):
     def pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
         """Yields all keys in [start, end), in at least one page."""
         return self._pager.pages(start, end)
+
+    def prefetched_pages(self, start: bytes, end: bytes) -> Iterator[list[KeyValue]]:
+        """Like `pages`, but reads the next page while the caller works on the current one."""
+        pages = self.pages(start, end)
+        page = next(pages, None)
+        with ThreadPoolExecutor(1) as pool:
+            while page is not None:
+                following = pool.submit(lambda: next(pages, None))
+                yield page
+                page = following.result()
 
     def pages_around(self, keys: list[bytes]) -> Iterator[list[KeyValue]]:
         """Yields pages that contain those of the sorted `keys` that exist.

@@ -7,7 +7,7 @@ once.
 A source may be larger than the memory, so this is an external merge sort. Records are sorted in
 *runs* of bounded size, which wait in a *spool*, a temporary file, until `finish` merges them.
 Records with the same key keep the order in which they were read, so --override can choose the
-later.
+later. Records that arrive in key order, as those of a store do, form one run, which needs no merge.
 """
 
 from __future__ import annotations
@@ -121,6 +121,7 @@ class Collector:
         self._run_bytes = 0
         self._spool = Spool(list[Record])
         self._runs: list[slice] = []
+        self._last_key = b""  # of the last run
 
     @property
     def record_count(self) -> int:
@@ -303,18 +304,27 @@ class Collector:
     def finish(self) -> SourceContents:
         """Returns all that was collected. Errors: SourceError."""
         self._end_run()
-        records = self.contents.records
+        self.contents.records = self._merge_runs() if len(self._runs) > 1 else self._spool
         problems = self.contents.problems
-        for batch in merge_runs([self._spool.pages(run) for run in self._runs]):
-            records.extend(self._sorted_unique(batch))
-            self._progress("sorting", records.item_count, self._spool.item_count)
         if any(problem.unreadable or not self._skip_invalid for problem in problems):
             raise SourceError(problems)
         self.contents.warnings += self._warnings.lines()
         return self.contents
 
+    def _merge_runs(self) -> Spool[Record]:
+        records = Spool(list[Record])
+        for batch in merge_runs([self._spool.pages(run) for run in self._runs]):
+            records.extend(self._sorted_unique(batch))
+            self._progress("sorting", records.item_count, self._spool.item_count)
+        return records
+
     def _end_run(self) -> None:
-        self._runs.append(self._spool.extend(self._sorted_unique(self._run)))
+        if records := self._sorted_unique(self._run):
+            pages = self._spool.extend(records)
+            if self._runs and records[0].key > self._last_key:  # it continues the last run
+                pages = slice(self._runs.pop().start, pages.stop)
+            self._runs.append(pages)
+            self._last_key = records[-1].key
         self._run = []
         self._run_bytes = 0
         self._progress("reading", self._spool.item_count, None)

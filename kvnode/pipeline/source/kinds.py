@@ -176,7 +176,7 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
     reader = open_reader(store.client, prefix, store.revision)
     out.begin("<store>")
     key_count = 0
-    for page in reader.pages(*prefix_range(prefix)):
+    for page in reader.prefetched_pages(*prefix_range(prefix)):
         key_count += len(page)
         for stored in page:
             # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.

@@ -154,6 +154,22 @@ def test_sorting_through_temporary_files(override: bool, monkeypatch: pytest.Mon
     assert len(contents.problems) == (0 if override else len(given) - len(expected))
 
 
+@pytest.mark.parametrize(
+    ("keys", "merges"), [("abcdef", False), ("badcfe", False), ("abcdde", True), ("abdecf", True)]
+)
+def test_runs_are_merged_only_if_they_overlap(
+    keys: str, merges: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(collector, "PIPELINE_RUN_BYTES", 1500)  # two records
+    phases = set()
+    out = collector.Collector(b"", lambda phase, *_: phases.add(phase), override=True)
+    out.begin("s")
+    for key in keys:
+        out.add(key.encode(), bytes(1000))
+    assert [record.key.decode() for record in out.finish().records] == sorted(set(keys))
+    assert ("sorting" in phases) == merges
+
+
 SOPS_MAC = "ENC[AES256_GCM,data:p673w==,iv:YY=,tag:UQ=,type:str]"
 
 
