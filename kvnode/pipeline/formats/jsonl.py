@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 
 from kvnode.pipeline.formats.tables import table_hint
 from kvnode.pipeline.keys import key_below
-from kvnode.pipeline.source.collector import Collector
+from kvnode.pipeline.source.collector import Collector, Record
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -80,21 +80,22 @@ def _field_fault(name: str, missing: bool) -> str:
     return f"the record has both `{name}` and `{name}_b64`; remove one"
 
 
-def encode_line(prefix: bytes, key: bytes, value: bytes) -> bytes:
-    """Returns the line that gives this key and value when it is read with the same prefix."""
-    name = key.removeprefix(prefix)
-    line = _Line(value=_text(value))
-    if name and key_below(prefix, name) == key:
-        line.key = _text(name)
-    if line.key is UNSET:
-        line.key_b64 = name
-    if line.value is UNSET:
-        line.value_b64 = value
-    return msgspec.json.encode(line) + b"\n"
-
-
-def _text(data: bytes) -> str | UnsetType:
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return UNSET
+def encode_lines(records: Iterable[Record], prefix: bytes) -> bytes:
+    """Returns the lines that give these records when they are read with the same prefix."""
+    lines = []
+    for record in records:
+        name = record.key.removeprefix(prefix)
+        line = _Line()
+        try:
+            if name and key_below(prefix, name) == record.key:
+                line.key = name.decode()
+            else:
+                line.key_b64 = name
+        except UnicodeDecodeError:
+            line.key_b64 = name
+        try:
+            line.value = record.value.decode()
+        except UnicodeDecodeError:
+            line.value_b64 = record.value
+        lines.append(line)
+    return msgspec.json.Encoder().encode_lines(lines)

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import BinaryIO
 
@@ -35,7 +36,7 @@ from kvnode.pipeline.errors import OptionError, PipelineError, check_switches, o
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.formats.assignments import encode_env, encode_properties
 from kvnode.pipeline.formats.document_writer import encode_document
-from kvnode.pipeline.formats.jsonl import encode_line
+from kvnode.pipeline.formats.jsonl import encode_lines
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
@@ -109,7 +110,8 @@ def export(
         _check_tree(contents.records, prefix, exact_fault)
     elif format in ("yaml", "json"):
         _check_tree(contents.records, prefix, text_fault)
-    records = _with_progress(contents.records, progress)
+    pages = _with_progress(contents.records, progress)
+    records: Iterator[Record] = chain.from_iterable(pages)
     if exact and format in ("env", "properties"):
         records = (_as_text(record, prefix) for record in records)
     if format == "files":
@@ -117,7 +119,7 @@ def export(
     else:
         with _open_output(output) as file:
             if format == "jsonl":
-                file.writelines(encode_line(prefix, record.key, record.value) for record in records)
+                file.writelines(encode_lines(page, prefix) for page in pages)
             elif format == "env":
                 file.write(encode_env(records, prefix, allow, keep_names))
             elif format == "properties":
@@ -154,10 +156,10 @@ def _as_text(record: Record, prefix: bytes) -> Record:
     return msgspec.structs.replace(record, key=key, value=value)
 
 
-def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[Record]:
+def _with_progress(records: Spool[Record], progress: Progress) -> Iterator[list[Record]]:
     done = 0
     for page in records.pages():
-        yield from page
+        yield page
         done += len(page)
         progress("exporting", done, records.item_count)
 

@@ -175,14 +175,15 @@ def read_store(store: Store, exclusions: Exclusions, out: Collector) -> None:
     prefix = out.prefix if store.prefix is None else as_folder(store.prefix)
     reader = open_reader(store.client, prefix, store.revision)
     out.begin("<store>")
+    # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
+    removed = prefix or out.prefix[-1:]
     key_count = 0
     for page in reader.prefetched_pages(*prefix_range(prefix)):
         key_count += len(page)
         for stored in page:
-            # Without a prefix to remove, the key /a goes to /new/a, and not to /new//a.
-            name = stored.key.removeprefix(prefix or out.prefix[-1:])
-            key = out.prefix + name
-            if stored.lease or (key and key in exclusions):  # `add_key` reports an empty key
+            key = out.prefix + stored.key.removeprefix(removed)
+            # An empty key is never excluded, so that `add_key` reports it.
+            if stored.lease or (exclusions.patterns and key and key in exclusions):
                 exclusions.note_match(key)
                 if stored.lease:
                     out.skip_leased()

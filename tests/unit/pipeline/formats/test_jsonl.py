@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvnode.pipeline.formats.jsonl import encode_line
+from kvnode.pipeline.formats.jsonl import encode_lines
+from kvnode.pipeline.source.collector import Record
 from tests.support.files.pipeline_sources import DATA, pairs, read_text
 
 
@@ -70,5 +71,5 @@ def test_prefix_and_slash_are_not_doubled(name: str) -> None:
 def test_any_record_reads_back(start: bytes, rest: bytes, value: bytes) -> None:
     key = b"/a/" + start + rest
     for prefix in (b"", b"/", b"/a/"):
-        line = encode_line(prefix, key, value)
+        line = encode_lines([Record(key, value, 0, 0, 0)], prefix)
         assert pairs(read_text(line, "no-extension", prefix=prefix)) == {key: value}
