@@ -15,6 +15,7 @@ from bench.comparisons import (
     garbage_collection,
     generator,
     idle,
+    list_costs,
     live_migration,
     pipelines,
     production,
@@ -143,6 +144,10 @@ FOR_DEVELOPERS = {
     ),
     "single_puts": Group("Production set-up: single puts, against etcd", [production.single_puts]),
     "puts": Group("Without TLS: puts", [requests.puts]),
+    "list_costs": Group(
+        "One member: the CPU time of lists",
+        [partial(list_costs.rows, value_size=size) for size in (256, 5000)],
+    ),
     "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
     "compaction": Group(
         "One member: writes and garbage collection",

@@ -18,6 +18,7 @@ KEYS = 5000
 VALUE = b"v" * 256
 PODS, CONFIG, POPULAR = b"/registry/pods/", b"/registry/config/", b"/popular/"
 """On each member, the first prefix has one watch, the second none, and the third WATCHES."""
+LARGE, LARGE_VALUE = b"/large/", b"w" * 5000
 WATCHES = 100
 BATCH_PUTS = 100
 INGESTED_KEYS = 500
@@ -41,6 +42,8 @@ class Driver:
         for start in range(0, KEYS, INGESTED_KEYS):
             self._send_txns(0, self._keys[start : start + INGESTED_KEYS])
             self._wait_responses()
+        self._send_txns(0, self._new_keys(LARGE, PAGE_KEYS), LARGE_VALUE)
+        self._wait_responses()
         self._keys.sort()
         watches = [_watch_request(PODS), *[_watch_request(POPULAR)] * WATCHES]
         self._streams = [grpc.call("Watch/Watch", *watches, unary=False) for grpc in self._grpc]
@@ -76,14 +79,17 @@ class Driver:
         _, end = messages.prefix_range(PODS)
         self._grpc[member].call("KV/Range", messages.range_request(start, end, limit=PAGE_KEYS))
 
+    def list_large(self, member: int) -> None:
+        self._grpc[member].call("KV/Range", messages.range_request(*messages.prefix_range(LARGE)))
+
     def ingest(self, member: int) -> None:
         self._send_txns(member, self._new_keys(CONFIG, INGESTED_KEYS))
 
     def idle(self, _member: int) -> None:
         self._scheduler.advance(1 - STEP_SECONDS)
 
-    def _send_txns(self, member: int, keys: Sequence[bytes]) -> None:
-        puts = [messages.op_put(messages.put_request(key, VALUE)) for key in keys]
+    def _send_txns(self, member: int, keys: Sequence[bytes], value: bytes = VALUE) -> None:
+        puts = [messages.op_put(messages.put_request(key, value)) for key in keys]
         for start in range(0, len(puts), BATCH_PUTS):
             txn = messages.txn_request(success=puts[start : start + BATCH_PUTS])
             self._native[member].call(Kind.TXN, txn)
@@ -133,6 +139,7 @@ WORKLOADS = {
     "puts": Workload(f"one of {BATCH_PUTS} concurrent puts", Driver.put_many, 6, BATCH_PUTS),
     "fanout": Workload("a watch event", Driver.fan_out, 6, MEMBERS * WATCHES),
     "list": Workload(f"a page of {PAGE_KEYS} keys", Driver.list_page, 6),
+    "list_large": Workload("a listed key with a value of 5 kB", Driver.list_large, 3, PAGE_KEYS),
     "ingest": Workload("a key of a batch over ZeroMQ", Driver.ingest, 6, INGESTED_KEYS),
     "idle": Workload("an idle second", Driver.idle, 1),
 }
