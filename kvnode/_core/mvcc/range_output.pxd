@@ -18,7 +18,7 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.codec.field_numbers cimport TAG_RANGE_RESPONSE_KVS
 from kvnode._core.codec.kv_messages cimport KeyValue, RangeReq, kv_size, kv_write, range_add
-from kvnode._core.mvcc.key_index cimport IndexEntry, entry_kv_bytes, index_at
+from kvnode._core.mvcc.key_index cimport IndexEntry, index_at
 from kvnode._core.mvcc.record_fields cimport read_fields
 from kvnode._core.mvcc.records cimport Record, read_head, read_record, required
 from kvnode._core.mvcc.stamps cimport append_stamp
@@ -38,7 +38,7 @@ ctypedef struct VisibleVersion:
     int64_t version
     int64_t lease  # only if `from_index`
     bint from_index  # all fields are known without reading the record
-    size_t kv_bytes  # size of its message; 0 if the index does not have it
+    size_t kv_bytes  # size of its message; 0 if it is not known yet
 
 
 cdef inline Status find_version(
@@ -63,7 +63,7 @@ cdef inline Status find_version(
             version=entry.version,
             lease=entry.lease,
             from_index=True,
-            kv_bytes=entry_kv_bytes(key.n, entry),
+            kv_bytes=0,
         )
         return STATUS_OK
     visible.kv_bytes = 0
