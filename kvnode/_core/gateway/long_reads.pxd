@@ -89,7 +89,7 @@ cdef class LongReads:
     cdef bint step_one(self, RangeReader reader, LongRead *read) except -1
     cdef bint step_whole(self, RangeReader reader, LongRead *read) except -1
     cdef bint step_txn(self, ResponseWriter writer, RangeReader reader, LongRead *read) except -1
-    cdef Status txn_step(self, RangeReader reader, LongRead *read) noexcept
+    cdef Status txn_step(self, RangeReader reader, LongRead *read, kv_buf *out) noexcept
     cdef bint end_step(self, LongRead *read, Status rc) except -1
     cdef bint refuse_large(self, LongRead *read, uint64_t size) except -1
     cdef bint start_message(self, CallTransport calls, LongRead *read) except -1

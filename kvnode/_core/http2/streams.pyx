@@ -358,14 +358,17 @@ cdef class Streams(CallTransport):
         return write_prefix(dst, n)
 
     cdef kv_buf *begin_message(self, CallHandle call) except NULL:
+        """Within a long message, this starts its next chunk, which saves the copy of add_long."""
         cdef Stream *stream = self.find(call)
         if stream == NULL:
             kv_buf_trim(&self.discarded, KEEP_BYTES)
             return &self.discarded
-        assert not stream.in_message and stream.long_left == 0
+        assert not stream.in_message
         reserve_output(stream, PREFIX_BYTES)
         stream.in_message = True
         stream.message_at = stream.out.n - PREFIX_BYTES
+        if stream.long_left:  # a chunk has no prefix
+            stream.out.n = stream.message_at
         return &stream.out
 
     cdef int end_message(self, CallHandle call) except -1:
@@ -376,12 +379,13 @@ cdef class Streams(CallTransport):
         stream.in_message = False
         if stream.out.err:
             raise MemoryError
-        self.frame_response(
-            stream,
-            stream.out.p + stream.message_at,
-            stream.out.n - stream.message_at - PREFIX_BYTES,
-        )
-        return self.queue_own(stream, stream.out.n - stream.message_at)
+        cdef size_t n = stream.out.n - stream.message_at
+        if stream.long_left:
+            assert 0 < n <= stream.long_left
+            stream.long_left -= n
+        else:
+            self.frame_response(stream, stream.out.p + stream.message_at, n - PREFIX_BYTES)
+        return self.queue_own(stream, n)
 
     cdef int undo_message(self, CallHandle call) except -1:
         cdef Stream *stream = self.find(call)
