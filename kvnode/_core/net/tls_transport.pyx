@@ -54,10 +54,10 @@ cdef Py_ssize_t copy_into(buffer, bytes data) except -1:
 
 
 cdef object part_of(data, Py_ssize_t start, Py_ssize_t size_max):
-    """Returns a slice of `data`. Usually that is all of it, which needs no slice object."""
+    """Returns a part of `data` without a copy. Usually that is all of it, which needs no view."""
     if start == 0 and len(data) <= size_max:
         return data
-    return data[start : start + size_max]
+    return memoryview(data)[start : start + size_max]
 
 
 @cython.final
@@ -72,7 +72,8 @@ cdef class TlsTransport:
     cdef object tls, incoming, outgoing
     cdef object socket, protocol, buffer, accounts, failure
     # The methods that run for each record are looked up once.
-    cdef object tls_read, tls_write, incoming_write, outgoing_read, socket_write, socket_is_closing
+    cdef object tls_read, tls_write, incoming_write, outgoing_read
+    cdef object socket_writelines, socket_is_closing
     cdef dict extra
     cdef bytes unread  # decrypted, and not yet taken by the protocol
     cdef Py_ssize_t record_bytes
@@ -98,7 +99,7 @@ cdef class TlsTransport:
 
     def connection_made(self, transport):
         self.socket = transport
-        self.socket_write = transport.write
+        self.socket_writelines = transport.writelines
         self.socket_is_closing = transport.is_closing
         self.protocol.connection_made(self)
         self.decrypt()  # the handshake may have read ahead
@@ -196,11 +197,11 @@ cdef class TlsTransport:
         except SSLError as error:
             self.fail(error)
         else:
-            self.socket_write(b"".join(records))
+            self.socket_writelines(records)
 
     cdef int send(self, data) except -1:
         if data and not self.is_closing():
-            self.socket_write(data)
+            self.socket_writelines([data])
 
     def pause_reading(self):
         self.paused = True

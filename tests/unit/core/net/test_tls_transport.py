@@ -33,7 +33,7 @@ class Link:
         self.client, server = TlsHandshake(new_context(), "localhost"), TlsHandshake(context)
         shake(self.client, server)
         self.protocol = Mock(asyncio.Protocol)
-        self.socket = Mock(write=self.client.incoming.write)
+        self.socket = Mock(writelines=lambda parts: self.client.incoming.write(b"".join(parts)))
         self.socket.is_closing = lambda: self.socket.abort.called
         self.accounts = SimpleNamespace(exhausted=False)
         buffer = memoryview(bytearray(65536))
