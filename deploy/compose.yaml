@@ -22,6 +22,7 @@ x-member: &member
 
 x-cluster: &cluster
   KVNODE_DATA_DIR: /var/lib/kvnode
+  KVNODE_GATEWAYS: "1"  # the members share one machine
   KVNODE_INITIAL_CLUSTER: kvnode-1=http://kvnode-1:2380,kvnode-2=http://kvnode-2:2380,kvnode-3=http://kvnode-3:2380
   KVNODE_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   KVNODE_LISTEN_PEER_URLS: http://0.0.0.0:2380

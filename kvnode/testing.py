@@ -112,6 +112,7 @@ def temporary_node(*flags: str) -> Iterator[Node]:
             own_flags = (
                 *("--data-dir", f"{folder}/data"),
                 *("--wal-segment-bytes", "4MiB"),
+                *("--gateways", "1"),
                 *("--listen-client-urls", node.url),
                 *("--advertise-client-urls", node.url),
                 *("--listen-zmq-urls", node.native_url),

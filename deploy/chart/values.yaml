@@ -32,6 +32,8 @@ flags:
   # The oldest history is discarded above this size. "0" leaves compaction to the clients.
   auto-compaction-mode: size
   auto-compaction-retention: 256MiB
+  # The processes that serve clients. Use one for every two cores and 4 GiB in `resources`.
+  gateways: 1
 
 backup:
   archive: ""             # s3://bucket/folder, or a directory under /backups; empty: no backups

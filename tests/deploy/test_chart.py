@@ -164,6 +164,7 @@ def test_kvnode_accepts_the_flags(name: str) -> None:
     flags = [flag.replace("$(POD_NAME)", "kvnode-2") for flag in container["args"]]
     loaded = load_config(flags, {variable["name"]: "x" for variable in container["env"]})
     assert loaded.warnings == []
+    assert loaded.origin["gateways"] == "flag --gateways"
     urls = loaded.config.cluster_members()
     assert urls["kvnode-2"] == list(loaded.config.initial_advertise_peer_urls)
     assert len(urls) == VALUES[name].get("members", 3)

@@ -58,6 +58,7 @@ def test_member_flags_form_a_valid_configuration(tmp_path: Path, base: int) -> N
         assert list(config.cluster_members()) == ["n1", "n2", "n3"]
         again = load_config(made.flags(number), {}).config
         assert again.listen_zmq_urls == (f"tcp://127.0.0.1:{base + number * 10 + 3}",)
+        assert "--gateways=1" in made.flags(number)
         assert again.data_dir == str(tmp_path / "x" / config.name)
     assert len(set(made.ports())) == 9
 
