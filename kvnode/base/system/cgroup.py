@@ -1,10 +1,11 @@
-"""Reads the memory limit that a container or a systemd unit sets for this process.
+"""Reads the limits on memory and CPU that a container or a systemd unit sets for this process.
 
 The build uses this file too (tools/build_jobs.py), so it imports nothing of kvnode.
 """
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
@@ -21,6 +22,23 @@ def memory_limit_bytes(root: Path = Path("/")) -> int:
             with suppress(OSError, ValueError):  # the value may be "max"
                 limits.append(int((folder / name).read_text()))
     return min((size for size in limits if size < _UNLIMITED_BYTES), default=0)
+
+
+def usable_cores(root: Path = Path("/")) -> float:
+    """Returns the cores that this process's CPU affinity and its cgroups' quotas allow."""
+    limits: list[float] = [os.cpu_count() or 1]
+    with suppress(AttributeError, OSError):  # macOS lacks the call, and a sandbox may refuse it
+        limits = [len(os.sched_getaffinity(0))]
+    for folder in folders("cpu", root):
+        with suppress(OSError, ValueError):  # without a quota, cgroup v2 says "max"
+            if (folder / "cpu.max").exists():
+                quota_us, period_us = map(int, (folder / "cpu.max").read_text().split())
+            else:
+                quota_us = int((folder / "cpu.cfs_quota_us").read_text())
+                period_us = int((folder / "cpu.cfs_period_us").read_text())
+            if quota_us > 0:  # and cgroup v1 says -1
+                limits.append(quota_us / period_us)
+    return min(limits)
 
 
 def folders(controller: str, root: Path = Path("/")) -> list[Path]:
