@@ -83,6 +83,7 @@ SHORT = {
     "import": Group(
         "A short import", [lambda options: pipelines.import_rows(options.scaled(IMPORT_PART))]
     ),
+    "put_batch": Group("Bulk writes from Python", [python_clients.batch_rows]),
     "generator": Group("The load generator's CPU time", [generator.cpu]),
 }
 """With `--seconds 2`, each of these takes a minute or two."""

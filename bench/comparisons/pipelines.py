@@ -1,7 +1,8 @@
 """Measures `kvnode import`: its speed and memory, and how long a publication holds up others.
 
-The import reads random keys from JSONL, and its time includes the start of its process. etcd gets
-the same keys from the Go feeder, in transactions of 100 puts from 50 clients.
+The import reads random keys from JSONL, and its time includes the start of its process, parsing and
+the comparison with the store. The Go feeder has none of these costs. It sends the same keys to etcd
+and to kvnode, in transactions of 100 puts from 50 clients.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -86,8 +87,23 @@ def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
     return Run(seconds, int(peak_kib) * 1024 / 1e6)
 
 
+def run_feeder(server: Etcd | Node, path: str) -> float:
+    """Returns the keys per second at which the Go feeder loads a file."""
+    flags = f"-endpoints={server.address}", f"-file={path}", "-clients=50", "-batch=100"
+    return float(json.loads(subprocess.check_output([str(find("feeder")), *flags]))["keys_per_s"])
+
+
+@contextmanager
+def _empty_node(folder: Path) -> Iterator[Node]:
+    with (
+        TemporaryDirectory(dir=folder) as data,
+        Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node,
+    ):
+        yield node
+
+
 def import_rows(options: Options) -> Iterator[Row]:
-    """Measures a first import, and two repeated ones."""
+    """Measures the Go feeder on both stores, a first import, and two repeated ones."""
     folder, keys = options.folder, options.keys
     original = write_jsonl(folder / "original.jsonl", records(keys, VALUE_BYTES))
     edited = write_jsonl(folder / "edited.jsonl", records(keys, VALUE_BYTES, 100))
@@ -96,30 +112,13 @@ def import_rows(options: Options) -> Iterator[Row]:
         lengths = struct.pack("<II", KEY_BYTES, VALUE_BYTES)
         feed.writelines(lengths + key + value for key, value in records(keys, VALUE_BYTES))
     os.sync()
-    fed, first, same, changed = [], [], [], []
+    fed_etcd, fed_kvnode, first, same, changed = [], [], [], [], []
     for _ in range(options.rounds):
         with TemporaryDirectory(dir=folder) as data, Etcd(Path(data, "etcd")) as etcd:
-            fed.append(
-                json.loads(
-                    subprocess.check_output(
-                        [
-                            str(find("feeder")),
-                            "-endpoints",
-                            etcd.endpoint,
-                            "-file",
-                            feed.name,
-                            "-clients",
-                            "50",
-                            "-batch",
-                            "100",
-                        ]
-                    )
-                )["keys_per_s"]
-            )
-        with (
-            TemporaryDirectory(dir=folder) as data,
-            Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node,
-        ):
+            fed_etcd.append(run_feeder(etcd, feed.name))
+        with _empty_node(folder) as node:
+            fed_kvnode.append(run_feeder(node, feed.name))
+        with _empty_node(folder) as node:
             first.append(run_import(node, original, keys, "--no-atomic"))
             same.append(run_import(node, original, 0))
             changed.append(run_import(node, edited, edits))
@@ -134,7 +133,8 @@ def import_rows(options: Options) -> Iterator[Row]:
         )
 
     first_rates = [keys / run.seconds for run in first]
-    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed, first)
+    yield Row(f"the Go feeder with {keys:,} keys", "keys/s", fed_etcd, fed_kvnode)
+    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed_etcd, first)
     yield speed_row("again, 0 keys written, against the first", first_rates, same)
     yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed)
     yield Row(
@@ -154,10 +154,7 @@ def table_rows(options: Options) -> Iterator[Row]:
     runs: dict[Path, list[Run]] = {path: [] for path in (baseline, *tables)}
     for _, path in itertools.product(range(options.rounds), runs):
         flags = [] if path == baseline else ["--key-template={region}/{sku}"]
-        with (
-            TemporaryDirectory(dir=options.folder) as data,
-            Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node,
-        ):
+        with _empty_node(options.folder) as node:
             runs[path].append(run_import(node, path, options.keys, "--no-atomic", *flags))
     for path in tables:
         table = f"a {path.suffix[1:].upper()} table of {options.keys:,} rows"

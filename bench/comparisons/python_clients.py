@@ -1,8 +1,9 @@
 """Compares kvnode's Python clients with aetcd, and the start of `kvnode get` with Python's own.
 
-The clients send puts of 256 bytes. Each runs in a process of its own, because aetcd is installed in
-a separate environment: `python -m bench.comparisons.python_clients CLIENT URL IN_FLIGHT SECONDS`
-prints its puts per second. That is why the imports from this project are inside the functions.
+The clients send puts of 256 bytes. aetcd is installed in a separate environment, so in that
+comparison each runs in a process of its own: `python -m bench.comparisons.python_clients CLIENT URL
+IN_FLIGHT SECONDS` prints its puts per second. That is why the imports from this project are inside
+the functions.
 """
 
 from __future__ import annotations
@@ -25,6 +26,9 @@ ROOT = Path(__file__).resolve().parents[2]
 VALUE = b"v" * 256
 KEYS = 100_000
 MANY = 1000
+BATCH_KEYS = 10_000
+AGAINST_LOOP = "`put_batch`, against a loop of `put`"
+AGAINST_CONCURRENT = f"`put_batch`, against {MANY:,} concurrent puts"
 STARTS = 10
 """How often a command runs in one round."""
 SECONDS_MAX = 120
@@ -79,6 +83,40 @@ def rows(options: Options) -> Iterator[Row]:
                 partial(rate, "aetcd", etcd_url, in_flight),
                 partial(rate, "AsyncClient", url, in_flight),
             )
+
+
+def batch_rows(options: Options) -> Iterator[Row]:
+    """Compares three ways in which a Python program can write many keys over tcp://."""
+    from bench.harness.rows import Row
+    from bench.harness.servers import alternate, running
+    from kvnode import Client
+
+    def blocking_rate(write: Callable[[Client, list[bytes]], object], keys: int, url: str) -> float:
+        with Client(url, timeout=60) as client:
+            client.put(b"warm", VALUE)
+            count, started = 0, time.perf_counter()
+            while time.perf_counter() - started < options.seconds:
+                if not write(client, [b"key/%d" % (n % KEYS) for n in range(count, count + keys)]):
+                    raise RuntimeError("a put was refused")
+                count += keys
+            return count / (time.perf_counter() - started)
+
+    def on_empty_node(rate: Callable[[str], float]) -> float:
+        with running(options, "kvnode") as side:
+            return rate(side.node.endpoint)
+
+    ways = (
+        partial(blocking_rate, lambda client, keys: client.put(keys[0], VALUE), 1),
+        lambda url: asyncio.run(async_rate("AsyncClient", url, MANY, options.seconds)),
+        partial(
+            blocking_rate,
+            lambda client, keys: client.put_batch(dict.fromkeys(keys, VALUE)),
+            BATCH_KEYS,
+        ),
+    )
+    loop, concurrent, batches = alternate(options.rounds, ways, on_empty_node)
+    yield Row(AGAINST_LOOP, "keys/s", loop, batches)
+    yield Row(AGAINST_CONCURRENT, "keys/s", concurrent, batches)
 
 
 def run_ms(*command: str | Path) -> float:
