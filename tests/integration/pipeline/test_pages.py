@@ -66,4 +66,5 @@ def test_examples_print_the_documented_output(page: str, section: str, tmp_path:
             assert done.returncode == 0 and "throughput" in done.stdout, done.stdout
         for code, printed in PYTHON.findall(text):
             code = code.replace("127.0.0.1:2379", node.address)
+            code = code.replace("tcp://127.0.0.1:2382", node.endpoint)
             assert run(sys.executable, "-c", code).stdout == printed

@@ -196,7 +196,7 @@ def test_the_examples_of_the_readme_run(dist: Path, tmp_path: Path) -> None:
         assert CONSOLE.findall(README) and PYTHON.findall(README)
         check_console(CONSOLE.findall(README), installed.run)
         for code in PYTHON.findall(README):
-            installed.check("python", "-c", code.replace("127.0.0.1:2379", address))
+            installed.check("python", "-c", code.replace(":2382", f":{zmq_port}"))
         installed.check("kvnode", *BENCH.split())
         installed.check("kvnode", "defrag")  # the package `lmdb` must fit the bundled library
         installed.check_ui()

@@ -25,15 +25,13 @@ def test_examples_print_the_documented_output(
         pytest.skip(why_missing())
     examples = EXAMPLE.findall((ROOT / "docs/guides/use-python.md").read_text())
     assert len(examples) > 12
-    examples += [
-        example
-        for example in EXAMPLE.findall((ROOT / "README.md").read_text())
-        if "http://127.0.0.1:2379" in example[0]
-    ]
+    examples += EXAMPLE.findall((ROOT / "README.md").read_text())
     session = {"__name__": "__main__"}
     with server(tmp_path / "data") as running:
         for code, printed in examples:
-            if server is Etcd and "This needs kvnode" in code:
+            if isinstance(running, Node):
+                code = code.replace("tcp://127.0.0.1:2382", running.endpoint)
+            elif "This needs kvnode" in code or "tcp://" in code:
                 continue
             exec(code.replace("127.0.0.1:2379", running.address), session)
             assert capsys.readouterr().out == printed, code
