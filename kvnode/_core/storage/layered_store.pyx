@@ -514,11 +514,11 @@ cdef Status find_visible_key(LayeredCursor *cursor, kv_slice *key, kv_slice *val
         if version == NULL and cursor.current & BASE_BIT:
             value[0] = cursor.base_value
             return STATUS_OK
-        count_work(WORK_STEP)
         if version != NULL and version.size >= 0:
-            count_work(version.size // BYTES_PER_WORK)
+            count_work(WORK_STEP + version.size // BYTES_PER_WORK)
             value[0] = value_of(version)
             return STATUS_OK
+        count_work(WORK_STEP)
         advance(cursor)
     return STATUS_FAILED
 
