@@ -33,10 +33,9 @@ class Load(NamedTuple):
         return f"{self.name}, {gateways}"
 
 
-SMALL_LISTS = Load("Lists of 256-byte values", LIST, "list", CONNECTIONS)
 LOADS = (
     Load("Reads", {"read": {"kind": "range"}}, "read", 1000),
-    SMALL_LISTS,
+    Load("Lists of 256-byte values", LIST, "list", CONNECTIONS),
     Load("Lists of 5 kB values", LIST, "list", CONNECTIONS, value_size=5000),
     Load("Events to 1,000 watches", PUTS, "watch", 10, [{"streams": 20, "per_stream": 50}]),
     Load("Puts with 4 watches open", PUTS, "put", 1000, [{"streams": 4}]),
