@@ -162,3 +162,16 @@ def test_generated_shapes(client: Client, seed: int, prev_kv: bool, watch_prev_k
                 seen += [event.kv.key for event in watch.take(timeout=30)]
             assert seen == keys[:count]
             del keys[:count]
+
+
+@pytest.mark.slow(seconds=20)
+def test_one_of_four_gateways_delivers_a_delete_of_230_mib(tmp_path: Path) -> None:
+    """With a quarter of 1 GiB, a gateway would cancel the watch above 192 MiB."""
+    with (
+        Node(tmp_path / "data", "--gateways=4") as node,
+        Client(node.endpoint, timeout=60) as client,
+    ):
+        fill(client, 0, 402, key_bytes=20, value_bytes=600_000)
+        with client.watch("k/", prefix=True, prev_kv=True) as watch:
+            client.delete("k/", prefix=True)
+            assert len(watch.take(timeout=60)) == 402
