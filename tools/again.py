@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 RETRIES_MAX = 3
+SETTINGS = ("KVNODE_SEED", "KVNODE_TEST_GATEWAYS")
 
 _failed: dict[str, None] = {}  # ordered set of test names
 
@@ -38,9 +39,9 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
         print(f"\nretrying on its own: {name}", flush=True)
         if passes(name, session.config.rootpath):
             print(f"FLAKY {name}", flush=True)
-    seed = f"KVNODE_SEED={os.environ['KVNODE_SEED']} " if "KVNODE_SEED" in os.environ else ""
+    env = "".join(f"{name}={os.environ[name]} " for name in SETTINGS if name in os.environ)
     for name in _failed:
-        print(f"Repeat it with: {seed}.venv/bin/python -m pytest {shlex.quote(name)}", flush=True)
+        print(f"Repeat it with: {env}.venv/bin/python -m pytest {shlex.quote(name)}", flush=True)
 
 
 def passes(name: str, folder: Path) -> bool:

@@ -1,8 +1,8 @@
 """Looks for unknown bugs with inputs that no run has tried: `make explore`.
 
 One seed decides all that is random: the fuzzer's cases, the simulator's seeds, the examples of
-hypothesis, the inputs of the searches, and which other slow tests run. Each stage prints the
-command that repeats its failure.
+hypothesis, the inputs of the searches, the number of gateways, and which other slow tests run. Each
+stage prints the command that repeats its failure.
 """
 
 from __future__ import annotations
@@ -32,13 +32,14 @@ def main() -> int:
     options = parser.parse_args()
     seed, seconds = options.seed, options.seconds
     cores = len(os.sched_getaffinity(0))
+    gateways = 1 + seed % 4
     failed = []
 
     def stage(name: str, command: str) -> None:
-        print(f"\n== {name}, seed {seed}", flush=True)
+        print(f"\n== {name}, seed {seed}, KVNODE_TEST_GATEWAYS={gateways}", flush=True)
         done = subprocess.run(
             [sys.executable, "-m", *shlex.split(command)],
-            env=os.environ | {"KVNODE_SEED": str(seed)},
+            env=os.environ | {"KVNODE_SEED": str(seed), "KVNODE_TEST_GATEWAYS": str(gateways)},
         )
         if done.returncode != 0:
             failed.append(name)

@@ -99,7 +99,8 @@ def test_all_gateways_are_covered_and_no_quorum_is_needed(tmp_path: Path) -> Non
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    with Node(tmp_path / "data", *FLAGS) as made:
+    """It has one gateway, so that all connections share one copy of a rate limit."""
+    with Node(tmp_path / "data", "--gateways=1", *FLAGS) as made:
         yield made
 
 

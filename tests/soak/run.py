@@ -1,7 +1,8 @@
 """Starts everything, injects one fault after the other, and collects the final states.
 
 The member n0 is frozen but never killed, and no tool is restarted, so that a leak has time to show.
-A seed fixes the random choices. The timing, and so the leaders, differ between runs.
+A seed fixes the random choices and the number of gateways. The timing, and so the leaders, differ
+between runs.
 """
 
 from __future__ import annotations
@@ -69,7 +70,7 @@ class Soak:
         self.tools: list[Server] = []
         self.temporary, self.archive = evidence.folder / "tmp", evidence.folder / "archive"
         self.temporary.mkdir()
-        self.members = members = Members(evidence, stack)
+        self.members = members = Members(evidence, stack, f"--gateways={1 + seed % 4}")
         self.root = stack.enter_context(
             Client(members.urls["native"], 60, **members.login("native", "root"))
         )

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.client import Client
+from tests.support.clients.commands import in_background
 from tests.support.clients.watch_stream import WatchStream, dial
 from tests.support.config import TIMINGS
 from tests.support.servers.cluster import Cluster, serving
@@ -63,6 +64,30 @@ def test_a_lease_expires_and_a_frozen_applier_is_replaced(tmp_path: Path, name: 
             f"and the leader was replaced after {time.monotonic() - begun:.1f} s"
         )
         leader.signal_processes(signal.SIGCONT, "applier")
+
+
+@pytest.mark.slow(seconds=30)
+def test_elections_under_full_load_on_four_gateways(tmp_path: Path) -> None:
+    """The load causes no election, and does not prevent one when the leader dies."""
+
+    def wait_for_puts(count: int) -> None:
+        goal = client.put("k", "").revision + count
+        wait_until(lambda: client.put("k", "").revision > goal, "the load goes on", pause=0.2)
+
+    with serving(Cluster(tmp_path, 3, "--gateways=4")) as cluster:
+        leader = cluster.leader()
+        urls = ",".join(f"http://{node.address}" for node in cluster.nodes)
+        load = in_background(urls, "bench put --clients=1000 --conns=24 --duration=10m")
+        with ExitStack() as stack:
+            client = stack.enter_context(Client(cluster.endpoints, timeout=SECONDS_MAX))
+            stack.callback(load.kill)
+            with undisturbed(cluster):
+                load.begin()
+                wait_for_puts(40_000)
+            leader.kill()
+            wait_for_puts(10_000)
+        leader.start()
+        cluster.settle()
 
 
 @pytest.mark.slow(seconds=90)

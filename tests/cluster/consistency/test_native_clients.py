@@ -78,7 +78,7 @@ def test_writes_that_are_large_together_do_not_become_late(tmp_path: Path) -> No
 @pytest.mark.slow(seconds=15)
 def test_a_gateway_that_reads_nobody_keeps_its_large_writers(tmp_path: Path) -> None:
     """With so little memory, one write of 6 MB stops the reading until it has been replicated."""
-    flags = "--election-timeout=3000", "--memory-limit-bytes=160MiB"
+    flags = "--election-timeout=3000", "--memory-limit-bytes=160MiB", "--gateways=1"
     large = PublishRequest(puts=[{"key": b"%d" % n, "value": bytes(10**6)} for n in range(6)])
     with serving(Cluster(tmp_path, 2, *flags)) as cluster:
         leader, (follower,) = cluster.leader(), cluster.followers()

@@ -6,6 +6,7 @@ switches misses no events.
 
 from __future__ import annotations
 
+import signal
 import threading
 import time
 from pathlib import Path
@@ -123,7 +124,7 @@ def test_watches_on_a_member_in_quarantine(tmp_path: Path, who: str) -> None:
             events, ended = drain(stream)
             assert retryable(ended), ended
             # A restarted gateway also rejects watches and reports the alarm.
-            victim.kill_process("gateway")
+            victim.signal_processes(signal.SIGKILL, "gateway")
             assert "ALARM CORRUPT" in page(victim, "/health") and quarantine_file.exists()
             refused = new_watch(channel)
             assert retryable(refused), refused

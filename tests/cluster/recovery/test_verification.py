@@ -6,6 +6,7 @@ The periodic scrub is an hour away in all these tests, so only a priority scrub 
 from __future__ import annotations
 
 import shutil
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -140,7 +141,7 @@ def test_no_member_can_repair_the_others(cluster: Cluster) -> None:
     nodes = start(cluster)
     for node, key in zip(nodes, KEYS, strict=True):
         corrupt_index(node, key)
-    nodes[-1].kill_process("gateway")
+    nodes[-1].signal_processes(signal.SIGKILL, "gateway")
     wait_until(
         lambda: (
             all(refusal(node, write=False) == REFUSAL for node in nodes)

@@ -90,15 +90,15 @@ class Target:
         self.client_port = node.port
         with Client(node.endpoint) as client:
             client.put(b"warm", b"up")
-        self.gateway = node.process_ids()["gateway-0"]
-        self.before = memory([self.gateway]).pss_anon
+        self.gateways = node.gateway_pids()
+        self.before = memory(self.gateways).pss_anon
         self.peak = self.before
         self.probe_client = GrpcProbeClient(node.port) if grpc else ProbeClient(node.endpoint)
         self.probe_client.start()
 
     def look(self) -> int:
-        """Returns the gateway's memory growth in bytes and updates the peak."""
-        now = memory([self.gateway]).pss_anon
+        """Returns the gateways' memory growth in bytes and updates the peak."""
+        now = memory(self.gateways).pss_anon
         self.peak = max(self.peak, now)
         return now - self.before
 
@@ -109,7 +109,7 @@ class Target:
         self.probe_client.ending.set()
         self.probe_client.join(15)
         assert self.probe_client.error is None, self.probe_client.error
-        assert self.node.process_ids()["gateway-0"] == self.gateway, "\n".join(self.node.tail)
+        assert self.node.gateway_pids() == self.gateways, "\n".join(self.node.tail)
         self.look()
         growth = self.peak - self.before
         times = self.probe_client.times

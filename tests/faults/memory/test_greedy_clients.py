@@ -52,10 +52,11 @@ from tests.support.clients.binding import (
 )
 from tests.support.clients.outcomes import start_all
 from tests.support.servers.node import Node
+from tests.support.servers.process import GATEWAYS
 from tests.support.waiting import wait_until
 
 ATTACKS = {**GRPC, **HTTP1, **NATIVE}
-ONE, ALL = 32 * MIB, 128 * MIB
+ONE, ALL = 32 * MIB, GATEWAYS * 128 * MIB
 SMALL_LIMITS = (f"--max-client-bytes={ONE}", f"--max-all-clients-bytes={ALL}")
 
 

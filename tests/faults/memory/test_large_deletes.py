@@ -15,11 +15,10 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import AppliedError, CompactedError, RequestError, UncertainError
 from kvnode.base.limits import MIB
 from kvnode.client.client import Client
-from kvnode.config.memory_plan import GATEWAY_BYTES
 from kvnode.proto import rpc_pb2 as pb
 from tests.cluster.nemesis import Trial, suspended
 from tests.support.faults.cgroups import memory_cgroup
-from tests.support.servers.node import Node
+from tests.support.servers.node import Node, small_memory_limit
 from tests.support.servers.process import GATEWAYS
 
 ADVICE = "delete smaller ranges"
@@ -32,7 +31,7 @@ PARTS = [(60_000, 12, 0), (40_000, 120, 10), (5000, 1500, 10), (8000, 40, 2000),
 def limited_node(folder: Path, gateways: int = GATEWAYS) -> Iterator[Node]:
     with ExitStack() as stack:
         try:
-            group = stack.enter_context(memory_cgroup(160 * MIB + (gateways - 1) * GATEWAY_BYTES))
+            group = stack.enter_context(memory_cgroup(small_memory_limit(gateways)))
         except OSError as error:
             pytest.skip(f"needs a memory cgroup: {error}")
         yield stack.enter_context(Node(folder, f"--gateways={gateways}", prefix=group.prefix))

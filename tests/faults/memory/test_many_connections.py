@@ -40,6 +40,7 @@ def small_node(folder: Path, metrics_port: int, limit: str) -> Node:
     return Node(
         folder,
         f"--listen-metrics-urls=http://127.0.0.1:{metrics_port}",
+        "--gateways=1",
         "--max-client-bytes=8MiB",
         "--max-all-clients-bytes=24MiB",
         prefix=("prlimit", "--nofile=500") if limit == "descriptors" else (),

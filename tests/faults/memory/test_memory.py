@@ -18,7 +18,7 @@ import grpc
 import pytest
 
 from kvnode.base.codes import Code, Kind
-from kvnode.base.limits import CLIENTS_BYTES_DEFAULT, MIB
+from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, MIB
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
@@ -30,9 +30,11 @@ from tests.support.clients.binding import Binding
 from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import find, why_missing
 from tests.support.servers.node import Node
+from tests.support.servers.process import GATEWAYS
 from tests.support.waiting import wait_until
 
 ATTACKS = ETCD_PORT | NATIVE_PORT
+ONE_SMALL_GATEWAY = ("--gateways=1", f"--max-all-clients-bytes={64 * MIB}")
 
 
 def peak_bytes(pid: int) -> int:
@@ -41,7 +43,8 @@ def peak_bytes(pid: int) -> int:
 
 @contextmanager
 def bounded(folder: Path, limit: int = CLIENTS_BYTES_DEFAULT, tls: bool = False) -> Iterator[Node]:
-    """Runs a node, and checks that its gateway survives and stays within the limit plus 20%."""
+    """Runs a node, and checks that its gateways survive and stay within the limit plus 20%."""
+    limit = max(limit, GATEWAYS * CLIENT_BYTES_DEFAULT)  # each gateway has room for one client
     node = Node(folder / "data", f"--max-all-clients-bytes={limit}", "--bcrypt-cost=8")
     if tls:
         own = Authority(folder).server()
@@ -50,11 +53,11 @@ def bounded(folder: Path, limit: int = CLIENTS_BYTES_DEFAULT, tls: bool = False)
     node.start()
     try:
         pids = node.process_ids()
-        before = peak_bytes(pids["gateway-0"])
+        before = sum(map(peak_bytes, node.gateway_pids()))
         yield node
         assert node.process_ids() == pids
-        growth = peak_bytes(pids["gateway-0"]) - before
-        print(f"the gateway grew by {growth // MIB} MiB")
+        growth = sum(map(peak_bytes, node.gateway_pids())) - before
+        print(f"the gateways grew by {growth // MIB} MiB")
         assert growth <= 1.2 * limit
     finally:
         node.stop()
@@ -225,7 +228,7 @@ def send_and_close(node: Node, data: bytes) -> None:
 
 
 def test_a_closed_connections_error_reaches_nobody_else(tmp_path: Path) -> None:
-    with Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node:
+    with Node(tmp_path / "data", *ONE_SMALL_GATEWAY) as node:
         with overloaded(node):
             send_and_close(node, frame(b"", MORE) + frame(b"as from a REQ socket"))
             second = Raw(node.zmq_port, timeout=30)
@@ -238,7 +241,7 @@ def test_a_closed_connections_error_reaches_nobody_else(tmp_path: Path) -> None:
 
 def test_a_closed_connections_message_lifts_no_limit(tmp_path: Path) -> None:
     """The message is read when its descriptor belongs to a connection without a handshake."""
-    with Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node:
+    with Node(tmp_path / "data", *ONE_SMALL_GATEWAY) as node:
         with overloaded(node):
             send_and_close(node, frame(b"x"))
             second = storm.before_zmtp(node)
@@ -252,7 +255,7 @@ def test_a_closed_connections_message_lifts_no_limit(tmp_path: Path) -> None:
 
 def test_a_small_native_client_survives_a_greedy_client(tmp_path: Path) -> None:
     with (
-        Node(tmp_path / "data", f"--max-all-clients-bytes={64 * MIB}") as node,
+        Node(tmp_path / "data", *ONE_SMALL_GATEWAY) as node,
         Raw(node.zmq_port, timeout=30) as small,
         storm.native(node) as greedy_client,
     ):

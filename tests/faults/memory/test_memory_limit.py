@@ -16,10 +16,10 @@ from kvnode.base.limits import MIB
 from kvnode.client.client import Client
 from tests.oracle.requests import Put, PutBatch
 from tests.support.servers.cluster import Cluster, serving
-from tests.support.servers.node import CLI, Node
+from tests.support.servers.node import CLI, Node, small_memory_limit
 from tests.support.waiting import wait_until
 
-LIMIT = 160 * MIB
+LIMIT = small_memory_limit()
 FLAG = f"--memory-limit-bytes={LIMIT}"
 LARGE_PUTS = (
     "bench",

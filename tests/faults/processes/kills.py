@@ -18,7 +18,7 @@ def wait_restarted(node: Node, role: str, dead: int) -> None:
 
     def is_replaced() -> bool:
         found = [pid for name, pid in node.process_ids().items() if name.startswith(role)]
-        return bool(found) and found[0] != dead
+        return bool(found) and dead not in found
 
     wait_until(is_replaced, f"the restart of {role}")
 

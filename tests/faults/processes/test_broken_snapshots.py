@@ -133,7 +133,7 @@ def test_a_killed_gateway(world: World, tmp_path: Path) -> None:
         with Client(world.url) as client:
             for number, part in enumerate(client.snapshot()):
                 if number == 1:
-                    world.node.kill_process("gateway")
+                    world.node.signal_processes(signal.SIGKILL, "gateway")
                 yield part
 
     with pytest.raises(KvnodeError):

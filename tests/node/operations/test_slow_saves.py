@@ -47,7 +47,7 @@ def put_mib(client: Client, prefix: bytes, count: int) -> None:
 
 @contextlib.contextmanager
 def loaded(folder: Path, env: dict[str, str], *flags: str) -> Iterator[tuple[Node, Client]]:
-    node = Node(folder / "node", *flags, env=env)
+    node = Node(folder / "node", "--gateways=1", *flags, env=env)
     node.start()
     try:
         with Client(node.endpoint, timeout=SECONDS) as client:
@@ -372,7 +372,7 @@ def test_other_paused_readers_pin_nothing(tmp_path: Path) -> None:
 
 def test_finished_saves_keep_no_buffers(tmp_path: Path) -> None:
     """Each of these kept 2.7 MiB until a full garbage collection."""
-    node = Node(tmp_path)
+    node = Node(tmp_path, "--gateways=1")
     with node, Client(f"http://{node.address}", 60) as client:
         client.put("large", bytes(700_000))
         gateway, sizes = [node.process_ids()["gateway-0"]], []

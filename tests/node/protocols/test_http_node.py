@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvnode.client.client import Client
 from tests.support.clients.http_requests import ask
 from tests.support.servers.node import Node
-from tests.support.servers.process import free_ports
+from tests.support.servers.process import free_ports, memory
 
 
 @pytest.fixture
@@ -40,16 +40,9 @@ def scrape(port: int) -> dict[tuple[str, str], float]:
     }
 
 
-def anonymous_bytes(pid: int) -> int:
-    """Returns the anonymous resident memory of a process."""
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("RssAnon:"):
-            return int(line.split()[1]) << 10
-    raise AssertionError("no RssAnon")
-
-
-def gateway_of(node: Node) -> int:
-    return next(pid for name, pid in node.process_ids().items() if name.startswith("gateway"))
+def anonymous_bytes(node: Node) -> int:
+    """Returns the anonymous resident memory of the gateways."""
+    return memory(node.gateway_pids()).pss_anon
 
 
 APPLY = "op={},success={},version=v3"
@@ -140,8 +133,7 @@ def test_metrics_cover_all_gateways(node: Node) -> None:
 
 def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
     ask(node.port, "GET", "/version")
-    gateway = gateway_of(node)
-    before = anonymous_bytes(gateway)
+    before = anonymous_bytes(node)
     size = 256 << 20
     chunk = bytes(1 << 20)
     for head in (
@@ -164,7 +156,7 @@ def test_body_of_256_mb_is_not_buffered(node: Node) -> None:
                 answer = b""
             # A client that keeps sending may see the connection reset before it reads the response.
             assert answer == b"" or b" 413 " in answer.split(b"\r\n")[0]
-    assert anonymous_bytes(gateway) - before < 8 << 20
+    assert anonymous_bytes(node) - before < 8 << 20
     assert ask(node.port, "POST", "/v3/kv/put", b'{"key":"Zm9v"}')[0] == 200
 
 
@@ -173,7 +165,6 @@ def test_slow_clients_do_not_hold_up_others(node: Node) -> None:
     for number in range(16):
         body = b'{"key":"%s","value":"%s"}' % (b"QUFB" * (1 + number), value)
         assert ask(node.port, "POST", "/v3/kv/put", body)[0] == 200
-    gateway = gateway_of(node)
     whole = b'{"key":"QQ==","range_end":"Qg=="}'
     request = (
         b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(whole) + whole
@@ -190,7 +181,7 @@ def test_slow_clients_do_not_hold_up_others(node: Node) -> None:
             assert ask(node.port, "POST", "/v3/kv/put", b'{"key":"Zm9v"}')[0] == 200
         status, text = ask(node.port, "POST", "/v3/kv/range", whole)
         assert status == 200 and len(json.loads(text)["kvs"]) == 16
-        assert anonymous_bytes(gateway) < 1 << 30
+        assert anonymous_bytes(node) < 1 << 30
     finally:
         for client in slow:
             client.close()

@@ -80,10 +80,10 @@ def write(binding: Binding, *pairs: tuple[bytes, bytes], number: int = 900) -> i
 
 
 def memory(node: Node) -> int:
-    """Returns the gateway's anonymous memory in bytes."""
-    (pid,) = (pid for name, pid in node.process_ids().items() if name.startswith("gateway"))
+    """Returns the gateways' anonymous memory in bytes."""
     return sum(
         int(line.split()[1]) << 10
+        for pid in node.gateway_pids()
         for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
         if line.startswith("Anonymous")
     )

@@ -273,7 +273,7 @@ def test_session_survives_a_gateway_crash(node: Node, connect: Connect, binding:
     """The restarted gateway knows the session and the results of its writes."""
     session = binding.hello(want=True).session
     first = binding.ask(PUT, put(b"outlives", b"1"), sequence=1)
-    node.kill_process("gateway")
+    node.signal_processes(signal.SIGKILL, "gateway")
     binding.wait_disconnected()
     again = connect()
     assert again.hello(session).session == session

@@ -16,15 +16,22 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from kvnode.base.limits import MIB
 from kvnode.cli.commands.verify import verify
+from kvnode.config.memory_plan import GATEWAY_BYTES
 from tests.support.paths import ROOT
 from tests.support.servers.fork_server import PreloadedProcess
 from tests.support.servers.patched_node import needs_source
-from tests.support.servers.process import Server, descendants, free_ports, send_signal
+from tests.support.servers.process import GATEWAYS, Server, descendants, free_ports, send_signal
 
 CLI = [sys.executable, "-m", "tests.support.servers.patched_node"]
 SMALL_LOG = {"KVNODE_WAL_SEGMENT_BYTES": "4MiB"}
 ROLES = ("gateway", "consensus", "applier")
+
+
+def small_memory_limit(gateways: int = GATEWAYS) -> int:
+    """Returns a limit in bytes that leaves the same buffers as 160 MiB do with one gateway."""
+    return 160 * MIB + (gateways - 1) * GATEWAY_BYTES
 
 
 def _is_ready(line: str) -> bool:
@@ -95,8 +102,11 @@ class Node(Server):
                 named[words[1]] = pid
         return named
 
+    def gateway_pids(self) -> list[int]:
+        return sorted(pid for name, pid in self.process_ids().items() if name.startswith("gateway"))
+
     def kill_process(self, role: str) -> int:
-        """Sends SIGKILL to the process with one of ROLES, or the `relay`. Returns its pid."""
+        """Sends SIGKILL to the first process whose title starts with `role`. Returns its pid."""
         pid = next(pid for name, pid in self.process_ids().items() if name.startswith(role))
         os.kill(pid, signal.SIGKILL)
         return pid
