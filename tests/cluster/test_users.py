@@ -160,12 +160,28 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
     last = time.monotonic()
     assert isinstance(put(made.servers[2], b"i", "idle"), int)
     token = made.servers[0].tokens["idle"]
-    wait_until(lambda: not token_exists(made), pause=0.05)
+    wait_until(lambda: not token_exists(made.cluster), pause=0.05)
     assert time.monotonic() > last + 0.9 * TTL
     assert [put(server, b"i", "idle") for server in made.servers] == [INVALID] * 3, token
 
 
-def token_exists(made: Setup) -> bool:
+@pytest.mark.slow(seconds=10)
+def test_a_gateway_without_clients_expires_tokens(tmp_path: Path) -> None:
+    """No request shows the first gateway that authentication has been enabled."""
+    flags = *FLAGS, f"--auth-token-ttl={TTL}", "--gateways=2"
+    with serving(Cluster(tmp_path, 1, *flags)) as cluster:
+        (node,) = cluster.nodes
+        with node.only_gateway(1):
+            server = Server(node.port)
+            server.make_user("idle", both(b"i"))
+            server.start_auth()
+            server.log_in("idle")
+            assert token_exists(cluster)
+        wait_until(lambda: not token_exists(cluster), "the token expires", pause=0.05)
+        assert put(server, b"i", "idle") == INVALID
+
+
+def token_exists(cluster: Cluster) -> bool:
     """Returns whether any member has a token for `idle`, without refreshing the token."""
 
     def has_token(txn: ReadTxn) -> bool:
@@ -175,7 +191,7 @@ def token_exists(made: Setup) -> bool:
             if len(key) == 5 and value[4:] == b"idle"
         )
 
-    return any(read_database(node, has_token) for node in made.cluster.nodes)
+    return any(read_database(node, has_token) for node in cluster.nodes)
 
 
 @pytest.mark.slow(seconds=20)

@@ -71,6 +71,9 @@ class Authenticator(StoredUsers):
 
     def tick(self) -> None:
         self.tokens.tick(self.turns.loop.time())
+        # A gateway without clients would otherwise never learn that authentication was enabled,
+        # and would not expire the tokens that other gateways have issued.
+        self.refresh_state()
 
     def newest(self) -> RangeReader | Code:
         """Return a snapshot with all acknowledged writes, or the reason why there is none."""
