@@ -275,6 +275,8 @@ def check_record(kind: type[authpb.User | authpb.Role], name: bytes, record: byt
         message = kind.FromString(record)
     except (DecodeError, UnicodeDecodeError):
         raise CorruptionError(f"the {noun} {name[:80]!r} is malformed or not UTF-8") from None
+    if isinstance(message, authpb.User):
+        message.ClearField("options")  # stored as the client sent them, so they may have any field
     size = message.ByteSize()
     message.DiscardUnknownFields()  # these include fields of the wrong type
     if not name or message.name != name or message.ByteSize() != size:

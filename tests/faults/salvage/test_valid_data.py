@@ -1,4 +1,4 @@
-"""A backup does not take records that resemble each other for corruption."""
+"""A backup does not take unusual but valid records for corruption."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ import pytest
 
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.etcd_files.exporter import Exporter
+from kvnode.base.codes import Kind
 from kvnode.base.limits import KIB
+from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.offline.salvage.report import SalvageReport
 from kvnode.server.offline.snapshot import save_salvaged, save_stopped
 from tests.faults.salvage.sample import Contents, Sample
 from tests.leaks.probe import heap_kib
-from tests.oracle.requests import Compact, Delete, Put, Txn
+from tests.oracle.requests import Compact, Delete, Put, Txn, UserChange
 from tests.support.crc_collisions import SAME_CRC_KEYS, SAME_CRC_VALUES
 
 
@@ -55,6 +57,17 @@ def test_a_key_that_one_txn_deletes_twice(tmp_path: Path) -> None:
         sample.write(Txn((), (Delete(key, b"\0"), Put(key, b"2"), Delete(key, b"\0")), ()))
         sample.flush()
     assert saved_contents(sample).records.count((6, key, None)) == 2
+
+
+def test_a_user_with_an_unknown_option(tmp_path: Path) -> None:
+    """A newer client may send one. A restore checks a user's record as a salvage does."""
+    field_15 = b"\x78\x01"
+    request = pb.AuthUserAddRequest(name="newer", options={"no_password": True})
+    request.options.MergeFromString(field_15)
+    with closing(Sample(tmp_path / "data")) as sample:
+        sample.write(UserChange(Kind.USER_ADD, request.SerializeToString()))
+        sample.flush()
+    assert saved_contents(sample).buckets[b"authUsers"][b"newer"].endswith(field_15)
 
 
 @pytest.mark.slow(seconds=5)
