@@ -193,7 +193,7 @@ cdef class WriteScheduler:
     ) noexcept:
         """Returns the first reason why a write can't be proposed now, or NO_WAIT.
 
-        It claims the write's scans. If the write does not start, `publish_share` returns them.
+        It claims the write's scans last, because a successful claim uses up the gateway's ticket.
 
         is_first: no other write is before it in its queue.
         hold_until: the write window releases it MARGIN_SECONDS before this time.
@@ -205,13 +205,13 @@ cdef class WriteScheduler:
             return WAIT_DELETE_ESTIMATE
         if not self.fits_window(client, write.body.n, hold_until):
             return WAIT_WRITE_WINDOW
+        if not self.accounts.may_start_write(client, write.returns_values):
+            return WAIT_UNREAD_OUTPUT
         if write.scans:
             if self.scans_wait:
                 return WAIT_RANGE_SCANS
             if not self.shares.claim_scans(self.proposer.open_scans(), write.scans):
                 return WAIT_RANGE_SCANS
-        if not self.accounts.may_start_write(client, write.returns_values):
-            return WAIT_UNREAD_OUTPUT
         return NO_WAIT
 
     cdef bint fits_window(self, const Account *client, size_t n, double hold_until) noexcept:
@@ -274,13 +274,18 @@ cdef class WriteScheduler:
         self.shares.publish(self.proposer.open_bytes(), self.proposer.open_scans(), is_waiting)
 
     cdef bint has_write_waiting_for_scans(self) noexcept:
-        """Unlike `scans_wait`, this includes the writes that a busy turn has not reached."""
+        """Unlike `scans_wait`, this includes the writes that a busy turn has not reached.
+
+        Held writes count too, or a bulk load would cost the gateway its ticket again and again.
+        """
+        cdef const WaitingRequest *first
         cdef int queue
         for account in self.accounts.backlogged:
             for queue in range(<int> PLAIN_WRITES, <int> QUEUES):
                 if account.waiting[queue].empty():
                     continue
-                if account.waiting[queue].front().ref.wait_reason == WAIT_RANGE_SCANS:
+                first = &account.waiting[queue].front()
+                if first.scans and first.ref.wait_reason in (WAIT_RANGE_SCANS, WAIT_WRITE_WINDOW):
                     return True
         return False
 

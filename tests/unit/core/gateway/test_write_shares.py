@@ -9,9 +9,12 @@ import random
 
 import pytest
 
+from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.shared.counters import WRITE_WINDOW, SharedCounters
-from kvnode.base.limits import OPEN_SCANS_MAX
-from tests.oracle.requests import Delete, Put, Txn
+from kvnode.base.limits import MIB, OPEN_SCANS_MAX
+from kvnode.config.memory_plan import GatewayBudget
+from tests.oracle.requests import Delete, Put, Range, Txn
+from tests.support.clients.h2_client import Pair, message
 from tests.unit.core.gateway.one_member import Call, OneMember, new_counters
 
 KEY = b"once in each write"
@@ -112,6 +115,47 @@ def test_the_limit_holds_and_no_gateway_sleeps_with_waiting_writes(
         total = sum(size * count_open(each) for each, size in sizes.items())
         assert total <= OPEN_SCANS_MAX
     assert {call.status for call in calls} == {0}
+
+
+def test_a_client_that_does_not_read_costs_its_gateway_no_ticket(counters: SharedCounters) -> None:
+    accounts = MemoryAccounts(GatewayBudget(client=MIB))
+    queued = OneMember(counters=counters, accounts=accounts, number=0, gateways=2)
+    busy = OneMember(counters=counters, number=1, gateways=2)
+    queued.call("KV/Put", Put(b"x", bytes(100_000)).encode())
+    stuck = Pair(queued.http2, ack_data=False, window=0)
+    txn = Txn(success=(Put(b"k"), Range(b"x", b"y")))
+    for _ in range(20):
+        stuck.send(stuck.open("/etcdserverpb.KV/Txn"), message(txn.encode()), end=True)
+    stuck.run()
+    queued.run()
+    start_scans(busy, OPEN_SCANS_MAX, times=30)
+    # After its first write, this client comes after the stuck one in each turn.
+    client = Pair(queued.http2)
+    txn = Txn(success=(Put(KEY), *[Delete(b"a", b"b")] * OPEN_SCANS_MAX))
+    for _ in range(3):
+        client.send(client.open("/etcdserverpb.KV/Txn"), message(txn.encode()), end=True)
+    client.run()
+    started = 0
+    for _ in range(20):
+        busy.turn()
+        queued.turn()
+        started += count_open(queued)
+    assert started == 3
+
+
+def test_a_full_write_window_costs_a_gateway_no_ticket(
+    counters: SharedCounters, gateways: list[OneMember]
+) -> None:
+    counters.set(WRITE_WINDOW, 4 * len(LARGE))
+    busy, queued = gateways[:2]
+    start_scans(busy, OPEN_SCANS_MAX, times=30)
+    call = queued.start("KV/Txn", Txn(success=(Put(KEY, LARGE), Delete(b"a", b"b"))).encode())
+    start_puts(queued, 100)
+    for _ in range(10):
+        busy.turn()
+        queued.turn()
+        queued.scheduler.release_waiting()
+    assert call.status == 0
 
 
 def test_frozen_gateways_lose_their_scans_and_their_tickets(gateways: list[OneMember]) -> None:
