@@ -99,11 +99,14 @@ class StoreReader(Generic[_Store]):
         """Like `pages`, but reads the next page while the caller works on the current one."""
         pages = self.pages(start, end)
         page = next(pages, None)
-        with ThreadPoolExecutor(1) as pool:
+        pool = ThreadPoolExecutor(1)
+        try:
             while page is not None:
                 following = pool.submit(lambda: next(pages, None))
                 yield page
                 page = following.result()
+        finally:
+            pool.shutdown(wait=False)  # Ctrl-C must not wait for a server that doesn't answer
 
     def pages_around(self, keys: list[bytes]) -> Iterator[list[KeyValue]]:
         """Yields pages that contain those of the sorted `keys` that exist.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from threading import Event
 from unittest.mock import Mock
 
 import pytest
@@ -20,3 +21,19 @@ def test_the_next_page_is_prefetched_at_the_same_revision_and_its_error_is_raise
     assert client.range.call_args.kwargs["revision"] == 7
     with pytest.raises(ConnectionError):
         next(pages)
+
+
+def test_an_interrupt_does_not_wait_for_the_next_page() -> None:
+    may_answer, has_answered = Event(), Event()
+
+    def read(*_: object, revision: int, **__: object) -> Mock:
+        if revision:
+            may_answer.wait(10)
+            has_answered.set()
+        return Mock(kvs=[Mock(key=b"a", value=b"", stamp=None)], more=True, revision=7)
+
+    with pytest.raises(KeyboardInterrupt):
+        for _ in StoreReader(Mock(Client, range=read)).prefetched_pages(b"a", b"z"):
+            raise KeyboardInterrupt
+    assert not has_answered.is_set()
+    may_answer.set()
