@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import MIB
-from kvnode.base.system import machine_memory
+from kvnode.base.system import cgroup, machine_memory
 from kvnode.base.text.suggestions import suggest
 from kvnode.config.etcd_flags import (
     FEATURE_GATES,
@@ -99,7 +99,7 @@ def load_config(
                 warnings.append(f"{_origin(source, name)} is not used: {origin[name]} wins")
     for source, layer in layers.items():
         _check_unsupported(source, layer, warnings)
-    config = complete(values, machine_memory.total_bytes())
+    config = complete(values, machine_memory.total_bytes(), cgroup.usable_cores())
     for name, option in OPTIONS.items():
         if name not in values and getattr(config, name.replace("-", "_")) != option.default:
             origin[name] = "default, derived"

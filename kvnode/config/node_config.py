@@ -43,6 +43,8 @@ class Config(OptionValues):
     machine_bytes: int = 0
     """The machine's memory, or 0 if it is unknown. It sizes the buffers. Unlike a limit, it
     refuses no start, delete or import, because the machine may have swap."""
+    gateways_reason: str = "set by --gateways"
+    """Why the node has this number of gateways, for the startup log."""
 
     @property
     def log_json(self) -> bool:

@@ -386,7 +386,13 @@ class OptionValues:
         "Let other machines reach --listen-zmq-urls without --zmq-key-file. Any of them "
         "can then read and write everything.",
     )
-    gateways: int = _own(1, "Number of gateway processes.", between(1, 64), parse_count)
+    gateways: int = _own(
+        1,
+        "Number of gateway processes, which serve the clients. On a larger machine, the default "
+        "rises to one for every two cores and every 4 GiB of memory, up to 4.",
+        between(1, 64),
+        parse_count,
+    )
 
 
 OPTIONS: dict[str, Option] = {

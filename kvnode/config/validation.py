@@ -14,10 +14,11 @@ from kvnode.base import limits
 from kvnode.base.connections import ports
 from kvnode.base.errors import ConfigError
 from kvnode.config import memory_plan
+from kvnode.config.gateway_count import with_default_gateways
 from kvnode.config.node_config import Config
 
 
-def complete(settings: Mapping[str, Any], machine_bytes: int) -> Config:
+def complete(settings: Mapping[str, Any], machine_bytes: int, cores: float = 1) -> Config:
     """Builds a Config from parsed values by flag name. Errors: ConfigError if they conflict."""
     config = Config(**{name.replace("-", "_"): value for name, value in settings.items()})
     if not config.listen_client_urls:
@@ -41,7 +42,13 @@ def complete(settings: Mapping[str, Any], machine_bytes: int) -> Config:
     _check_cluster(config)
     _check_security(config)
     _check_late_parsed(config)
-    return _fit_memory(config, settings, machine_bytes)
+
+    def config_for(gateways: int) -> Config:
+        return _fit_memory(dataclasses.replace(config, gateways=gateways), settings, machine_bytes)
+
+    if "gateways" in settings:
+        return config_for(config.gateways)
+    return with_default_gateways(config_for, cores)
 
 
 def _fit_memory(config: Config, settings: Mapping[str, Any], machine_bytes: int) -> Config:

@@ -123,6 +123,8 @@ def announce(
             "data-dir": data,
             "listen-client-urls": list(config.listen_client_urls),
             "listen-zmq-urls": listeners,
+            "gateways": config.gateways,
+            "gateways-reason": config.gateways_reason,
             "security": security(config, listeners, users),
             "took-seconds": round(took_seconds, 3),
         }
@@ -134,6 +136,7 @@ def announce(
         f"  data       {data}",
         f"  etcd API   {' '.join(config.listen_client_urls)}",
         f"  zmq        {' '.join(listeners) or 'not served'}",
+        f"  gateways   {config.gateways} ({config.gateways_reason})",
         f"  security   {security(config, listeners, users)}",
     ]
     if listeners:

@@ -375,7 +375,7 @@ def test_config_show(bare: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     assert b"name = n1    # variable ETCD_NAME\n" in done.out
     assert b"gateways = 2    # flag --gateways\n" in done.out
     assert b"data-dir = n1.kvnode    # default, derived\n" in done.out
-    assert b'"gateways": 1' in ok(bare("config", "show", "-w", "json"))
+    assert b'"gateways": 1' in ok(bare("config", "show", "--gateways=1", "-w", "json"))
 
 
 def test_serve_hands_over_the_config(bare: Run, monkeypatch: pytest.MonkeyPatch) -> None:

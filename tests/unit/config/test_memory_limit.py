@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import GIB, MIB
-from kvnode.base.system import machine_memory
+from kvnode.base.system import cgroup, machine_memory
 from kvnode.base.system.cgroup import memory_limit_bytes
 from kvnode.config.loader import load_config
 from kvnode.config.node_config import Config
@@ -17,6 +17,7 @@ from kvnode.config.node_config import Config
 @pytest.fixture(autouse=True)
 def machine_bytes(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine_memory, "total_bytes", lambda: getattr(request, "param", 8 * GIB))
+    monkeypatch.setattr(cgroup, "usable_cores", lambda: 2)
 
 
 @pytest.mark.parametrize(

@@ -150,3 +150,15 @@ def test_a_peer_port_that_needs_no_certificate_is_reported(
     config = Config(listen_peer_urls=(url,), peer_trusted_ca_file=ca)
     banner.announce(config, 0xA, 0xB, "/tmp/data", [], 0.1, True)
     assert (f"whoever reaches {url} can act as a member" in caplog.text) == warns
+
+
+def test_the_number_of_gateways_is_announced_with_its_reason(
+    capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "supervisor")
+    for log_format in "text", "json":
+        config = Config(log_format=log_format, gateways=3, gateways_reason="why")
+        banner.announce(config, 0xA, 0xB, "/tmp/data", [], 0.1, False)
+    assert "gateways   3 (why)" in capsys.readouterr().out
+    fields = vars(caplog.records[-1])["fields"]
+    assert (fields["gateways"], fields["gateways-reason"]) == (3, "why")
