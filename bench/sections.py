@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
 from bench import summary
+from bench.comparisons import cores
 from bench.comparisons.protocols import BATCHES
 from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.harness.rows import CPU_SUFFIX, Row
@@ -37,12 +38,19 @@ def _page_table(rows: Rows, table: Table, runs: Sequence[str]) -> str:
 
 def readme_sections(rows: Rows) -> dict[str, str]:
     """Returns the generated parts of the README, by the name in their markers."""
-    sections = {"figures": f"{_ratio_table(rows)}\n\n{short_table(rows, summary.README_TABLE)}"}
-    if row := rows.get(summary.IMPORT):
-        etcd, kvnode = _medians(row)
+    tables = [_ratio_table(rows), short_table(rows, summary.README_TABLE)]
+    if summary.CORES.keys() <= rows.keys():
+        tables.insert(1, _cores_table(rows))
+    sections = {"figures": "\n\n".join(tables)}
+    if {summary.FEEDER, summary.IMPORT, *summary.PUT_BATCH} <= rows.keys():
+        etcd, kvnode = _medians(rows[summary.FEEDER])
+        _, imported = _medians(rows[summary.IMPORT])
+        loop, concurrent = (figure(rows[key].ratio) for key in summary.PUT_BATCH)
         sections["import"] = (
-            f"`kvnode import --no-atomic` loads {summary.IMPORTED_KEYS:,} keys into one member at "
-            f"{kvnode}. A Go program loads them into etcd at {etcd}."
+            f"The same Go program loads kvnode at {kvnode}, and etcd at {etcd}. "
+            f"`kvnode import --no-atomic`, which also parses and diffs, reaches {imported}.\n"
+            f"In Python, `put_batch` is {loop} times as fast as a loop of `put`, and {concurrent} "
+            "times as fast as concurrent puts."
         )
     if summary.PROTOCOLS.keys() <= rows.keys():
         names = point_name("put", 1), point_name("put", 1000), BATCHES
@@ -70,6 +78,18 @@ def _ratio_table(rows: Rows) -> str:
         for kind in ("put", "read")
     )
     return _markdown(["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)], lines)
+
+
+def _cores_table(rows: Rows) -> str:
+    def cell(name: str) -> str:
+        row = rows["cores", name]
+        return f"{row.ratio:.2f}" + (" (**etcd** ahead)" if row.ratio < 1 else "")
+
+    lines = (
+        [gateways, *(cell(load.row_name(gateways)) for load in cores.LOADS)]
+        for gateways in (cores.ONE, cores.FOUR)
+    )
+    return _markdown(["eight emulated cores", *(load.name for load in cores.LOADS)], lines)
 
 
 def short_table(rows: Rows, table: Table) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from bench.comparisons import protocols
+from bench.comparisons import cores, protocols, python_clients
 from bench.comparisons.clusters import FROZEN, KILLED
 from bench.comparisons.requests import IN_FLIGHT, LIST_PARTS, LIST_WRITES, list_name, point_name
 from bench.groups import IMPORT_PART
@@ -48,6 +48,11 @@ LATENCY = {
 _LISTS = [list_name(round(part * FULL_KEYS), how) for part in LIST_PARTS for how in LIST_WRITES]
 IMPORTED_KEYS = round(IMPORT_PART * FULL_KEYS)
 IMPORT = "import", f"first import of {IMPORTED_KEYS:,} keys, against the Go feeder"
+FEEDER = "import", f"the Go feeder with {IMPORTED_KEYS:,} keys"
+PUT_BATCH = {
+    ("put_batch", name): name
+    for name in (python_clients.AGAINST_LOOP, python_clients.AGAINST_CONCURRENT)
+}
 GENERATOR = "generator", "CPU for each put, against etcd's `benchmark`"
 _MIX = "95% reads and 5% puts of Zipfian keys, 100 in flight"
 WORKLOADS = {
@@ -55,10 +60,16 @@ WORKLOADS = {
     ("requests", _MIX): "95% reads and 5% puts, 100 in flight",
     ("requests", "Events to 100 watches, from 10 writers"): "Events to 100 watches",
     ("kubernetes", "Requests of 2,000 nodes: p50"): "Kubernetes with 2,000 nodes: latency, p50",
-    IMPORT: f"Batch ingestion of {IMPORTED_KEYS:,} keys",
+    FEEDER: f"Loading {IMPORTED_KEYS:,} keys: the same Go program on both",
+    IMPORT: f"Loading {IMPORTED_KEYS:,} keys: the Go program on etcd, and `kvnode import`",
     GENERATOR: "Load generator's CPU time per put: `benchmark` and `kvnode bench`",
 }
 PROTOCOLS = {("protocols", name): name for name in protocols.LOADS}
+CORES = {
+    ("cores", load.row_name(gateways)): load.row_name(gateways)
+    for load in cores.LOADS
+    for gateways in (cores.ONE, cores.FOUR)
+}
 
 FAILOVERS = {
     ("failover", KILLED): "Loopback: failover after kill -9 of the leader",
@@ -105,6 +116,8 @@ PAGE_TABLES = {
     "throughput": Table(THROUGHPUT, shows_cpu=True),
     "latency": Table(LATENCY),
     "workloads": Table(WORKLOADS),
+    "put_batch": Table(PUT_BATCH, ("`put`", "`put_batch`")),
+    "cores": Table(CORES),
     "protocols": Table(PROTOCOLS, ("gRPC", "ZeroMQ"), shows_cpu=True),
     "outages": Table(OUTAGES),
     "large stores": Table(LARGE_STORES),

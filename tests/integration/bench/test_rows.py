@@ -27,12 +27,15 @@ from bench.sections import cpu_key, short_table
 from bench.storm.figures import storm_rows
 from bench.storm.trial import Outcome
 from bench.summary import (
+    CORES,
     FAILOVERS,
+    FEEDER,
     GENERATOR,
     IMPORT,
     PAGE_TABLES,
     PEAK_MEMORY,
     PROTOCOLS,
+    PUT_BATCH,
     README_TABLE,
     Table,
 )
@@ -124,6 +127,15 @@ def test_the_readme_draws_the_zones_and_lists_loopback_too(root: Path) -> None:
     assert (root / "docs/images/benchmark.svg").read_text().count(">77<") == 16
 
 
+def test_the_readme_says_where_etcd_is_ahead_on_emulated_cores(root: Path) -> None:
+    rows = measured(CORES, 2)
+    rows[0].baseline = [8]
+    publish_rows(measured(README_ROWS, 1) + rows, root)
+    readme = (root / "README.md").read_text()
+    assert "| 1 gateway | 0.25 (**etcd** ahead) | 2.00 |" in readme
+    assert "| 4 gateways | 2.00 | 2.00 |" in readme
+
+
 def test_four_times_the_value_is_four_times_the_height() -> None:
     svg = chart({"Puts": [Row("", "/s", [20], [10]), Row("", "/s", [25], [100])]}, (1, 10))
     heights = [float(height) for height in re.findall(r'<rect x=.* height="(.*?)"', svg)]
@@ -171,13 +183,13 @@ def test_the_readme_shows_the_peak_memory_of_each_side(root: Path) -> None:
 
 def test_later_rows_are_published_with_their_own_run_and_cpu_time(root: Path) -> None:
     publish_rows(measured(README_ROWS, 1), root)
-    rates = measured([*PROTOCOLS, IMPORT, GENERATOR], 5, "another machine")
+    rates = measured([*PROTOCOLS, *PUT_BATCH, FEEDER, IMPORT, GENERATOR], 5, "another machine")
     publish_rows(rates + measured(map(cpu_key, PROTOCOLS), 7), root)
     page = (root / "docs/reference/benchmarks.md").read_text()
     assert "| 1 /s | 5 /s | 5 | ZeroMQ (one round) | 1 /s, 7 /s | 2 |" in page
     assert f"1. {README_PYTHON}\n2. another machine\n" in page
     readme = (root / "README.md").read_text()
-    assert all(text in readme for text in ("ZeroMQ has 5.00 times", "member at 5 /s", "needs 5 /s"))
+    assert all(text in readme for text in ("ZeroMQ has 5.00 times", "reaches 5 /s", "needs 5 /s"))
 
 
 @pytest.mark.parametrize(

@@ -61,7 +61,7 @@ def test_examples_print_the_documented_output(page: str, section: str, tmp_path:
             )
 
         check_console(blocks, run)
-        for command in re.findall(r"^kvnode bench .*", text, re.MULTILINE):
+        for command in re.findall(r"^`?(kvnode bench [^`\n]*)", text, re.MULTILINE):
             done = run("bash", "-c", command)
             assert done.returncode == 0 and "throughput" in done.stdout, done.stdout
         for code, printed in PYTHON.findall(text):
