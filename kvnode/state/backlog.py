@@ -19,7 +19,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-PAYBACK = 2  # one part keeps up with the writes, and the other reduces the older work
+# A job does twice the work that writes add: half to keep up with them, and half to catch up.
+CATCH_UP_FACTOR = 2
 
 
 @dataclass(eq=False, repr=False)
@@ -37,7 +38,7 @@ class WorkBacklog:
 
     def charge(self, work: int) -> None:
         """Records that writes have added `work` to the job."""
-        self.pending_work += PAYBACK * work
+        self.pending_work += CATCH_UP_FACTOR * work
 
     def record_work(self, work: int) -> None:
         """Records that the job has done `work`."""

@@ -53,7 +53,6 @@ from kvnode.base.failpoint import hit
 from kvnode.base.limits import FLUSH_PAGES_BYTES, FLUSH_SECONDS, MEMTABLE_BYTES_DEFAULT, MIB
 from kvnode.base.system import address_space
 from kvnode.base.system.thread_activity import ActivityMonitor
-from kvnode.state.backlog import WorkBacklog
 from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space
 from kvnode.storage.disk.disk_space import DiskSpace, RoomEstimate, Shortage
@@ -306,21 +305,24 @@ class Flusher:
         is_full = frozen > 1 or (frozen == 1 and self._active_is_full())
         return is_full or self._draining or self._is_postponed()
 
-    def update_backlog(self) -> WorkBacklog:
-        """Returns how far writes are ahead of the running flush's pace (storage/flush_pace).
+    def maybe_pace(self) -> FlushPace | None:
+        """Updates and returns the rate limit of writes, if a flush is running.
 
         A flush that hangs sets no pace. Otherwise a leader with a dead disk would go on applying a
         trickle of writes, and look alive. Without a pace the table fills up, the applier stalls,
         and the other members elect a new leader.
         """
         if self._pace is None or self.hangs():
-            return WorkBacklog()
+            return None
         self._pace.update(self.clock(), self._active_bytes(), self._active_bytes_max())
-        return self._pace.backlog
+        return self._pace
 
     def has_spare_room(self) -> bool:
         """Returns whether background work may add to the table without making writes wait."""
-        return not self.must_wait() and self.update_backlog().pending_work <= 0
+        if self.must_wait():
+            return False
+        pace = self.maybe_pace()
+        return pace is None or pace.tokens >= 0
 
     def room_bytes(self) -> int:
         """Returns how much more the active table may take."""

@@ -12,7 +12,7 @@ from kvnode.storage.flusher cimport Flusher
 cdef dict armed
 cdef int APPLIED, APPLIER_LIVENESS, SHORTAGE, WAITING, WRITE_WINDOW
 cdef object _HEAD, _encode_head, _RESULTS, count_applied
-cdef int _FEED, SMALL_BYTES, REPORT_BYTES, PAYBACK
+cdef int _FEED, SMALL_BYTES, REPORT_BYTES, CATCH_UP_FACTOR
 
 cdef class Applier:
     cdef public SharedCounters counters

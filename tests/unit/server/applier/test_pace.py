@@ -27,7 +27,7 @@ def times_of_writes(expected_seconds: float, seconds: float) -> list[float]:
     times: list[float] = []
     for ms in range(int(seconds * 1000)):
         pace.update(ms / 1000, len(times) * WRITE_BYTES, TABLE_BYTES)
-        if not pace.backlog.is_due:
+        if not pace.is_exceeded:
             times.append(ms / 1000)
     return times
 
@@ -121,6 +121,8 @@ def test_the_write_window_fits_into_the_room(flushing: Busy) -> None:
 def test_idle_gc_leaves_the_reserve_to_writes(flushing: Busy) -> None:
     flushing.applier.garbage_collection.on_idle()
     assert flushing.machine.freed_revision <= 0
-    flushing.applier.database.flusher.update_backlog().clear()
+    pace = flushing.applier.database.flusher.maybe_pace()
+    assert pace is not None
+    pace.clear_deficit()
     flushing.applier.garbage_collection.on_idle()
     assert flushing.machine.freed_revision > 0
