@@ -1,7 +1,7 @@
 """C types for flusher.py."""
 
 cdef double _NEVER
-cdef object _NO_SHORTAGE
+cdef object _NO_PRESSURE
 
 cdef class Flusher:
     cdef public object store, target, index, policy, thread, clock, activity, disk_full
@@ -17,7 +17,7 @@ cdef class Flusher:
     cpdef committed(self, Py_ssize_t log_bytes=*)
     cpdef bint must_wait(self)
     cpdef bint is_blocked(self)
-    cpdef decide_shortage(self, waiting_bytes=*)
+    cpdef decide_disk_pressure(self, waiting_bytes=*)
     cpdef bint poll(self)
     cdef bint _active_is_full(self)
     cdef _active_bytes(self)

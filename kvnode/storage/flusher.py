@@ -55,7 +55,7 @@ from kvnode.base.system import address_space
 from kvnode.base.system.thread_activity import ActivityMonitor
 from kvnode.storage import flush_position
 from kvnode.storage.disk import disk_space
-from kvnode.storage.disk.disk_space import DiskSpace, RoomEstimate, Shortage
+from kvnode.storage.disk.disk_space import DiskPressure, DiskSpace, RoomEstimate
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_pace import FlushPace
@@ -79,7 +79,7 @@ SPACE_SECONDS = 0.1  # between two looks at the free space, or SPACE_BYTES of en
 SPACE_BYTES = MIB
 FULL_PART = 8  # the disk is full if less than this part of its reserve is free
 _NEVER = -math.inf
-_NO_SHORTAGE = Shortage.NONE
+_NO_PRESSURE = DiskPressure.NONE
 
 
 @dataclass(frozen=True)
@@ -352,15 +352,15 @@ class Flusher:
         """Returns whether earlier writes wait for disk space."""
         return self.disk_full is not None or self._is_postponed()
 
-    def decide_shortage(self, waiting_bytes: int = 0) -> Shortage:
+    def decide_disk_pressure(self, waiting_bytes: int = 0) -> DiskPressure:
         """Decides which new writes must be refused. `waiting_bytes` are still to be applied.
 
-        A shortage is remembered, and ends only when there is clearly more room.
+        Disk pressure is remembered, and ends only when there is clearly more room.
         """
-        self._room.update_shortage(self._unseen_bytes + waiting_bytes)
+        self._room.update_pressure(self._unseen_bytes + waiting_bytes)
         if self.is_blocked():
-            return Shortage.ALL if self.must_wait() else Shortage.SOME
-        return Shortage.SOME if self._room.is_short else _NO_SHORTAGE
+            return DiskPressure.CRITICAL if self.must_wait() else DiskPressure.HIGH
+        return DiskPressure.HIGH if self._room.is_short else _NO_PRESSURE
 
     def poll(self) -> bool:
         """Starts a flush that is due. Returns whether an earlier one has just succeeded.

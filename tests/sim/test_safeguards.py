@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.shared.counters import CONSENSUS_LIVENESS, QUORUM_SHORTAGE
+from kvnode._core.shared.counters import CONSENSUS_LIVENESS, QUORUM_DISK_PRESSURE
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.system.thread_activity import Activity
@@ -146,8 +146,8 @@ def test_a_false_report_of_full_disks_holds_for_a_second() -> None:
         for member in sim.others:
             sim.first.consensus.disk.on_peer_full(member.id, DiskFull(0))
         sim.wait(0.9)
-        assert sim.first.counters.get(QUORUM_SHORTAGE), "the others may tick more slowly"
-        sim.until(lambda: not sim.first.counters.get(QUORUM_SHORTAGE), 0.2)
+        assert sim.first.counters.get(QUORUM_DISK_PRESSURE), "the others may tick more slowly"
+        sim.until(lambda: not sim.first.counters.get(QUORUM_DISK_PRESSURE), 0.2)
         assert sim.has_kept_its_leader()
 
 
@@ -166,7 +166,7 @@ def test_a_false_reading_of_free_space_costs_one_transfer() -> None:
         sim.first.log_disk_full = False
         sim.wait(2)
         sim.write(Put(b"k"))
-        assert not sim.first.consensus.disk.shortage and sim.leader().node.term == sim.term + 1
+        assert not sim.first.consensus.disk.pressure and sim.leader().node.term == sim.term + 1
 
 
 def test_a_false_silence_refuses_a_change_only_while_it_lasts() -> None:

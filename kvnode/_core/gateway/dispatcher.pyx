@@ -15,8 +15,8 @@ from kvnode._core.admission.memory_accounts cimport GO
 from kvnode._core.bytes.buf cimport kv_arena_free, kv_arena_init, kv_arena_reset, kv_slice
 from kvnode._core.codec.request_checks cimport RequestShape, check_range, inspect_request
 from kvnode._core.codec.kv_messages cimport RangeReq, decode_range
+from kvnode._core.gateway.disk_pressure cimport PRESSURE_CRITICAL, disk_pressure_of, may_add_data
 from kvnode._core.gateway.read_queue cimport READ_SERIALIZABLE, READ_TXN
-from kvnode._core.gateway.shortages cimport SHORTAGE_ALL, may_add_data, shortage_of
 from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport is_batch, is_write
 
@@ -89,8 +89,8 @@ cdef class Dispatcher:
             stale = shape.serializable != 0 and shape.linearizable == 0
             self.reads.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
             return CODE_OK
-        cdef uint64_t shortage = shortage_of(self.proposer.counters)
-        if shortage and (shortage == SHORTAGE_ALL or may_add_data(kind, p, n, &self.arena)):
+        cdef uint64_t pressure = disk_pressure_of(self.proposer.counters)
+        if pressure and (pressure == PRESSURE_CRITICAL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE
         self.scheduler.submit(ref, kind, position, kv_slice(p, n), &shape)
         return CODE_OK

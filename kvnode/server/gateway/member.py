@@ -18,12 +18,12 @@ from kvnode._core.shared.counters import (
     APPLIED,
     COMMIT,
     CORRUPTION,
-    LOG_SHORTAGE,
+    DB_DISK_PRESSURE,
     QUARANTINE,
-    QUORUM_SHORTAGE,
-    SHORTAGE,
+    QUORUM_DISK_PRESSURE,
     SOLE,
     TERM,
+    WAL_DISK_PRESSURE,
 )
 from kvnode._core.state.sessions import session_key, user_of_session
 from kvnode.api.node import (
@@ -195,11 +195,11 @@ class LocalMember:
         warnings = []
         if corruption := counters.get(CORRUPTION):
             warnings.append(f"{CORRUPTION_WARNING} {corruption} times: see the server log")
-        if counters.get(LOG_SHORTAGE):
+        if counters.get(WAL_DISK_PRESSURE):
             warnings.append(DiskSpace(self.context.layout.wal).text())
-        elif counters.get(SHORTAGE):
+        elif counters.get(DB_DISK_PRESSURE):
             warnings.append(DATABASE_FULL_TEXT)
-        elif counters.get(QUORUM_SHORTAGE):
+        elif counters.get(QUORUM_DISK_PRESSURE):
             warnings.append(QUORUM_FULL_TEXT)
         return warnings
 
@@ -239,8 +239,8 @@ class LocalMember:
             term=counters.get(TERM),
             alarms=tuple((alarm.kind, alarm.member) for alarm in stored.alarms),
             warnings=tuple(warnings),
-            disk_full=bool(counters.get(LOG_SHORTAGE) or counters.get(SHORTAGE)),
-            quorum_full=bool(counters.get(QUORUM_SHORTAGE)),
+            disk_full=bool(counters.get(WAL_DISK_PRESSURE) or counters.get(DB_DISK_PRESSURE)),
+            quorum_full=bool(counters.get(QUORUM_DISK_PRESSURE)),
             quarantine=quarantine,
             quarantined_peers=quarantined - {self.member_id},
             downgrade=stored.downgrade,

@@ -50,12 +50,12 @@ ROOM_PART = 12
 RECOVERY_PART = 4  # writes resume once there is room for a quarter of the reserve
 
 
-class Shortage(IntEnum):
+class DiskPressure(IntEnum):
     """Which writes must be refused for lack of disk space."""
 
     NONE = 0
-    SOME = 1  # all but those that free space
-    ALL = 2
+    HIGH = 1  # all but those that free space
+    CRITICAL = 2  # all
 
 
 class DiskSpace:
@@ -133,9 +133,9 @@ class RoomEstimate:
         """Lowers `bytes` by what has been written, until the next estimate."""
         self.bytes -= written
 
-    def update_shortage(self, waiting: int) -> None:
+    def update_pressure(self, waiting: int) -> None:
         """Sets `is_short` if the entries that wait to be applied don't fit."""
-        # A shortage ends only with room to spare, or it would come and go with each write.
+        # Disk pressure ends only with room to spare, or it would come and go with each write.
         spare = self.reserve // RECOVERY_PART if self.is_short else 0
         self.is_short = self.bytes - waiting < spare
 

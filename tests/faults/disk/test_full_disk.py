@@ -23,7 +23,7 @@ from kvnode.client import conditions
 from kvnode.client.client import Client
 from kvnode.client.messages import delete_range_request
 from kvnode.client.results import decode
-from kvnode.storage.disk.disk_space import Shortage
+from kvnode.storage.disk.disk_space import DiskPressure
 from kvnode.storage.disk.files import DiskFullError, write_durably
 from kvnode.storage.disk.reserve_file import START_BYTES, ReserveFile
 from kvnode.storage.store import flushed_index, open_for_write
@@ -107,13 +107,16 @@ def test_a_failed_flush_gives_its_space_back(tmp_path: Path) -> None:
             for _ in range(2):
                 with pytest.raises(DiskFullError):
                     flusher.flush_now()
-                assert file.stat().st_size == size and flusher.decide_shortage() == Shortage.SOME
+                assert (
+                    file.stat().st_size == size
+                    and flusher.decide_disk_pressure() == DiskPressure.HIGH
+                )
                 assert flusher.index == 1 and reader.entries(TREE_KEYS) == 10
                 assert content(database.store) == expected
             filler.unlink()
             os.sync()  # ext4 reuses freed blocks after its next commit
             flusher.flush_now()
-            assert flusher.index == 2 and flusher.decide_shortage() == Shortage.NONE
+            assert flusher.index == 2 and flusher.decide_disk_pressure() == DiskPressure.NONE
             assert content(database.store.base) == expected and reader.entries(TREE_KEYS) == 180
 
 

@@ -3,9 +3,9 @@
 The applier reports on the database's disk (storage/flusher). The gateways refuse new writes by the
 shared counters. docs/internals/disk-space.md has the rules.
 
-A *shortage* says which writes are refused: SOME still allows those that free space, and ALL allows
-none. The WAL consists of preallocated files, the *segments*. So it may have *room* left in them
-when the disk has no *free* space.
+The level of disk pressure says which writes are refused: HIGH still allows those that free space,
+and CRITICAL allows none. The WAL consists of preallocated files, the *segments*. So it may have
+*room* left in them when the disk has no *free* space.
 
 Invariants:
   1. Writes are refused on a member whose disk is full, and on all members once the voters that
@@ -19,14 +19,19 @@ from __future__ import annotations
 
 import logging
 
-from kvnode._core.shared.counters import LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
+from kvnode._core.shared.counters import (
+    DB_DISK_PRESSURE,
+    QUORUM_DISK_PRESSURE,
+    WAL_DISK_PRESSURE,
+    SharedCounters,
+)
 from kvnode.base.integer_types import MemberID
 from kvnode.net.peers.peer_frames import DiskFull, PeerFrame
 from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.catch_up.outgoing_snapshots import OutgoingSnapshots
 from kvnode.server.consensus.member_links import ABSENT_SECONDS, MemberLinks, decoding
 from kvnode.server.consensus.proposals import REMOTE, Proposal, Proposals
-from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, DiskSpace, Shortage
+from kvnode.storage.disk.disk_space import DATABASE_FULL_TEXT, DiskPressure, DiskSpace
 from kvnode.storage.wal.log import Log
 
 log = logging.getLogger("consensus")
@@ -57,13 +62,14 @@ class DiskMonitor:
         self.node = node
         self.members = members
         self.snapshots = snapshots
-        self.shortage: int = Shortage.NONE  # of this member, on either disk
+        self.pressure: int = DiskPressure.NONE  # of this member, on either disk
         self.full_peers: dict[int, float] = {}  # until when each counts as full
         self.needed_bytes = wal.segment_bytes // ELECTIONS_PART  # for the latest entries
         self.is_slow = False
         self.has_ample_space = False
         members.handlers[PeerFrame.DISK_FULL] = decoding(DiskFull.decode, self.on_peer_full)
-        counters.set(QUORUM_SHORTAGE, Shortage.NONE)  # an earlier process may have left it set
+        # An earlier process may have left it set.
+        counters.set(QUORUM_DISK_PRESSURE, DiskPressure.NONE)
 
     def on_tick(self) -> None:
         """Check the disk, and tell the gateways and the other members."""
@@ -71,8 +77,8 @@ class DiskMonitor:
         self.check_space()
         if not self.has_ample_space:
             self.wal.spares.trim()
-        if self.shortage:
-            is_stuck = self.counters.get(LOG_SHORTAGE) == Shortage.ALL
+        if self.pressure:
+            is_stuck = self.counters.get(WAL_DISK_PRESSURE) == DiskPressure.CRITICAL
             snapshot_room = self.snapshots.folder.room_bytes() if is_stuck else 0
             full = DiskFull(snapshot_room).encode()
             for member in self.members.last_seen.keys() - {self.node.id}:
@@ -95,25 +101,25 @@ class DiskMonitor:
         self.is_slow = is_slow
 
     def check_space(self) -> None:
-        """Update `shortage` and `has_ample_space`."""
+        """Update `pressure` and `has_ample_space`."""
         free = self.space.free()
         reserve = self.space.reserve
         segment = self.wal.segment_bytes
         room = self.wal.room_bytes()
         log_is_nearly_full = room < segment // DELETES_PART and free < segment + reserve
-        log_shortage = Shortage.NONE
+        wal_pressure = DiskPressure.NONE
         if room < self.needed_bytes and free < segment:
-            log_shortage = Shortage.ALL
+            wal_pressure = DiskPressure.CRITICAL
         elif free < reserve // 2 or log_is_nearly_full:
-            log_shortage = Shortage.SOME
-        self.counters.set(LOG_SHORTAGE, log_shortage)
-        shortage = max(log_shortage, self.counters.get(SHORTAGE))
-        if shortage and not self.shortage:
-            log.error(self.space.text() if log_shortage else DATABASE_FULL_TEXT)
-        elif self.shortage and not shortage:
+            wal_pressure = DiskPressure.HIGH
+        self.counters.set(WAL_DISK_PRESSURE, wal_pressure)
+        pressure = max(wal_pressure, self.counters.get(DB_DISK_PRESSURE))
+        if pressure and not self.pressure:
+            log.error(self.space.text() if wal_pressure else DATABASE_FULL_TEXT)
+        elif self.pressure and not pressure:
             log.info("the disk has free space again: writes are accepted")
-        self.shortage = shortage
-        self.has_ample_space = free >= 2 * reserve and not shortage
+        self.pressure = pressure
+        self.has_ample_space = free >= 2 * reserve and not pressure
 
     def on_peer_full(self, member: int, full: DiskFull) -> None:
         if member in self.members.last_seen:
@@ -130,14 +136,16 @@ class DiskMonitor:
         full = self.full_peers
         writable = [voter for voter in voters if self.can_write(voter)]
         is_short = len(writable) <= len(voters) // 2 and any(voter in full for voter in voters)
-        self.counters.set(QUORUM_SHORTAGE, Shortage.SOME if is_short else Shortage.NONE)
+        self.counters.set(
+            QUORUM_DISK_PRESSURE, DiskPressure.HIGH if is_short else DiskPressure.NONE
+        )
 
     def can_write(self, member: int) -> bool:
         """Return whether a member is reachable and has disk space."""
         if member in self.full_peers:
             return False
         if member == self.node.id:
-            return not self.shortage
+            return not self.pressure
         return self.members.seen_within(member, ABSENT_SECONDS)
 
     def retry_spares(self) -> None:
@@ -161,7 +169,7 @@ class DiskMonitor:
         if self.has_ample_space and proposals.size <= UNCHECKED_BYTES:
             return []
         self.check_space()
-        if not self.shortage:
+        if not self.pressure:
             return []
         bytes_max = self.space.reserve // LARGE_PART
         return proposals.keep(

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 
 from kvnode._core.shared.counters import (
     APPLIED,
-    LOG_SHORTAGE,
+    DB_DISK_PRESSURE,
     OTHERS_ANSWER,
     OTHERS_ASKED,
-    SHORTAGE,
+    WAL_DISK_PRESSURE,
     SharedCounters,
 )
 from kvnode.base.integer_types import MemberID
@@ -53,8 +53,8 @@ class OtherVoters:
             for voter in voters
             if voter != receiver
         }
-        has_space = not self.counters.get(SHORTAGE) and not self.counters.get(LOG_SHORTAGE)
-        if self.applier.can_feed() and has_space and tally(voters, present) == VoteResult.WON:
+        is_full = self.counters.get(DB_DISK_PRESSURE) or self.counters.get(WAL_DISK_PRESSURE)
+        if self.applier.can_feed() and not is_full and tally(voters, present) == VoteResult.WON:
             return self.counters.get(APPLIED)
         return NOT_WORKING
 

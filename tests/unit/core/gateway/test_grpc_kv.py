@@ -11,14 +11,14 @@ import pytest
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.calls import status_of
 from kvnode._core.shared.connection_errors import rate_limit
-from kvnode._core.shared.counters import SHORTAGE, SharedCounters
+from kvnode._core.shared.counters import DB_DISK_PRESSURE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
 from kvnode.base.trees import TREE_STAMPS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
-from kvnode.storage.disk.disk_space import Shortage
+from kvnode.storage.disk.disk_space import DiskPressure
 from tests.unit.core.gateway.one_member import CLUSTER, MEMBER, TERM, Call, OneMember
 
 
@@ -462,23 +462,25 @@ def test_a_physical_compaction_waits_for_all_of_a_large_delete(puts_after: int) 
     assert call.status == 0
 
 
-@pytest.mark.parametrize("shortage", [Shortage.NONE, Shortage.SOME])
-def test_a_delete_on_a_full_disk_loses_only_its_message(tmp_path: Path, shortage: Shortage) -> None:
+@pytest.mark.parametrize("pressure", [DiskPressure.NONE, DiskPressure.HIGH])
+def test_a_delete_on_a_full_disk_loses_only_its_message(
+    tmp_path: Path, pressure: DiskPressure
+) -> None:
     counters = SharedCounters(str(tmp_path / "counters"), create=True)
     member = OneMember(counters=counters)
     put(member, b"k")
-    counters.set(SHORTAGE, shortage)
+    counters.set(DB_DISK_PRESSURE, pressure)
     request = PublishRequest(deletes=[b"k"], message="why")
     call = Call(member, Kind.PUBLISH.request.rpc, request.SerializeToString())
     member.run()
     assert call.status == 0 and not range_(member, key=b"k").kvs
     with member.store.begin_read() as txn:
-        assert any(text.endswith(b"why") for _, text in txn.items(TREE_STAMPS)) == (not shortage)
+        assert any(text.endswith(b"why") for _, text in txn.items(TREE_STAMPS)) == (not pressure)
     refill = Call(
         member, Kind.PUBLISH.request.rpc, PublishRequest(puts=[{"key": b"k"}]).SerializeToString()
     )
     member.run()
-    assert refill.status == (Grpc.RESOURCE_EXHAUSTED if shortage else 0)
+    assert refill.status == (Grpc.RESOURCE_EXHAUSTED if pressure else 0)
 
 
 def test_a_transaction_that_needs_format_3_says_so() -> None:

@@ -20,7 +20,7 @@ from kvnode.server.applier.snapshots import SnapshotCopier
 from kvnode.server.applier.state_writer import FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.storage import generation
-from kvnode.storage.disk.disk_space import DiskSpace, Shortage
+from kvnode.storage.disk.disk_space import DiskPressure, DiskSpace
 from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.layout import generations
 from kvnode.storage.snapshot.send import SnapshotCopy
@@ -100,7 +100,7 @@ def test_a_nearly_full_disk_still_accepts_writes_after_the_switch(
     monkeypatch.setattr(DiskSpace, "free", lambda _: reserve * 3 // 4)
     monkeypatch.setattr(database.flusher.target, "reusable_bytes", lambda: reserve)
     database.flusher.poll()
-    assert database.flusher.decide_shortage() == Shortage.NONE
+    assert database.flusher.decide_disk_pressure() == DiskPressure.NONE
 
     loop = Loop()
     done = Mock(side_effect=lambda *_: loop.stop())
@@ -113,7 +113,7 @@ def test_a_nearly_full_disk_still_accepts_writes_after_the_switch(
     done.assert_called_once_with(Code.OK, b"")
     _, retired, _ = retire.call_args.args
     retired.old.close_database()
-    assert database.flusher.decide_shortage() == Shortage.NONE
+    assert database.flusher.decide_disk_pressure() == DiskPressure.NONE
 
 
 def test_catching_up_waits_while_the_copys_memtables_are_full() -> None:

@@ -9,7 +9,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kvnode._core.shared.counters import HASHING, LOG_SHORTAGE, SHORTAGE
+from kvnode._core.shared.counters import DB_DISK_PRESSURE, HASHING, WAL_DISK_PRESSURE
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import READING_SECONDS_MAX
@@ -152,17 +152,17 @@ def test_a_repeated_install_is_confirmed_and_keeps_the_later_entries(busy: Busy)
 
 
 @pytest.mark.parametrize(
-    ("quota_part", "shortages", "waits"),
+    ("quota_part", "pressures", "waits"),
     [
         (0, {}, True),
         (2, {}, True),
         (1, {}, False),
-        (2, {SHORTAGE: 1}, False),
-        (0, {LOG_SHORTAGE: 1}, False),
+        (2, {DB_DISK_PRESSURE: 1}, False),
+        (0, {WAL_DISK_PRESSURE: 1}, False),
     ],
 )
 def test_a_long_hash_does_not_keep_a_store_full(
-    busy: Busy, quota_part: int, shortages: dict[int, int], waits: bool
+    busy: Busy, quota_part: int, pressures: dict[int, int], waits: bool
 ) -> None:
     """A full store refuses writes, so they never take half of its room."""
     applier = busy.applier
@@ -170,7 +170,7 @@ def test_a_long_hash_does_not_keep_a_store_full(
     busy.write(puts())
     quota = quota_part * busy.machine.used_bytes()
     applier.config = replace(applier.config, quota_backend_bytes=quota)
-    for slot, value in {HASHING: 1, **shortages}.items():
+    for slot, value in {HASHING: 1, **pressures}.items():
         applier.counters.set(slot, value)
     assert applier.garbage_collection.reads.poll() == 1
     busy.loop.now += READING_SECONDS_MAX + 1

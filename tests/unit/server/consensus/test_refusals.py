@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.codec.envelope import build_batch
-from kvnode._core.shared.counters import QUORUM_SHORTAGE
+from kvnode._core.shared.counters import QUORUM_DISK_PRESSURE
 from kvnode.base import versions
 from kvnode.base.codes import Kind
 from kvnode.base.errors import DecodeError
@@ -98,7 +98,7 @@ def test_raft_learns_that_entries_were_cut() -> None:
         RaftLogStorage(wal).entries(Index(1), Index(41), 1000)
 
 
-def test_a_restart_clears_the_shortage_of_the_quorum() -> None:
+def test_a_restart_clears_the_disk_pressure_of_the_quorum() -> None:
     counters = Mock()
     DiskMonitor(Mock(segment_bytes=4096), Mock(), counters, Mock(), Mock(handlers={}), Mock())
-    counters.set.assert_called_once_with(QUORUM_SHORTAGE, 0)
+    counters.set.assert_called_once_with(QUORUM_DISK_PRESSURE, 0)

@@ -1,9 +1,9 @@
 """Tells which writes a gateway must refuse while a disk is full. Inline functions only.
 
-A *shortage* is a level that other processes publish: for the database's disk, for the WAL's disk,
-and for the disks of a quorum. A write needs all three, so the highest level counts. At 0 all writes
+Other processes publish a level of disk pressure for the database's disk, for the WAL's disk, and
+for the disks of a quorum. A write needs all three, so the highest level counts. At 0 all writes
 pass. At 1 only those pass that can't add data, so that an operator can still delete and compact. At
-SHORTAGE_ALL none does.
+PRESSURE_CRITICAL none does.
 """
 
 from libc.stdint cimport uint8_t, uint64_t
@@ -12,21 +12,26 @@ from kvnode._core.bytes.buf cimport kv_arena, kv_arena_reset, kv_slice
 from kvnode._core.codec.kv_messages cimport TxnReq, decode_txn
 from kvnode._core.codec.publish_request cimport Publication, decode_publication
 from kvnode._core.shared.codes cimport CODE_OK, KIND_PUBLISH, KIND_TXN
-from kvnode._core.shared.counters cimport LOG_SHORTAGE, QUORUM_SHORTAGE, SHORTAGE, SharedCounters
+from kvnode._core.shared.counters cimport (
+    DB_DISK_PRESSURE,
+    QUORUM_DISK_PRESSURE,
+    WAL_DISK_PRESSURE,
+    SharedCounters,
+)
 from kvnode._core.shared.kind_properties cimport frees_space
 from kvnode._core.txn.txn_executor cimport txn_has_put
 
 cdef enum:
-    SHORTAGE_ALL = 2  # storage/disk/disk_space.Shortage
+    PRESSURE_CRITICAL = 2  # storage/disk/disk_space.DiskPressure
 
 
-cdef inline uint64_t shortage_of(SharedCounters counters) noexcept:
+cdef inline uint64_t disk_pressure_of(SharedCounters counters) noexcept:
     if counters is None:
         return 0
     return max(
-        counters.load(SHORTAGE),
-        counters.load(LOG_SHORTAGE),
-        counters.load(QUORUM_SHORTAGE),
+        counters.load(DB_DISK_PRESSURE),
+        counters.load(WAL_DISK_PRESSURE),
+        counters.load(QUORUM_DISK_PRESSURE),
     )
 
 
