@@ -213,7 +213,7 @@ class NodeInterface(Protocol):
     def wait_read_index(self, done: Callable[[int], None]) -> None:
         """Call done(code) once this member has applied every write acknowledged so far."""
 
-    def survey(
+    def query_load(
         self, request: kvnodepb.LoadRequest | kvnodepb.LimitRequest, caller: Caller, done: Done
     ) -> None:
         """Send a valid request to all gateways of the cluster. `done` gets a LoadResponse."""

@@ -109,7 +109,7 @@ def peer_payloads() -> list[type[Payload]]:
         if payload.__module__ == peer_frames.__name__
     ]
     forwarded = frames.ChangeMember, frames.MemberChanged, frames.LeaseQuery, frames.LeaseAnswer
-    return [*own, *forwarded, frames.Survey, frames.SurveyAnswer]
+    return [*own, *forwarded, frames.LoadQuery, frames.LoadAnswer]
 
 
 def numbers() -> Iterator[str]:

@@ -16,7 +16,7 @@ _DAY_MS = 86_400_000
 
 def report(node: NodeInterface, request: kvnodepb.LoadRequest, reply: Reply) -> None:
     """Report the load on each gateway of the cluster."""
-    node.survey(request, reply, reply.settle)
+    node.query_load(request, reply, reply.settle)
 
 
 def limit(node: NodeInterface, request: kvnodepb.LimitRequest, reply: Reply) -> None:
@@ -30,7 +30,7 @@ def limit(node: NodeInterface, request: kvnodepb.LimitRequest, reply: Reply) -> 
         node.log_call("a client asked to set a rate limit", reply, target | terms)
     else:
         node.log_call("a client asked to lift a rate limit", reply, target)
-    node.survey(request, reply, reply.settle)
+    node.query_load(request, reply, reply.settle)
 
 
 def limit_problem(request: kvnodepb.LimitRequest) -> str:

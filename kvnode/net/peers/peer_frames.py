@@ -30,8 +30,8 @@ Payloads:
     FORMAT_RECORDED  the same RecordFormat, in response
     REHEARSE         reserved. Releases 0.1 and 0.2 understand it, but never send it.
     REHEARSED        reserved, likewise
-    SURVEY           Survey (net/frames). It is not sent to release 0.1, which would ignore it.
-    SURVEY_ANSWER    SurveyAnswer
+    LOAD_QUERY       LoadQuery (net/frames). It is not sent to release 0.1, which would ignore it.
+    LOAD_ANSWER      LoadAnswer
 """
 
 from __future__ import annotations
@@ -81,8 +81,8 @@ class PeerFrame(IntEnum):
     FORMAT_RECORDED = 37
     REHEARSE = 38
     REHEARSED = 39
-    SURVEY = 40
-    SURVEY_ANSWER = 41
+    LOAD_QUERY = 40
+    LOAD_ANSWER = 41
 
 
 class ChunkState(IntEnum):

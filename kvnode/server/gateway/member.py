@@ -47,8 +47,8 @@ from kvnode.server.gateway.auth.stored_users import StoredUsers
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.server.gateway.links import ReconnectingLink
+from kvnode.server.gateway.load.queries import LoadQueries
 from kvnode.server.gateway.load.rate_limits import Label, RateLimits, queue_bytes_max
-from kvnode.server.gateway.load.surveys import Surveys
 from kvnode.server.gateway.load.tables import OTHERS, LoadTables
 from kvnode.server.gateway.maintenance.snapshot_exports import RunningExport, SnapshotExports
 from kvnode.server.gateway.requests.paths import RequestPaths
@@ -114,7 +114,7 @@ class LocalMember:
             clock=turns.loop.time,
         )
         turns.every(LOAD_PERIOD_SECONDS, self.load.start_period)
-        self.surveys = Surveys(
+        self.load_queries = LoadQueries(
             self,
             context.number,
             config.gateways,
@@ -285,10 +285,10 @@ class LocalMember:
     def wait_read_index(self, done: Callable[[int], None]) -> None:
         self.requests.wait_read_index(done)
 
-    def survey(
+    def query_load(
         self, request: kvnodepb.LoadRequest | kvnodepb.LimitRequest, caller: Caller, done: Done
     ) -> None:
-        self.surveys.ask(request, caller, done)
+        self.load_queries.ask(request, caller, done)
 
     def defragment(self, caller: Caller, done: Done) -> None:
         self.admin.defragment(done, self.load.work_counter(caller))

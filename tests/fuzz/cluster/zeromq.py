@@ -176,13 +176,13 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
             ).encode()
         case PeerFrame.CHUNK_ACK:
             return peer_frames.ChunkAck(a, b, c, d, a, 1, rng.randrange(4)).encode()
-        case PeerFrame.SURVEY:
+        case PeerFrame.LOAD_QUERY:
             asked = rng.choice((Kind.LOAD_REPORT, Kind.LOAD_LIMIT))
             request = hostile_request(rng, asked.request.rpc).SerializeToString()
             member = rng.choice(target.ids)
-            return frames.Survey(a, target.learner, b % 256, member, asked, request).encode()
-        case PeerFrame.SURVEY_ANSWER:
-            return frames.SurveyAnswer(a, b, 0, target.learner, c % 256, d % 256, data).encode()
+            return frames.LoadQuery(a, target.learner, b % 256, member, asked, request).encode()
+        case PeerFrame.LOAD_ANSWER:
+            return frames.LoadAnswer(a, b, 0, target.learner, c % 256, d % 256, data).encode()
         case PeerFrame.REPORT:
             return peer_frames.HashReport(
                 rng.random() < 0.2, a, {target.status.raftIndex: b, c: d}

@@ -119,7 +119,7 @@ class FakeNode:
         self.read_indexes += 1
         done(self.ready)
 
-    def survey(self, request: object, caller: object, done: Done) -> None:
+    def query_load(self, request: object, caller: object, done: Done) -> None:
         done(*self.outcome)
 
     def log_call(self, message: str, caller: object, details: object) -> None:

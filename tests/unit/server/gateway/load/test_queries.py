@@ -1,4 +1,4 @@
-"""A survey gathers the gateways' answers, and the client merges them."""
+"""A query gathers the gateways' answers, and the client merges them."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import COMPACTION_WORK, DEFRAG_WORK_PER_SECOND
 from kvnode.cli.output.load_table import limit_line
 from kvnode.client.load import ClientLoad, ClusterLoad, decode_load, grouped, lease_notes, ranked
-from kvnode.net.frames import Frame, Survey
+from kvnode.net.frames import Frame, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
-from kvnode.server.gateway.load.surveys import ANSWER_SECONDS, WAITING_MAX, Surveys
+from kvnode.server.gateway.load.queries import ANSWER_SECONDS, WAITING_MAX, LoadQueries
 from kvnode.server.gateway.load.tables import OTHERS
 from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember
 
@@ -30,16 +30,18 @@ class Asker(MeteredMember):
         self.sent: list[bytes] = []
         self.done = Mock()
         leases = {(b"ann", HOST.encode(), b""): 7}
-        self.surveys = Surveys(node, 0, 1, self.turns, self.tables, self.send, lambda: leases)
+        self.load_queries = LoadQueries(
+            node, 0, 1, self.turns, self.tables, self.send, lambda: leases
+        )
 
     def send(self, kind: int, payload: bytes) -> None:
         self.sent.append(payload)
 
     def answer(self, member: int, gateway: int, gateway_count: int, **fields: Any) -> None:
-        (survey,) = [survey for survey in map(Survey.decode, self.sent) if survey.member == member]
+        (query,) = [query for query in map(LoadQuery.decode, self.sent) if query.member == member]
         load = kvnodepb.GatewayLoad(**fields).SerializeToString()
-        answer = survey.answer(gateway, gateway_count, load)
-        self.surveys.on_frame(Frame.SURVEY_ANSWER, answer.encode())
+        answer = query.answer(gateway, gateway_count, load)
+        self.load_queries.on_frame(Frame.LOAD_ANSWER, answer.encode())
 
     def result(self) -> ClusterLoad:
         code, body = self.done.call_args.args
@@ -49,7 +51,7 @@ class Asker(MeteredMember):
 
 def test_gateways_are_added_up_as_soon_as_all_have_answered() -> None:
     asker = Asker(3, 3)
-    asker.surveys.ask(kvnodepb.LoadRequest(), Mock(), asker.done)
+    asker.load_queries.ask(kvnodepb.LoadRequest(), Mock(), asker.done)
     row = {"user": "ann", "address": HOST, "name": "app", "reads": 50, "watches": 1, "watch_lag": 4}
     asker.answer(2, 0, 2, period_ms=5000, clients=[row])
     assert not asker.done.called
@@ -61,8 +63,8 @@ def test_gateways_are_added_up_as_soon_as_all_have_answered() -> None:
 def test_it_names_the_members_without_an_answer_or_a_limit() -> None:
     asker = Asker(3, 3, 3, 3, 2)
     limit = kvnodepb.LimitRequest(user="ann", rate=5, duration_ms=60_000)
-    asker.surveys.ask(limit, Mock(), asker.done)
-    assert [Survey.decode(data).member for data in asker.sent] == [1, 2, 3, 4]
+    asker.load_queries.ask(limit, Mock(), asker.done)
+    assert [LoadQuery.decode(data).member for data in asker.sent] == [1, 2, 3, 4]
     asker.answer(2, 0, 2, limits=[{"user": "ann", "rate": 5}])
     asker.answer(3, 0, 0)
     asker.wait(ANSWER_SECONDS)
@@ -81,7 +83,7 @@ def test_it_names_the_members_without_an_answer_or_a_limit() -> None:
 def test_a_flood_of_questions_is_shared_and_bounded() -> None:
     asker = Asker(3)
     for depth in [0] * 20 + list(range(WAITING_MAX + 1)):
-        asker.surveys.ask(kvnodepb.LoadRequest(depth=depth), Mock(), asker.done)
+        asker.load_queries.ask(kvnodepb.LoadRequest(depth=depth), Mock(), asker.done)
     assert [call.args[0] for call in asker.done.call_args_list] == [0, Code.TOO_MANY_REQUESTS]
     asker.wait(10)
     assert (len(asker.sent), asker.done.call_count) == (1 + WAITING_MAX, 21 + WAITING_MAX)
@@ -103,7 +105,9 @@ def test_an_invalid_limit_is_not_taken_from_another_member(fields: dict[str, Any
     request = kvnodepb.LimitRequest(**fields)
     assert limit_problem(request)
     for body in (request.SerializeToString(), b"\xff"):
-        asker.surveys.on_frame(Frame.SURVEY, Survey(9, 2, 0, 1, Kind.LOAD_LIMIT, body).encode())
+        asker.load_queries.on_frame(
+            Frame.LOAD_QUERY, LoadQuery(9, 2, 0, 1, Kind.LOAD_LIMIT, body).encode()
+        )
     assert not asker.sent and not asker.limits.in_force
 
 

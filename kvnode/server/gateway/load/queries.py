@@ -3,16 +3,16 @@
 Each gateway knows only its own clients. `kvnode top` can't ask them all itself: the kernel chooses
 a connection's gateway, and a client often reaches only a load balancer. So the gateway that gets
 the request sends it to every member, and collects the answers of their gateways. That is a
-*survey*.
+*load query*.
 
-A survey may also set or lift a rate limit. Its frames pass through consensus
-(server/consensus/survey_router), but not through the Raft log. So it needs no quorum, and works
+A query may also set or lift a rate limit. Its frames pass through consensus
+(server/consensus/load_query_router), but not through the Raft log. So it needs no quorum, and works
 when the cluster is too overloaded to commit anything.
 
 Invariants:
-  1. A survey ends after ANSWER_SECONDS at the latest. Its response names who has not answered.
-  2. A gateway starts one survey per PAUSE_SECONDS, and equal requests share one. Rate limits
-     ignore surveys, so this bounds what a flood of them costs the cluster.
+  1. A query ends after ANSWER_SECONDS at the latest. Its response names who has not answered.
+  2. A gateway starts one query per PAUSE_SECONDS, and equal requests share one. Rate limits
+     ignore queries, so this bounds what a flood of them costs the cluster.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kvnode.base.limits import RATE_LIMITS_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.base.text.log_text import log_text
 from kvnode.base.versions import FORMAT_FIRST
-from kvnode.net.frames import Frame, Survey, SurveyAnswer
+from kvnode.net.frames import Frame, LoadAnswer, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.server.gateway.load.rate_limits import Label, Target
@@ -59,7 +59,7 @@ class _AskedMember:
 
     @property
     def is_too_old(self) -> bool:
-        """Whether it runs release 0.1, which lacks surveys. It is neither asked nor awaited."""
+        """Whether it runs release 0.1, which lacks queries. It is neither asked nor awaited."""
         return self.row.format == FORMAT_FIRST and not self.loads
 
     @property
@@ -83,7 +83,7 @@ class _AskedMember:
 
 
 @dataclass
-class _OpenSurvey:
+class _OpenQuery:
     callers: dict[Caller, Done]
     members: dict[int, _AskedMember]
 
@@ -93,7 +93,7 @@ def _target_of(request: kvnodepb.LimitRequest) -> Target:
 
 
 @dataclass
-class Surveys:
+class LoadQueries:
     node: NodeInterface
     gateway: int
     gateway_count: int
@@ -104,13 +104,13 @@ class Surveys:
     count_leases: Callable[[], Mapping[Label, int]]
     waiting: dict[tuple[int, bytes], dict[Caller, Done]] = field(default_factory=dict)
     """The callers of each kind and request, oldest first."""
-    open: dict[int, _OpenSurvey] = field(default_factory=dict)
+    open: dict[int, _OpenQuery] = field(default_factory=dict)
     is_pausing: bool = False
 
     # --- asking ---------------------------------------------------------------------------------
 
     def ask(self, request: Request, caller: Caller, done: Done) -> None:
-        """Implement `NodeInterface.survey`."""
+        """Implement `NodeInterface.query_load`."""
         kind = Kind.LOAD_REPORT
         if isinstance(request, kvnodepb.LimitRequest):
             kind = Kind.LOAD_LIMIT
@@ -129,7 +129,7 @@ class Surveys:
             self._start_next()
 
     def _start_next(self) -> None:
-        """Start the oldest waiting survey and a pause, or end the pause if none waits."""
+        """Start the oldest waiting query and a pause, or end the pause if none waits."""
         self.is_pausing = bool(self.waiting)
         if not self.waiting:
             return
@@ -139,63 +139,63 @@ class Surveys:
         token = random_u64()
         members = {row.id: _AskedMember(row) for row in self.node.members()}
         members.setdefault(own_id, _AskedMember(Member(own_id, "", ())))  # it may still be joining
-        self.open[token] = _OpenSurvey(self.waiting.pop(question), members)
+        self.open[token] = _OpenQuery(self.waiting.pop(question), members)
         self.turns.loop.call_later(ANSWER_SECONDS, self._finish, token)
-        survey_of = partial(Survey, token, own_id, self.gateway, kind=kind, request=request)
+        query_of = partial(LoadQuery, token, own_id, self.gateway, kind=kind, request=request)
         for member, asked in members.items():
             if member == own_id or not asked.is_too_old:
-                self.send(Frame.SURVEY, survey_of(member).encode())
+                self.send(Frame.LOAD_QUERY, query_of(member).encode())
         # This gateway answers itself directly, so that it reports even if consensus hangs.
-        self._on_answer(self._answer(survey_of(own_id)))
+        self._on_answer(self._answer(query_of(own_id)))
 
-    def _on_answer(self, answer: SurveyAnswer) -> None:
-        survey = self.open.get(answer.token)
-        if survey is None or answer.member not in survey.members:
+    def _on_answer(self, answer: LoadAnswer) -> None:
+        query = self.open.get(answer.token)
+        if query is None or answer.member not in query.members:
             return
-        asked = survey.members[answer.member]
+        asked = query.members[answer.member]
         if answer.gateway_count:
             asked.loads[answer.gateway] = kvnodepb.GatewayLoad.FromString(answer.load)
         asked.gateway_count = answer.gateway_count
-        if all(member.is_complete for member in survey.members.values()):
+        if all(member.is_complete for member in query.members.values()):
             self._finish(answer.token)
 
     def _finish(self, token: int) -> None:
-        survey = self.open.pop(token, None)
-        if survey is None:
+        query = self.open.pop(token, None)
+        if query is None:
             return
         response = kvnodepb.LoadResponse(
             header=self.node.header(),
-            members=[member.result() for member in survey.members.values()],
+            members=[member.result() for member in query.members.values()],
             lease_owners=client_rows({"leases": self.count_leases()}),
         ).SerializeToString()
-        while survey.callers:
-            _, done = survey.callers.popitem()
+        while query.callers:
+            _, done = query.callers.popitem()
             done(Code.OK, response)
         self.turns.soon()
 
     # --- answering ------------------------------------------------------------------------------
 
     def on_frame(self, kind: int, payload: bytes) -> None:
-        """Handle a SURVEY or a SURVEY_ANSWER from consensus."""
+        """Handle a LOAD_QUERY or a LOAD_ANSWER from consensus."""
         try:
-            if kind == Frame.SURVEY_ANSWER:
-                self._on_answer(SurveyAnswer.decode(payload))
+            if kind == Frame.LOAD_ANSWER:
+                self._on_answer(LoadAnswer.decode(payload))
                 return
-            survey = Survey.decode(payload)
-            # Consensus passes a survey to all gateways. The one that asks has answered already.
-            if (survey.asking_member, survey.asking_gateway) != (self.node.member_id, self.gateway):
-                self.send(Frame.SURVEY_ANSWER, self._answer(survey).encode())
+            query = LoadQuery.decode(payload)
+            # Consensus passes a query to all gateways. The one that asks has answered already.
+            if (query.asking_member, query.asking_gateway) != (self.node.member_id, self.gateway):
+                self.send(Frame.LOAD_ANSWER, self._answer(query).encode())
         except DecodeError as error:
-            connection_errors.report(PeerError(f"a survey of the load is malformed: {error}"))
+            connection_errors.report(PeerError(f"a load query is malformed: {error}"))
 
-    def _answer(self, survey: Survey) -> SurveyAnswer:
+    def _answer(self, query: LoadQuery) -> LoadAnswer:
         depth = DEPTH_DEFAULT
-        if survey.kind == Kind.LOAD_LIMIT:
-            self._change_limit(kvnodepb.LimitRequest.FromString(survey.request))
+        if query.kind == Kind.LOAD_LIMIT:
+            self._change_limit(kvnodepb.LimitRequest.FromString(query.request))
         else:
-            depth = kvnodepb.LoadRequest.FromString(survey.request).depth or depth
+            depth = kvnodepb.LoadRequest.FromString(query.request).depth or depth
         load = self.tables.report(depth).SerializeToString()
-        return survey.answer(self.gateway, self.gateway_count, load)
+        return query.answer(self.gateway, self.gateway_count, load)
 
     def _change_limit(self, request: kvnodepb.LimitRequest) -> None:
         if problem := limit_problem(request):
