@@ -240,7 +240,7 @@ class Simulation:
         states = {(m.machine.applied_index, m.machine.state_hash) for m in here if m.up}
         if len(states) != 1 or not all(m.up for m in here):
             return False
-        table = leader.consensus.membership.table.members
+        table = leader.consensus.membership.applied.table.members
         known = {row.id: row.incarnation for row in table.values()}
         # A single member does not publish its start count.
         return len(table) == 1 or all(known.get(m.id, m.incarnation) == m.incarnation for m in here)

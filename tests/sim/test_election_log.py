@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.net.members import MemberOp
 from kvnode.raft.events import Cause
-from kvnode.server.consensus.member_changes import MemberRequest
+from kvnode.server.consensus.membership.proposer import MemberRequest
 from tests.cluster.recovery.runbook import PAGE
 from tests.oracle.requests import Put
 from tests.sim.fault_free import FaultFreeCluster, fault_free_cluster
@@ -35,7 +35,7 @@ def line(cause: Cause, *members: Member) -> str:
 
 def move_leader(sim: FaultFreeCluster, member: Member) -> None:
     request = MemberRequest(MemberOp.MOVE_LEADER, member.id, sim.first.loop.now)
-    sim.first.consensus.membership.requests.append(request)
+    sim.first.consensus.member_requests.queue.append(request)
 
 
 def test_the_guide_lists_every_cause() -> None:

@@ -11,7 +11,7 @@ from kvnode.base.codes import Code
 from kvnode.net.frames import MemberChanged
 from kvnode.net.members import MemberOp
 from kvnode.raft.configuration import Change, ChangeType
-from kvnode.server.consensus.member_changes import MemberRequest
+from kvnode.server.consensus.membership.proposer import MemberRequest
 from tests.sim.fault_free import fault_free_cluster
 from tests.sim.member import Member
 from tests.sim.simulation import Simulation
@@ -84,7 +84,7 @@ def test_the_leader_is_removed_although_fsyncs_are_slow(leader_ms: int, follower
         leader, [follower] = sim.first, sim.others
         leader.sync_us, follower.sync_us = leader_ms * MS, follower_ms * MS
         replies: list[bytes] = []
-        follower.consensus.membership.requests.append(
+        follower.consensus.member_requests.queue.append(
             MemberRequest(MemberOp.REMOVE, leader.id, follower.loop.now, send=replies.append)
         )
         sim.until(lambda: replies, 10)

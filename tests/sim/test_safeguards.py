@@ -17,7 +17,7 @@ from kvnode.net.frames import DEADLINE, Frame, LeaseQuery, MemberChanged
 from kvnode.net.members import MemberOp
 from kvnode.net.peers.peer_frames import DiskFull
 from kvnode.server.applier.defrag import DefragPhase
-from kvnode.server.consensus.member_changes import MemberRequest
+from kvnode.server.consensus.membership.proposer import MemberRequest
 from kvnode.server.consensus.safeguards.stall_monitor import SLOW_DISK_SECONDS
 from kvnode.server.gateway.etcd_port.grpc_services import lease_ttl_min
 from tests.oracle.requests import Compact, LeaseGrant, Put
@@ -172,7 +172,7 @@ def test_a_false_reading_of_free_space_costs_one_transfer() -> None:
 def test_a_false_silence_refuses_a_change_only_while_it_lasts() -> None:
     def remove(member: Member) -> int:
         replies: list[bytes] = []
-        sim.first.consensus.membership.requests.append(
+        sim.first.consensus.member_requests.queue.append(
             MemberRequest(MemberOp.REMOVE, member.id, sim.first.loop.now, send=replies.append)
         )
         sim.until(lambda: replies, 15)

@@ -1,7 +1,8 @@
 """Handlers of etcdserverpb.Cluster: listing and changing the members.
 
 Any member accepts a change, forwards it to the leader, and responds once it has applied the change
-itself. The rules are in server/consensus/member_changes. As in etcd, the headers carry no revision.
+itself. The rules are in server/consensus/membership/proposer. As in etcd, the headers carry no
+revision.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ cdef class Consensus:
     cdef public object applier, leadership_transfer, disk, stall_monitor, retention, leases
     cdef public object stale_copy_guard, election_log
     cdef public object incoming_snapshots, outgoing_snapshots
-    cdef public object upgrade, membership, integrity, load_queries
+    cdef public object upgrade, membership, member_requests, integrity, load_queries
     cdef public object ticks, ticks_per_heartbeat
 
     @cython.locals(kind=int)

@@ -9,7 +9,7 @@ downgraded since it last reported. So the leader asks all members, in two rounds
     record    Each member writes the new format into its data directory, and responds. From then on
               the old version refuses that directory (server/bootstrap/data_directory).
 
-server/consensus/member_changes then proposes a configuration change with the format. No other
+server/consensus/membership/proposer then proposes a configuration change with the format. No other
 change comes between the rounds and it. If a round fails, the members record the format in force
 again. If a member misses that request, or the leader fails, the next check repeats it.
 

@@ -17,7 +17,7 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.events import Cause
 from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, Entry, Message
-from kvnode.server.consensus.membership import Membership
+from kvnode.server.consensus.membership.membership import Membership
 from kvnode.server.process import EXIT_FATAL
 from kvnode.state.members import MemberTable
 from tests.unit.raft.cluster import Cluster
@@ -45,10 +45,10 @@ class Leader:
             start, self.loop, self.node, Mock(), Mock(), self.links, self.guard, Mock(), self.end
         )
         rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
-        self.membership.table = MemberTable.of(rows)._replace(
+        self.membership.applied.table = MemberTable.of(rows)._replace(
             removed=frozenset({REMOVED}), format=2
         )
-        self.membership.on_role()
+        self.membership.requests.on_role()
         self.report_applied()
 
     def on_response(self, to: object, kind: int, payload: bytes, urgent: bool = False) -> None:
@@ -59,7 +59,7 @@ class Leader:
 
     def ask(self, request: ChangeMember, kind: PeerFrame = PeerFrame.MEMBER_REQUEST) -> None:
         self.links.handlers[kind](ReceivedFrame(TWO, kind, request.encode(), b""))
-        self.membership.end_turn()
+        self.membership.requests.end_turn()
 
     def depose(self) -> None:
         """Makes member 2 the leader. Member 1 receives its messages in a single turn."""
@@ -68,7 +68,7 @@ class Leader:
         self.cluster.cut.clear()
         self.cluster.members[TWO].node.tick()
         self.cluster.stabilize()
-        self.membership.on_role()
+        self.membership.requests.on_role()
 
 
 @pytest.mark.parametrize("replicated", [True, False])
@@ -81,7 +81,7 @@ def test_a_deposed_leader_confirms_only_a_change_that_was_committed(replicated: 
     index = leader.node.log.last_index
     leader.cluster.stabilize()
     leader.depose()
-    leader.membership.on_role()  # a further change of leader
+    leader.membership.requests.on_role()  # a further change of leader
     leader.report_applied()
     assert leader.node.log.committed >= index
     assert (4 in leader.node.configuration.members()) == replicated
@@ -98,7 +98,7 @@ def test_a_leader_of_two_confirms_its_removal_if_the_other_commits_it(replicated
     else:
         log, term = leader.node.log, Term(leader.node.term + 1)
         leader.node.give_up_leadership(Cause.DISK_STALLED)
-        leader.membership.on_role()
+        leader.membership.requests.on_role()
         assert not leader.codes
         other = Entry(log.last_index, term, ENTRY_NORMAL, b"")
         append = Message(APPEND, ONE, TWO, term, index=log.committed, log_term=log.last_term)
@@ -130,7 +130,7 @@ def test_the_last_voter_stays_even_without_the_strict_check() -> None:
 def test_no_voter_is_added_if_the_new_quorum_has_never_started() -> None:
     leader = Leader(config=Config(auto_promote=False))
     rows = [Member(ONE, "m1", ()), Member(TWO, "m2", ()), Member(THREE, "", ())]
-    leader.membership.table = MemberTable.of(rows)
+    leader.membership.applied.table = MemberTable.of(rows)
     leader.ask(change(MemberOp.ADD, 4))
     assert leader.codes == [Code.NOT_ENOUGH_STARTED] and leader.node.ready() is None
 
@@ -144,10 +144,10 @@ def test_a_single_member_that_cannot_listen_stays_single() -> None:
 
 def test_a_request_that_has_timed_out_is_not_executed_later() -> None:
     leader = Leader()
-    leader.membership.enqueue(change(MemberOp.REMOVE, THREE), Mock())
+    leader.membership.requests.enqueue(change(MemberOp.REMOVE, THREE), Mock())
     leader.loop.now += Config().request_seconds + 1
-    leader.membership.end_turn()
-    assert not leader.membership.requests and leader.node.ready() is None
+    leader.membership.requests.end_turn()
+    assert not leader.membership.requests.queue and leader.node.ready() is None
 
 
 def test_a_second_transfer_does_not_replace_the_first() -> None:
@@ -172,7 +172,7 @@ def test_a_follower_does_not_pass_on_the_request_of_a_peer(kind: PeerFrame) -> N
     leader = Leader(config=Config(auto_join=True))
     leader.depose()
     leader.ask(change(MemberOp.REMOVE, THREE), kind)
-    assert leader.codes == [Code.LEADER_CHANGED] and not leader.membership.requests
+    assert leader.codes == [Code.LEADER_CHANGED] and not leader.membership.requests.queue
 
 
 def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None:
@@ -186,7 +186,7 @@ def test_a_member_that_is_too_old_stops_but_keeps_its_directory_usable() -> None
 
 def test_a_member_that_finds_an_unknown_start_of_itself_is_fenced_off() -> None:
     leader = Leader()
-    leader.membership.context.incarnation = 1  # type: ignore[misc]
+    leader.membership.applied.context.incarnation = 1  # type: ignore[misc]
     leader.guard.own_starts().includes.return_value = False
     leader.report_applied()
     leader.end.assert_called_once_with(EXIT_FATAL)
@@ -198,17 +198,17 @@ def test_a_follower_refuses_a_transfer_and_keeps_a_change_that_it_cannot_send() 
     leader.depose()
     leader.links.send = Mock(return_value=False)
     for op in (MemberOp.MOVE_LEADER, MemberOp.REMOVE):
-        leader.membership.enqueue(change(op, THREE), respond, deadline=7)
-    leader.membership.end_turn()
+        leader.membership.requests.enqueue(change(op, THREE), respond, deadline=7)
+    leader.membership.requests.end_turn()
     respond.assert_called_once_with(MemberChanged(1, Code.NOT_LEADER).encode())
-    assert [request.op for request in leader.membership.requests] == [MemberOp.REMOVE]
+    assert [request.op for request in leader.membership.requests.queue] == [MemberOp.REMOVE]
 
 
 def test_a_transfer_that_does_not_finish_times_out() -> None:
     leader = Leader()
     leader.ask(change(MemberOp.MOVE_LEADER, TWO))
-    leader.loop.now += leader.membership.timeout + 1
-    with patch.object(leader.membership, "publish"):
+    leader.loop.now += leader.membership.requests.timeout + 1
+    with patch.object(leader.membership.attributes, "publish"):
         leader.membership.on_tick()
     leader.ask(change(MemberOp.MOVE_LEADER, THREE))  # is no longer refused
     assert leader.codes == [Code.TRANSFER_TIMEOUT] and leader.node.transferee == THREE

@@ -17,7 +17,7 @@ from kvnode.net.members import Member
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.raft.configuration import Configuration
-from kvnode.server.consensus.membership import Membership
+from kvnode.server.consensus.membership.membership import Membership
 from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
 from kvnode.server.process import InitialMember
 from kvnode.state.members import MemberTable
@@ -62,33 +62,33 @@ def restarted(*configuration: int) -> Any:
 
 
 def refuse(membership: Any, sender: int, kind: PeerFrame) -> None:
-    membership.members.handlers[kind](ReceivedFrame(sender, kind, b"why", b""))
+    membership.applied.members.handlers[kind](ReceivedFrame(sender, kind, b"why", b""))
 
 
 def test_a_recovered_member_connects_only_when_it_knows_whom_it_has_removed() -> None:
     """The old members may have a leader of their own, whose entries must not reach this log."""
     membership = restarted(3)
-    membership.connect()
-    membership.members.set_members.assert_not_called()
+    membership.applied.connect()
+    membership.applied.members.set_members.assert_not_called()
     table = MemberTable.of([Member(3, "", ())])._replace(removed=frozenset(IDS[:2]), format=2)
     membership.on_table(Members(7, table.encode()).encode())
-    membership.members.set_members.assert_called_once_with({3: ()}, listen=True)
+    membership.applied.members.set_members.assert_called_once_with({3: ()}, listen=True)
 
 
 @pytest.mark.parametrize("kind", [PeerFrame.REMOVED, PeerFrame.OLD_COPY])
 def test_a_former_member_cannot_fence_off_a_member_that_replays_its_log(kind: PeerFrame) -> None:
     membership = restarted(3, 4)
     refuse(membership, 1, kind)
-    assert not membership.exit_reason
+    assert not membership.exclusion.exit_reason
     refuse(membership, 4, kind)
-    assert membership.exit_reason
+    assert membership.exclusion.exit_reason
 
 
 def test_a_member_that_has_recorded_this_start_cannot_call_it_a_copy() -> None:
     membership = restarted(*IDS)
-    membership.members.admitted.add(1)
+    membership.applied.members.admitted.add(1)
     with pytest.raises(PeerError, match="has recorded this start"):
         refuse(membership, 1, PeerFrame.OLD_COPY)
-    assert not membership.exit_reason
+    assert not membership.exclusion.exit_reason
     refuse(membership, 1, PeerFrame.REMOVED)
-    assert membership.exit_reason
+    assert membership.exclusion.exit_reason

@@ -1,0 +1,233 @@
+"""Queues requests to change the members or the leader, and forwards changes to the leader.
+
+On the leader, `proposer` checks a change and proposes it. A request takes this path:
+
+    gateway: CHANGE_MEMBER -> consensus: MEMBER_REQUEST -> the leader's consensus -> a configuration
+    change in the log -> committed, and applied on the leader -> the response
+
+The response names the index that the gateway's member must apply before it replies to the client.
+A request is never resent. If the leader changes meanwhile, the response is LEADER_CHANGED, and the
+member table shows whether the change was made.
+
+Invariants:
+  1. A request is checked against a table that contains all earlier changes. It waits until they
+     have been applied here. Otherwise two removals that are each safe could lose the quorum.
+  2. Each request gets at most one response. The gateway has its own timeout.
+  3. A request is passed on only until its deadline, and only by its gateway's member. A former
+     leader can't tell how long another node's request has been waiting in its sockets.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from operator import attrgetter
+
+from kvnode._core.shared import metrics
+from kvnode.base.codes import Code
+from kvnode.base.errors import PeerError
+from kvnode.base.integer_types import MemberID
+from kvnode.net.frames import ChangeMember, Frame, MemberChanged, split_deadline
+from kvnode.net.link import Endpoint, Peer
+from kvnode.net.members import MemberOp, decode_author
+from kvnode.net.peers.peer_frames import PeerFrame
+from kvnode.net.peers.peer_header import ReceivedFrame
+from kvnode.raft.node import RaftNode
+from kvnode.raft.types import LEADER
+from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.membership.proposer import MemberChangeProposer, MemberRequest
+from kvnode.server.consensus.membership.table import AppliedTable
+from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
+from kvnode.server.consensus.upgrade import UpgradeRounds
+from kvnode.server.loop import Loop
+from kvnode.server.process import ProcessContext
+
+LATE_SECONDS = 1.0  # time for a former leader to respond to changes that it committed
+
+
+class MemberRequests:
+    """A request waits in `queue`, and then moves to `proposer`, `forwarded` or `transfer`."""
+
+    # True while requests are queued. Each turn reads it, and attrgetter needs no Python call.
+    wants_turn = property(attrgetter("queue"))
+
+    def __init__(
+        self,
+        context: ProcessContext,
+        loop: Loop,
+        node: RaftNode,
+        server: Endpoint,
+        members: MemberLinks,
+        applied: AppliedTable,
+        stale_copy_guard: StaleCopyGuard,
+        upgrade: UpgradeRounds,
+    ) -> None:
+        self.context = context
+        self.loop = loop
+        self.node = node
+        self.server = server
+        self.members = members
+        self.applied = applied
+        self.queue: deque[MemberRequest] = deque()
+        self.forwarded: dict[int, MemberRequest] = {}  # to the leader, by token
+        self.last_token = 0
+        self.transfer: MemberRequest | None = None  # the leadership transfer in progress
+        self.timeout = 2 * context.config.election_timeout / 1000
+        self.proposer = MemberChangeProposer(
+            context.config, loop, node, members, stale_copy_guard, upgrade, self.timeout
+        )
+        members.handlers[PeerFrame.MEMBER_REQUEST] = self.on_forwarded
+        members.handlers[PeerFrame.MEMBER_RESPONSE] = self.on_response
+
+    def leads(self) -> bool:
+        return self.node.role == LEADER
+
+    # --- receiving --------------------------------------------------------------------------------
+
+    def on_change(self, peer: Peer, payload: bytes) -> None:
+        """Handle a gateway's CHANGE_MEMBER frame."""
+        send = partial(self.server.send, peer, Frame.MEMBER_CHANGED)
+        deadline, change = split_deadline(payload)
+        self.enqueue(ChangeMember.decode(change), send, deadline)
+
+    def on_forwarded(self, frame: ReceivedFrame) -> None:
+        """Handle another member's request. Only the leader accepts it."""
+        change = ChangeMember.decode(frame.payload)
+        if change.op == MemberOp.PUBLISH and change.member != frame.sender:
+            raise PeerError("a member may publish only its own attributes")
+        send = partial(self.members.send, frame.sender, PeerFrame.MEMBER_RESPONSE, urgent=True)
+        if self.leads():
+            self.enqueue(change, send)
+        else:
+            send(MemberChanged(change.token, Code.LEADER_CHANGED).encode())
+
+    def enqueue(
+        self, change: ChangeMember, send: Callable[[bytes], object], deadline: float | None = None
+    ) -> None:
+        """Queue a request. Another node's has no `deadline`, because it has another clock."""
+        request = MemberRequest(
+            change.op,
+            change.member,
+            since=self.loop.now,
+            row=change.row,
+            send=send,
+            token=change.token,
+            author=decode_author(change.table),  # the row and the author are encoded as a table
+            deadline=inf if deadline is None else deadline,
+            is_from_peer=deadline is None,
+        )
+        self.queue.append(request)
+
+    # --- processing -------------------------------------------------------------------------------
+
+    def end_turn(self) -> None:
+        """Process the queued requests in order, until one has to wait."""
+        while self.queue and self.process(self.queue[0]):
+            self.queue.popleft()
+
+    def process(self, request: MemberRequest) -> bool:
+        """Drop, forward, propose or refuse a request. Return False if it has to wait."""
+        node = self.node
+        deadline = min(request.deadline, request.since + self.context.config.request_seconds)
+        if self.loop.now > deadline:
+            return True
+        if request.is_from_peer and not self.leads():
+            request.reply(Code.LEADER_CHANGED)
+            return True
+        if request.op == MemberOp.MOVE_LEADER:
+            self.move_leader(request)
+            return True
+        if not self.leads():
+            return bool(node.leader) and self.forward(request, node.leader)
+        uncommitted = node.pending_configuration_index > node.log.committed
+        if uncommitted or self.applied.lags() or self.proposer.in_log:
+            return False  # invariant 1
+        code = self.proposer.try_change(self.applied.table, self.applied.index, request)
+        if code is None:
+            return False
+        if code != Code.OK:
+            if request.op == MemberOp.PROMOTE and code in metrics.PROMOTE_REFUSALS:
+                metrics.PROMOTIONS_REFUSED.add(series=metrics.PROMOTE_REFUSALS.index(code))
+            request.reply(code)
+        return True
+
+    def forward(self, request: MemberRequest, leader: int) -> bool:
+        """Send a request to the leader, and return whether it was sent."""
+        self.last_token += 1
+        change = ChangeMember.of(
+            self.last_token, request.op, request.member, request.row, request.author
+        )
+        if not self.members.send(leader, PeerFrame.MEMBER_REQUEST, change.encode(), urgent=True):
+            return False
+        request.sent_to = leader
+        self.forwarded[self.last_token] = request
+        return True
+
+    def move_leader(self, request: MemberRequest) -> None:
+        """Start a leadership transfer. As in etcd, only the leader itself accepts this request."""
+        node = self.node
+        if not self.leads():
+            request.reply(Code.NOT_LEADER)
+        elif request.member not in node.configuration.voters:
+            request.reply(Code.BAD_TRANSFEREE)
+        elif request.member == node.id:
+            request.reply(Code.OK, member=node.id)
+        elif self.transfer is not None:
+            request.reply(Code.TRANSFER_TIMEOUT)
+        else:
+            request.since = self.loop.now
+            self.transfer = request
+            node.transfer_leadership(MemberID(request.member))
+
+    # --- responding -------------------------------------------------------------------------------
+
+    def on_response(self, frame: ReceivedFrame) -> None:
+        """Pass on the leader's response to a forwarded request."""
+        changed = MemberChanged.decode(frame.payload)
+        if request := self.forwarded.pop(changed.token, None):
+            request.detail = changed.detail
+            request.reply(changed.code, changed.index, changed.member)
+
+    def on_table(self) -> None:
+        """Answer the requests whose changes the new table contains."""
+        self.proposer.on_applied(self.applied.index)
+        self.confirm_removals()
+
+    def confirm_removals(self) -> None:
+        """Answer the forwarded requests that have removed this member or its leader.
+
+        Such a change closes the connection between the two, so the response may never arrive.
+        """
+        for token, request in list(self.forwarded.items()):
+            disconnects = request.removes(self.context.member) or request.removes(request.sent_to)
+            if disconnects and request.member in self.applied.table.removed:
+                del self.forwarded[token]
+                request.reply(Code.OK, self.applied.index, request.member)
+
+    def on_role(self) -> None:
+        """Resolve the requests that a change of leader or term has completed or put in doubt."""
+        node = self.node
+        if self.transfer is not None and node.leader == self.transfer.member:
+            self.transfer.reply(Code.OK, member=node.leader)
+            self.transfer = None
+        self.proposer.on_role()
+        for request in self.forwarded.values():
+            if request.sent_to != node.leader and request.leader_lost_at is None:
+                request.leader_lost_at = self.loop.now
+
+    def on_tick(self) -> None:
+        """Time out the transfer, and the requests that a former leader has not answered."""
+        now = self.loop.now
+        if self.transfer is not None and now > self.transfer.since + self.timeout:
+            self.transfer.reply(Code.TRANSFER_TIMEOUT)
+            self.transfer = None
+        for token, request in list(self.forwarded.items()):
+            # If one of two voters removes itself as the leader, only the next leader commits that
+            # (raft/membership). The change of leader is then no sign of failure.
+            may_need_election = request.removes(request.sent_to)
+            seconds = self.context.config.request_seconds if may_need_election else LATE_SECONDS
+            if request.leader_lost_at is not None and now - request.leader_lost_at > seconds:
+                del self.forwarded[token]
+                request.reply(Code.LEADER_CHANGED)
