@@ -48,7 +48,7 @@ from kvnode.backup.files.archive import Archive, Backup, PlainTextError
 from kvnode.backup.files.changes import list_files, list_runs, list_timelines
 from kvnode.backup.files.merged_files import HOUR_MS, merge, remove_merged
 from kvnode.backup.files.records import Retirement, SyncPoint, write_record
-from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, Verdict, compare_history
+from kvnode.backup.fingerprints import Fingerprints, HistoryMatch, NoEvidenceError, compare_history
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.recovery_windows import snapshots_of
 from kvnode.backup.retention import expire
@@ -210,7 +210,7 @@ class Archiver:
     async def _follow(self, client: WatchClient, attempt: int, failures: int) -> None:
         """Runs one capture. Errors: the client's, the storage's."""
 
-        def compare(sync_points: Sequence[SyncPoint], has_stamps: bool) -> Verdict:
+        def compare(sync_points: Sequence[SyncPoint], has_stamps: bool) -> HistoryMatch:
             with self._connect(attempt) as reader:
                 return compare_history(reader, sync_points, has_stamps)
 

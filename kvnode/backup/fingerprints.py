@@ -33,7 +33,7 @@ RECENT_REVISIONS = 1000
 """Without stamps, this many of a timeline's last revisions are compared."""
 
 
-class Verdict(Enum):
+class HistoryMatch(Enum):
     """What a cluster's history says about some archived revisions."""
 
     CONFIRMED = auto()
@@ -78,7 +78,9 @@ class Fingerprints(NamedTuple):
             raise StoreReplacedError(f"its revision {archived.revision} is not the archived one")
 
 
-def compare_history(client: Client, sync_points: Sequence[SyncPoint], has_stamps: bool) -> Verdict:
+def compare_history(
+    client: Client, sync_points: Sequence[SyncPoint], has_stamps: bool
+) -> HistoryMatch:
     """Compares archived revisions with those that a cluster still has. Errors: the client's."""
     wanted = sorted({sync_point.revision for sync_point in sync_points if sync_point.fingerprint})
     in_cluster: dict[int, Fingerprints] = {}
@@ -97,10 +99,10 @@ def compare_history(client: Client, sync_points: Sequence[SyncPoint], has_stamps
         if sync_point.revision in in_cluster
     ]
     if any(fingerprints.contradicts(sync_point) for fingerprints, sync_point in pairs):
-        return Verdict.CONTRADICTED
+        return HistoryMatch.CONTRADICTED
     if any(fingerprints.confirms(sync_point, has_stamps) for fingerprints, sync_point in pairs):
-        return Verdict.CONFIRMED
-    return Verdict.UNKNOWN
+        return HistoryMatch.CONFIRMED
+    return HistoryMatch.UNKNOWN
 
 
 def read_fingerprints(client: Client, first: int, last: int) -> dict[int, Fingerprints]:

@@ -27,12 +27,17 @@ from typing import NamedTuple
 from kvnode.backup.files.archive import TIMELINE, Archive
 from kvnode.backup.files.changes import ChangeFile, last_file, number_of
 from kvnode.backup.files.records import Origin, SyncPoint, write_record
-from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, Verdict, recent_sync_points
+from kvnode.backup.fingerprints import (
+    Fingerprints,
+    HistoryMatch,
+    NoEvidenceError,
+    recent_sync_points,
+)
 from kvnode.backup.restore.lineages import Lineage, Lineages, store_id_of
 from kvnode.client.concurrency.threads import in_thread
 from kvnode.client.results import StoreIdentity
 
-Compare = Callable[[Sequence[SyncPoint], bool], Verdict]
+Compare = Callable[[Sequence[SyncPoint], bool], HistoryMatch]
 """`fingerprints.compare_history` with a client. It blocks."""
 
 
@@ -76,11 +81,11 @@ def choose_lineage(
     across_gap = []
     for lineage in _candidates(same_id, identity, ended):
         ends = lineages.ends_of(lineage)
-        verdict = _judge(lineages.archive, identity, compare, lineage.tail, ends)
-        if verdict is Verdict.CONFIRMED:
+        result = _judge(lineages.archive, identity, compare, lineage.tail, ends)
+        if result is HistoryMatch.CONFIRMED:
             return lineage.name
         # An empty lineage has just been begun, by another archiver or by an earlier try.
-        if verdict is Verdict.UNKNOWN and (lineage is same_id[0] or lineage.is_empty):
+        if result is HistoryMatch.UNKNOWN and (lineage is same_id[0] or lineage.is_empty):
             across_gap.append(lineage.name)
     return across_gap[0] if across_gap else lineages.new_name(store_id_of(identity))
 
@@ -103,7 +108,7 @@ def _judge(
     compare: Compare,
     tail: ChangeFile | None,
     sync_points: Sequence[SyncPoint] = (),
-) -> Verdict:
+) -> HistoryMatch:
     """Compares archived revisions, the `sync_points`, with the cluster's history.
 
     kvnode's checksums cover the time of a change. etcd has no such times, so two copies that make
@@ -112,7 +117,7 @@ def _judge(
     has_stamps = identity.now_ms != 0
     if tail and not has_stamps:
         sync_points = [*sync_points, *recent_sync_points(archive, tail)]
-    return compare(sync_points, has_stamps) if sync_points else Verdict.UNKNOWN
+    return compare(sync_points, has_stamps) if sync_points else HistoryMatch.UNKNOWN
 
 
 class TimelineChooser:
@@ -141,8 +146,8 @@ class TimelineChooser:
             )
             identity = await identify()  # again, because it must be newer than the listing
             if tail and tail.last <= identity.revision:
-                verdict = await in_thread(partial(_judge, archive, identity, compare, tail))
-                if verdict is not Verdict.CONTRADICTED:
+                result = await in_thread(partial(_judge, archive, identity, compare, tail))
+                if result is not HistoryMatch.CONTRADICTED:
                     return Choice(position.origin, tail)
                 self.end(position.origin, is_contradicted=True)
         lineages = await in_thread(partial(Lineages, archive))
@@ -161,7 +166,10 @@ class TimelineChooser:
             if (tail := candidate.tail) and tail.timeline not in self._ended:
                 # The watch compares the tail itself.
                 ends = [end for end in lineages.ends_of(candidate) if end != tail.end]
-                if _judge(self._archive, identity, compare, tail, ends) is not Verdict.CONTRADICTED:
+                if (
+                    _judge(self._archive, identity, compare, tail, ends)
+                    is not HistoryMatch.CONTRADICTED
+                ):
                     return Choice(Origin(candidate.name, tail.timeline, store), tail)
                 self._ended.add(candidate.name)
         lineage = choose_lineage(lineages, identity, compare, own_lineage, self._ended)

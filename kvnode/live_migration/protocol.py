@@ -214,8 +214,8 @@ class MemberStage:
     """Its attempt. While it is FOLLOWING, all attempts up to this index were aborted."""
 
 
-class Verdict(StrEnum):
-    """Which store has to serve."""
+class StoreToServe(StrEnum):
+    """Which store has to serve. `kvnode migrate --status` shows it as the verdict."""
 
     ETCD = auto()
     KVNODE = auto()
@@ -242,7 +242,7 @@ def _count_members(own: MemberStage, evidence: Collection[MemberStage], *stages:
     return len({report.member for report in reports if report.stage in stages})
 
 
-def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> Verdict:
+def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> StoreToServe:
     """Returns which store has to serve, as far as one machine can tell from its WAL and evidence.
 
     KVNODE is not final until a majority has cut over. If half of the members find a harmful entry
@@ -251,7 +251,7 @@ def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage
     if own.stage is Stage.FOLLOWING:
         # A go needs this member's vote, and this directory has given none. So etcd serves, unless
         # a migrator on another directory has voted for the same member.
-        return Verdict.KVNODE if attempt.phase is Phase.GO else Verdict.ETCD
+        return StoreToServe.KVNODE if attempt.phase is Phase.GO else StoreToServe.ETCD
     # A member that follows beyond this fence has seen an abort which this machine's WAL may lack.
     is_aborted = attempt.has_aborted(own.fence) or any(
         report.stage is Stage.FOLLOWING and report.fence >= own.fence for report in evidence
@@ -259,19 +259,19 @@ def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage
     # A member that has refused never cuts over. If two of three have refused, or two of four, the
     # rest are no majority. So kvnode has never had a quorum, and never will.
     if is_aborted or 2 * _count_members(own, evidence, Stage.REFUSED) >= len(attempt.members):
-        return Verdict.ETCD
+        return StoreToServe.ETCD
     if own.stage is Stage.REFUSED or attempt.harm:
         # The harmful entry may be only in this WAL, or the WAL may merely be corrupt. The others
         # can then have cut over, and the operator has to replace this member.
-        return Verdict.UNDECIDED
+        return StoreToServe.UNDECIDED
     if attempt.phase is Phase.GO or _count_members(own, evidence, Stage.GO, Stage.SWITCHED):
-        return Verdict.KVNODE
-    return Verdict.UNDECIDED
+        return StoreToServe.KVNODE
+    return StoreToServe.UNDECIDED
 
 
 def next_step(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> Step:
     """Returns what a migrator does next. A step may be repeated, or be cut short at any point."""
-    may_cut_over = verdict(own, attempt, evidence) is Verdict.KVNODE
+    may_cut_over = verdict(own, attempt, evidence) is StoreToServe.KVNODE
     match own.stage:
         case Stage.FOLLOWING:
             return _WHILE_FOLLOWING[attempt.phase]

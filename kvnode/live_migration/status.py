@@ -38,7 +38,7 @@ from kvnode.live_migration.directory import (
 )
 from kvnode.live_migration.migration_log import MigrationLog, late_obstacle
 from kvnode.live_migration.node_link import ask_node
-from kvnode.live_migration.protocol import Attempt, Phase, Stage, Verdict, verdict
+from kvnode.live_migration.protocol import Attempt, Phase, Stage, StoreToServe, verdict
 from kvnode.live_migration.shadow_phase import SAVE_SECONDS
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.wal.recover import close_segments, scan_log
@@ -51,7 +51,7 @@ ANOTHER_DIRECTORY = (
 
 
 class MigrationStatus(NamedTuple):
-    verdict: Verdict
+    verdict: StoreToServe
     advice: str
     stage: Stage
     running: bool
@@ -63,7 +63,8 @@ class MigrationStatus(NamedTuple):
     @property
     def may_have_go(self) -> bool:
         """Whether the cluster may have decided to go, even if this machine has missed that."""
-        return self.verdict is not Verdict.ETCD or self.stage not in (Stage.FOLLOWING, Stage.READY)
+        has_stored_go = self.stage not in (Stage.FOLLOWING, Stage.READY)
+        return has_stored_go or self.verdict is not StoreToServe.ETCD
 
 
 def open_log(directory: MigrationDirectory) -> MigrationLog:
@@ -154,13 +155,13 @@ def read_status(directory: MigrationDirectory) -> MigrationStatus:
     running = directory.has_migrator()
     advice = _advice(own_verdict, record, attempt, quote(str(directory.path)))
     evidence_stage = own.stage
-    if obstacle and own_verdict is not Verdict.ETCD:
-        own_verdict = Verdict.UNDECIDED
+    if obstacle and own_verdict is not StoreToServe.ETCD:
+        own_verdict = StoreToServe.UNDECIDED
         advice = f"{obstacle}."
         # SWITCHED would make others stop an etcd that serves, and REFUSED would tell them that
         # kvnode has taken no write. This machine can promise neither. READY proves nothing.
         evidence_stage = Stage.READY
-    elif own_verdict is Verdict.KVNODE and directory.is_released():
+    elif own_verdict is StoreToServe.KVNODE and directory.is_released():
         advice = _advice_after_release(directory)
     elif log_error and own.stage is Stage.FOLLOWING:
         advice = f"this member can't cut over: {log_error}. {START_AGAIN}."
@@ -178,26 +179,26 @@ def _advice_after_release(directory: MigrationDirectory) -> str:
     )
 
 
-def _advice(own_verdict: Verdict, record: StageRecord, attempt: Attempt, path: str) -> str:
+def _advice(own_verdict: StoreToServe, record: StageRecord, attempt: Attempt, path: str) -> str:
     abort = f"run `kvnode migrate --abort --data-dir {path}`, which needs a quorum of etcd"
     ask_others = (
         "take the evidence that this command prints on the other machines, and run "
         f"`kvnode migrate --finish --data-dir {path} --evidence TOKEN,TOKEN` here"
     )
     match own_verdict, record.stage:
-        case Verdict.ETCD, Stage.FOLLOWING | Stage.READY:
+        case StoreToServe.ETCD, Stage.FOLLOWING | Stage.READY:
             if attempt.phase is Phase.OPEN:
                 return "it can serve. This member's WAL has no fence."
             return f"it can serve again. If the fence stays, {abort}."
-        case Verdict.ETCD, _:
+        case StoreToServe.ETCD, _:
             return (
                 "the migration has failed, because too few members can cut over. "
                 "To roll back to etcd, follow "
                 "docs/guides/migrate-from-etcd.md#if-kvnode-cant-be-made-to-serve."
             )
-        case Verdict.KVNODE, Stage.FOLLOWING:
+        case StoreToServe.KVNODE, Stage.FOLLOWING:
             return f"{ANOTHER_DIRECTORY}."
-        case Verdict.KVNODE, _:
+        case StoreToServe.KVNODE, _:
             return "the cutover is decided. The migrator completes it, even without etcd's quorum."
     if harm := record.why_refused or attempt.harm:
         return (

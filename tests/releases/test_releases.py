@@ -51,6 +51,8 @@ RENAMED = {
     "SURVEY_ANSWER": "LOAD_ANSWER",
     "Survey": "LoadQuery",
     "SurveyAnswer": "LoadAnswer",
+    "VERDICT": "HASH_MISMATCH",
+    "Verdict": "HashMismatch",
 }
 """The former names of peer frames and their payloads. Members exchange only the numbers."""
 

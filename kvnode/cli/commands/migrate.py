@@ -223,11 +223,11 @@ def _finish(args: Args) -> None:
 
 
 def _require_go(directory: MigrationDirectory) -> None:
-    from kvnode.live_migration.protocol import Verdict
+    from kvnode.live_migration.protocol import StoreToServe
     from kvnode.live_migration.status import read_status
 
     status = read_status(directory)
-    if status.verdict is not Verdict.KVNODE:
+    if status.verdict is not StoreToServe.KVNODE:
         raise Fault(f"{status.verdict}: {status.advice}", EXIT_UNKNOWN)
 
 

@@ -20,7 +20,7 @@ Payloads:
     OLD_COPY         text. The receiver runs on a stale copy of its data directory.
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/bootstrap/auto_join)
     REPORT           HashReport, to all members. Release 0.1 sends it only to the leader.
-    VERDICT          Verdict, from the leader
+    HASH_MISMATCH    HashMismatch, from the leader
     DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
     STARTED          Started, until the receiver has recorded it
                      (server/consensus/safeguards/stale_copy_guard)
@@ -72,7 +72,7 @@ class PeerFrame(IntEnum):
     OLD_COPY = 23
     JOIN_REQUEST = 24
     REPORT = 30
-    VERDICT = 31
+    HASH_MISMATCH = 31
     DISK_FULL = 32
     STARTED = 33
     START_ACCEPTED = 34
@@ -255,7 +255,7 @@ class HashReport(NamedTuple):
         return cls(bool(flags), applied, dict(_HASH_ROW.iter_unpack(data[_REPORT.size :])))
 
 
-class Verdict(Payload, layout="QQQ"):
+class HashMismatch(Payload, layout="QQQ"):
     """Notifies a member that its state hash differs from the majority's."""
 
     at: int

@@ -26,8 +26,8 @@ from kvnode.live_migration.protocol import (
     Phase,
     Stage,
     Step,
+    StoreToServe,
     UnfencedChange,
-    Verdict,
     Vote,
 )
 
@@ -120,8 +120,8 @@ def migrators(world: World) -> Iterator[World]:
                 for evidence in combinations(others, size):
                     steps.add((protocol.next_step(own, view, evidence), view))
                     found = protocol.verdict(own, view, evidence)
-                    assert found is not Verdict.KVNODE or now.phase is Phase.GO
-                    if found is Verdict.ETCD and now.phase is Phase.GO:
+                    assert found is not StoreToServe.KVNODE or now.phase is Phase.GO
+                    if found is StoreToServe.ETCD and now.phase is Phase.GO:
                         yield world._replace(was_told_etcd=True)
         for step, view in steps:
             yield from take(world, machine, step, view)
@@ -147,7 +147,7 @@ def check(world: World, is_settled: bool) -> None:
     elif is_settled and now.phase is Phase.GO:
         assert {
             protocol.verdict(member_stage, now, member_stages) for member_stage in member_stages
-        } == {Verdict.ETCD}
+        } == {StoreToServe.ETCD}
 
 
 def search(size: int, attempts: int) -> set[World]:

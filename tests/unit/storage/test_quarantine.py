@@ -224,8 +224,8 @@ def test_hash_and_report_frames_round_trip() -> None:
     assert frames.ProcessHello.decode(hello.encode()) == hello
     for report in (peer_frames.HashReport(True, 9, {}), peer_frames.HashReport(False, 0, hashes)):
         assert peer_frames.HashReport.decode(report.encode()) == report
-    verdict = peer_frames.Verdict(1, 2, 3)
-    assert peer_frames.Verdict.decode(verdict.encode()) == verdict
+    mismatch = peer_frames.HashMismatch(1, 2, 3)
+    assert peer_frames.HashMismatch.decode(mismatch.encode()) == mismatch
 
 
 def test_malformed_peer_frames_raise_only_decode_error() -> None:
@@ -235,7 +235,7 @@ def test_malformed_peer_frames_raise_only_decode_error() -> None:
         data = bytearray(whole)
         del data[rng.randrange(len(data)) :]
         data[rng.randrange(len(data) + 1) :] = rng.randbytes(rng.randrange(40))
-        for decode in (peer_frames.HashReport.decode, peer_frames.Verdict.decode):
+        for decode in (peer_frames.HashReport.decode, peer_frames.HashMismatch.decode):
             with contextlib.suppress(DecodeError):
                 decode(bytes(data))
     with pytest.raises(DecodeError):

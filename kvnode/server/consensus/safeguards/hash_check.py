@@ -18,11 +18,11 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from kvnode.net.peers.peer_frames import Verdict
+from kvnode.net.peers.peer_frames import HashMismatch
 
 
 class HashComparison(NamedTuple):
-    wrong: dict[int, Verdict]
+    wrong: dict[int, HashMismatch]
     split: tuple[int, ...]  # members that differ at an index where no hash has a majority
     compared: int  # the number of indexes that several members reported
 
@@ -42,15 +42,15 @@ def compare(reports: Mapping[int, Mapping[int, int]], voters: Collection[int]) -
         index: {member: rows[index] for member, rows in reports.items() if index in rows}
         for index in sorted(differing, reverse=True)
     }
-    wrong: dict[int, Verdict] = {}
+    wrong: dict[int, HashMismatch] = {}
     for index, hashes in disputed.items():
         votes = Counter(digest for member, digest in hashes.items() if member in voters)
         right = next((digest for digest in votes if votes[digest] > len(voters) // 2), None)
         for member, digest in hashes.items():
             if right is not None and digest != right:
-                wrong.setdefault(member, Verdict(index, right, digest))
+                wrong.setdefault(member, HashMismatch(index, right, digest))
     for hashes in disputed.values():
-        # A verdict at another index may have settled this one too.
+        # A mismatch at another index may have settled this one too.
         rest = hashes.keys() - wrong.keys()
         if len({hashes[member] for member in rest}) > 1:
             return HashComparison(wrong, split=tuple(sorted(rest)), compared=len(shared))

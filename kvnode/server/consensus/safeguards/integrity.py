@@ -11,7 +11,7 @@ the majority or if its applier finds corrupt data. A stand-in then replaces its 
 the Raft log, sends it a snapshot, and clears the alarm when it reports hashes again. None of this
 is on the path of a request, and a single member collects no hashes.
 
-    CORRUPTED from the applier, or VERDICT from the leader -> `on_corruption` -> (leadership
+    CORRUPTED from the applier, or HASH_MISMATCH from the leader -> `on_corruption` -> (leadership
     transfer) -> QUARANTINE to the applier -> HELLO from the stand-in -> REPORT -> alarm and
     snapshot -> INSTALL -> HELLO from a normal applier -> REPORT -> alarm cleared
 
@@ -27,7 +27,7 @@ it. No member is quarantined, because any of them may hold the best copy.
 Invariants:
   1. A quarantined member does not lead, vote, acknowledge or apply entries.
   2. A leader is quarantined only after it has transferred leadership to an intact member.
-  3. A verdict counts only if it matches the member's current hashes, not those from before a
+  3. A mismatch counts only if it concerns the member's current hashes, not those from before a
      repair.
   4. Each alarm change is proposed once per term, and repeated only if it had no effect.
   5. A majority without a verified member, as of release 0.3, causes only a pending quarantine.
@@ -51,7 +51,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import SALVAGE
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, ProcessHello, StateHashes
-from kvnode.net.peers.peer_frames import EMPTY_STATE, HashReport, PeerFrame, Verdict
+from kvnode.net.peers.peer_frames import EMPTY_STATE, HashMismatch, HashReport, PeerFrame
 from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import NO_MEMBER, Role
@@ -126,7 +126,7 @@ class IntegrityMonitor:
         self.report_at = 0.0
         self.repeats: dict[str, Repeats] = defaultdict(Repeats)  # by message
         members.handlers[PeerFrame.REPORT] = decoding(HashReport.decode, self.on_report)
-        members.handlers[PeerFrame.VERDICT] = decoding(Verdict.decode, self.on_verdict)
+        members.handlers[PeerFrame.HASH_MISMATCH] = decoding(HashMismatch.decode, self.on_mismatch)
 
     @property
     def now(self) -> float:
@@ -180,8 +180,8 @@ class IntegrityMonitor:
             self.is_verifying = False
             self.repair_terms.clear()
         self.send_report()
-        if verdict := comparison.wrong.get(self.member):
-            self.on_verdict(self.member, verdict)
+        if mismatch := comparison.wrong.get(self.member):
+            self.on_mismatch(self.member, mismatch)
 
     def on_corruption(self, why: str) -> None:
         """React to corruption in this member's state."""
@@ -251,13 +251,13 @@ class IntegrityMonitor:
         self.snapshots.set_suspended(is_suspect or is_split or bool(self.counters.get(CORRUPTION)))
         self.incoming.set_accepts_repair(self.has_repairs_left())
 
-    def on_verdict(self, sender: int, verdict: Verdict) -> None:
+    def on_mismatch(self, sender: int, mismatch: HashMismatch) -> None:
         """Handle the finding that this member differs from the majority."""
-        index, right, own = astuple(verdict)
+        index, right, own = astuple(mismatch)
         if self.hashes.get(index) != own or own == right:
             return
         why = f"state hash {own:016x} at index {index}, a majority has {right:016x}"
-        if self.is_confirmed(verdict):
+        if self.is_confirmed(mismatch):
             self.on_corruption(why)
             return
         self.outvoted_until = self.now + ABSENT_SECONDS
@@ -266,11 +266,11 @@ class IntegrityMonitor:
         if self.repeats[text].should_log():
             log.error(f"{text}. Upgrade the others: {_RUNBOOK}", extra={"fields": {"why": why}})
 
-    def is_confirmed(self, verdict: Verdict) -> bool:
+    def is_confirmed(self, mismatch: HashMismatch) -> bool:
         """Return whether a verified member has the majority's hash (invariant 5)."""
         others = [report.hashes for report in self.recent_reports().values() if report.is_verified]
-        at_index = [hashes.get(verdict.at) for hashes in (*others, self.reported_hashes())]
-        return verdict.majority_hash in at_index
+        at_index = [hashes.get(mismatch.at) for hashes in (*others, self.reported_hashes())]
+        return mismatch.majority_hash in at_index
 
     def on_tick(self) -> None:
         """Answer the supervisor, and request the applier's hashes once a second."""
@@ -371,7 +371,7 @@ class IntegrityMonitor:
         return {member for member, (_, report) in self.reports.items() if report.quarantined}
 
     def compare_reports(self) -> None:
-        """Compare the recent reports, and send a verdict to each member that is wrong."""
+        """Compare the recent reports, and notify each member that is wrong."""
         now = self.now
         members = self.node.configuration.members()
         fresh = {
@@ -382,15 +382,15 @@ class IntegrityMonitor:
         self.set_reports(fresh)
         comparison = self.compare_with(self.reported_hashes())
         metrics.HASH_COMPARISONS.add(comparison.compared)
-        for member, verdict in comparison.wrong.items():
-            self.send_verdict(member, verdict)
+        for member, mismatch in comparison.wrong.items():
+            self.send_mismatch(member, mismatch)
         self.track_split(comparison.split or self.unreported_split())
         self.update_restrictions()
         self.repair_members()
 
-    def send_verdict(self, member: int, verdict: Verdict) -> None:
+    def send_mismatch(self, member: int, mismatch: HashMismatch) -> None:
         """Tell a member, which may be this one, that its state differs from the majority's."""
-        index, right, wrong = astuple(verdict)
+        index, right, wrong = astuple(mismatch)
         metrics.HASH_MISMATCHES.add()
         fields = {
             "member": f"{member:x}",
@@ -400,9 +400,9 @@ class IntegrityMonitor:
         }
         log.error("a member's state differs from the majority's", extra={"fields": fields})
         if member == self.member:
-            self.on_verdict(member, verdict)
-        elif self.is_confirmed(verdict):  # a member of release 0.3 would obey any verdict
-            self.members.send(member, PeerFrame.VERDICT, verdict.encode(), urgent=True)
+            self.on_mismatch(member, mismatch)
+        elif self.is_confirmed(mismatch):  # a member of release 0.3 would not check it
+            self.members.send(member, PeerFrame.HASH_MISMATCH, mismatch.encode(), urgent=True)
 
     def repair_members(self) -> None:
         """Make the alarms match the quarantined members, and offer those members a snapshot."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from kvnode.net.peers.peer_frames import Verdict
+from kvnode.net.peers.peer_frames import HashMismatch
 from kvnode.server.consensus.safeguards.hash_check import compare
 
 VOTERS = (1, 2, 3)
@@ -17,10 +17,10 @@ def test_only_common_indexes_are_compared() -> None:
 
 def test_the_minority_is_wrong_at_the_newest_common_index() -> None:
     found = compare({1: {5: 50, 8: 80}, 2: {5: 50, 8: 80}, 3: {5: 51, 8: 81}}, VOTERS)
-    assert found.wrong == {3: Verdict(8, 80, 81)} and not found.split
+    assert found.wrong == {3: HashMismatch(8, 80, 81)} and not found.split
     # The third member lags, so it only shares older indexes with the others.
     found = compare({1: {4: 40, 9: 90}, 2: {4: 40, 9: 90}, 3: {4: 41}}, VOTERS)
-    assert found.wrong == {3: Verdict(4, 40, 41)}
+    assert found.wrong == {3: HashMismatch(4, 40, 41)}
 
 
 def test_the_leader_can_be_wrong() -> None:
