@@ -170,10 +170,10 @@ def _choose_with_users(
 def _compare_users(store: LmdbStore, live: set[str]) -> None:
     with ReadTxn(store) as txn:
         restored = set(users_of_store(txn))
-    for side, facts in (("archive", restored - live), ("cluster", live - restored)):
-        if facts:
+    for side, items in (("archive", restored - live), ("cluster", live - restored)):
+        if items:
             raise CorruptionError(
-                f"the archive differs from the cluster: only the {side} has {max(facts)[:400]}. "
+                f"the archive differs from the cluster: only the {side} has {max(items)[:400]}. "
                 "Stop the archiver of any copy of this cluster. Then add a role and delete it, "
                 "so that the right archiver takes a new snapshot, and check again"
             )
@@ -222,38 +222,38 @@ def _all_keys(read: Callable[..., RangeResult]) -> Iterator[KeyValue]:
 def users_of_cluster(client: Client) -> Iterator[str]:
     """Describes users and roles, without the passwords, which no API shows. Needs root."""
     auth = client.auth_status()
-    yield _auth_fact(auth.enabled, auth.auth_revision)
+    yield _describe_auth(auth.enabled, auth.auth_revision)
     for user in client.user_list().users:
-        yield _user_fact(user, client.user_get(user).roles)
+        yield _describe_user(user, client.user_get(user).roles)
     for role in client.role_list().roles:
         grants = client.role_get(role).permissions
-        yield _role_fact(role, [(grant.type, grant.key, grant.range_end) for grant in grants])
+        yield _describe_role(role, [(grant.type, grant.key, grant.range_end) for grant in grants])
 
 
 def users_of_store(txn: ReadTxn) -> Iterator[str]:
     """Like `users_of_cluster`, for a store that no node serves."""
     buckets = auth_buckets(txn)
     epoch = stored_auth_epoch(txn)
-    yield _auth_fact(is_enabled_in(epoch), auth_revision_of(epoch))
+    yield _describe_auth(is_enabled_in(epoch), auth_revision_of(epoch))
     for name, record in buckets[b"authUsers"].items():
-        yield _user_fact(name.decode(), authpb.User.FromString(record).roles)
+        yield _describe_user(name.decode(), authpb.User.FromString(record).roles)
     for name, record in buckets[b"authRoles"].items():
         grants = [
             (authpb.Permission.Type.Name(grant.permType), grant.key, grant.range_end)
             for grant in authpb.Role.FromString(record).keyPermission
         ]
-        yield _role_fact(name.decode(), grants)
+        yield _describe_role(name.decode(), grants)
 
 
-def _auth_fact(enabled: bool, revision: int) -> str:
+def _describe_auth(enabled: bool, revision: int) -> str:
     return f"authentication {'on' if enabled else 'off'} at auth revision {revision}"
 
 
-def _user_fact(name: str, roles: Iterable[str]) -> str:
+def _describe_user(name: str, roles: Iterable[str]) -> str:
     return f"the user {name!r} with the roles {sorted(roles)}"
 
 
-def _role_fact(name: str, permissions: list[tuple[str, bytes, bytes]]) -> str:
+def _describe_role(name: str, permissions: list[tuple[str, bytes, bytes]]) -> str:
     if name == "root":  # etcd reports a permission for all keys, whatever is stored
         return "the role 'root'"
     return f"the role {name!r} with the permissions {sorted(set(permissions))}"

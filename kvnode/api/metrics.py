@@ -27,7 +27,7 @@ from itertools import accumulate
 from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Metric, Region
-from kvnode.api.node import CORRUPTION_WARNING, MemberFacts
+from kvnode.api.node import CORRUPTION_WARNING, MemberStatus
 from kvnode.api.rpc_table import RPCS, Rpc
 from kvnode.base import versions
 from kvnode.base.system.process_usage import ProcessUsage
@@ -51,7 +51,7 @@ class MetricReadings:
     """The input of one scrape."""
 
     member_id: int
-    facts: MemberFacts
+    status: MemberStatus
     regions: Sequence[Region]
     """The regions of all processes, by number."""
     use: ProcessUsage
@@ -140,42 +140,42 @@ def _add_counted(page: MetricsPage, meter: Meter, readings: MetricReadings) -> N
 
 
 def _add_member(page: MetricsPage, readings: MetricReadings) -> None:
-    facts = readings.facts
+    status = readings.status
     add = page.add
     local = f"{readings.member_id:x}"
-    version = (facts.downgrade or ETCD_CLUSTER_VERSION).rpartition(".")[0]
+    version = (status.downgrade or ETCD_CLUSTER_VERSION).rpartition(".")[0]
     add(metrics.CLUSTER_VERSION, 1, cluster_version=version)
     add(metrics.SERVER_VERSION, 1, server_version=ETCD_VERSION)
     add(metrics.OWN_VERSION, 1, version=__version__, newest_format=str(versions.FORMAT))
-    add(metrics.FORMAT_IN_FORCE, facts.format)
+    add(metrics.FORMAT_IN_FORCE, status.format)
     add(metrics.SERVER_ID, 1, server_id=local)
-    add(metrics.HAS_LEADER, facts.leader != 0)
-    add(metrics.IS_LEADER, facts.leader == readings.member_id)
-    add(metrics.IS_LEARNER, facts.learner)
-    add(metrics.COMMITTED_INDEX, facts.committed_index)
-    add(metrics.APPLIED_INDEX, facts.applied_index)
-    add(metrics.DATABASE_BYTES, facts.db_bytes)
-    add(metrics.DATABASE_USED_BYTES, facts.db_used_bytes)
-    add(metrics.QUOTA_BYTES, facts.quota_bytes)
+    add(metrics.HAS_LEADER, status.leader != 0)
+    add(metrics.IS_LEADER, status.leader == readings.member_id)
+    add(metrics.IS_LEARNER, status.learner)
+    add(metrics.COMMITTED_INDEX, status.committed_index)
+    add(metrics.APPLIED_INDEX, status.applied_index)
+    add(metrics.DATABASE_BYTES, status.db_bytes)
+    add(metrics.DATABASE_USED_BYTES, status.db_used_bytes)
+    add(metrics.QUOTA_BYTES, status.quota_bytes)
     add(metrics.READ_TRANSACTIONS, 1)
     add(metrics.KEYS, readings.keys)
-    add(metrics.AUTH_REVISION, facts.auth_revision)
-    add(metrics.CORRUPTION, sum(text.startswith(CORRUPTION_WARNING) for text in facts.warnings))
-    add(metrics.DISK_FULL, facts.disk_full)
-    add(metrics.QUARANTINED, bool(facts.quarantine))
+    add(metrics.AUTH_REVISION, status.auth_revision)
+    add(metrics.CORRUPTION, sum(text.startswith(CORRUPTION_WARNING) for text in status.warnings))
+    add(metrics.DISK_FULL, status.disk_full)
+    add(metrics.QUARANTINED, bool(status.quarantine))
     add(metrics.LEASES_RENEWED, readings.leases_renewed)
     add(metrics.LEASES_EXPIRED, readings.leases_expired)
     add(metrics.SCRAPES_IN_FLIGHT, 1)
-    for alarm, member in facts.alarms:
+    for alarm, member in status.alarms:
         add(metrics.ALARMS, 1, server_id=f"{member:x}", alarm_type=ALARMS.get(alarm, str(alarm)))
-    for title, seconds in facts.silences.items():
+    for title, seconds in status.silences.items():
         add(metrics.SILENCE, round(seconds, 1), process=title)
     for kind, end in readings.certificates.items():
         add(metrics.CERTIFICATE_END, end, certificate=kind)
     for member in readings.members:
         add(metrics.KNOWN_PEERS, 1, Local=local, Remote=f"{member:x}")
-    if facts.backup_ms is not None:
-        add(metrics.BACKUP_AGE, max(0, int(time.time() - facts.backup_ms / 1000)))
+    if status.backup_ms is not None:
+        add(metrics.BACKUP_AGE, max(0, int(time.time() - status.backup_ms / 1000)))
     else:
         page.omit(metrics.BACKUP_AGE)
 

@@ -66,7 +66,7 @@ class Export(Protocol):
 
 
 @dataclass(frozen=True)
-class MemberFacts:
+class MemberStatus:
     """The state of this member, for Status, the probes and the metrics."""
 
     db_bytes: int
@@ -200,7 +200,7 @@ class NodeInterface(Protocol):
     def history_start(self) -> tuple[int, int]:
         """Return the oldest revision and the oldest Unix time in ms that can be read, or zeros."""
 
-    def facts(self) -> MemberFacts: ...
+    def status(self) -> MemberStatus: ...
 
     def propose(
         self, kind: int, body: bytes, caller: Caller, done: Done, user: int, author: bytes = b""

@@ -5,7 +5,7 @@ kvnode executes some write differently, that must show before kvnode replaces et
 blocks the cutover permanently, so there must be no false ones, although both stores keep changing.
 
 A small store is compared by one hash of its history (HashKV). A large one, or one whose hash does
-not match, is compared key by key. Leases, users and members are compared as sets of *facts*.
+not match, is compared key by key. The metadata (leases, users and members) is compared as sets.
 
 Invariants:
   1. Keys are compared at equal revisions, and hashes also at equal compactions.
@@ -52,7 +52,7 @@ _PAUSE_SECONDS = 0.002  # lets the migrator take the replica's lock
 _WAIT_SECONDS = 0.02
 _ALL = b"\0"  # as a range's start, the first key; as its end, no limit
 
-Fact = int | str
+MetadataItem = int | str
 """The ID of a lease, or a sentence about users or members."""
 
 
@@ -121,7 +121,7 @@ class Comparer:
             difference = ""
         else:
             difference = self._key_difference()
-        difference = difference or self._fact_difference()
+        difference = difference or self._metadata_difference()
         warning = login_warning(status.version, auth_enabled=self._client.auth_status().enabled)
         return Comparison(self._since, revision, status.db_size_quota, difference, warning=warning)
 
@@ -208,58 +208,58 @@ class Comparer:
 
     # --- leases, users and members
 
-    def _fact_difference(self) -> str:
+    def _metadata_difference(self) -> str:
         """Describes a lease, user or member that only one store has, or returns "".
 
         These have no revisions, so the two stores can't be read at the same moment. For example, a
-        lease that is granted between the two reads is only in the second. So a fact counts as a
+        lease that is granted between the two reads is only in the second. So an item counts as a
         difference only if it differs in every round.
         """
-        only_etcd, only_own = self._unshared_facts()
+        only_etcd, only_own = self._unshared_metadata()
         for _ in range(ROUNDS - 1):
             if not only_etcd and not only_own:
                 break
-            etcd_again, own_again = self._unshared_facts()
+            etcd_again, own_again = self._unshared_metadata()
             only_etcd &= etcd_again
             only_own &= own_again
-        for store, facts in (("etcd", only_etcd), ("kvnode", only_own)):
-            for fact in facts:
-                text = f"the lease {fact:x}" if isinstance(fact, int) else fact
+        for store, items in (("etcd", only_etcd), ("kvnode", only_own)):
+            for item in items:
+                text = f"the lease {item:x}" if isinstance(item, int) else item
                 return f"only {store} has {text[:400]}"
         return ""
 
-    def _unshared_facts(self) -> tuple[set[Fact], set[Fact]]:
-        """Returns the facts that only etcd has, and those that only the replica has."""
-        etcd_facts = set(self._etcd_facts())
+    def _unshared_metadata(self) -> tuple[set[MetadataItem], set[MetadataItem]]:
+        """Returns the items that only etcd has, and those that only the replica has."""
+        etcd_items = set(self._etcd_metadata())
         self._catch_up()
         with self._replica.locked() as store, ReadTxn(store) as txn:
             check_names(store)
-            own_facts = {
-                *_stored_facts(txn),
-                *map(_member_fact, self._setup.table.members.values()),
+            own_items = {
+                *_stored_metadata(txn),
+                *map(_describe_member, self._setup.table.members.values()),
             }
-            only_own = {fact for fact in own_facts - etcd_facts if not _is_added_lease(txn, fact)}
-        return etcd_facts - own_facts, only_own
+            only_own = {item for item in own_items - etcd_items if not _is_added_lease(txn, item)}
+        return etcd_items - own_items, only_own
 
-    def _etcd_facts(self) -> Iterator[Fact]:
+    def _etcd_metadata(self) -> Iterator[MetadataItem]:
         client = self._client
         commit_no_op(client)  # so that etcd has applied as much as the replica
         yield from users_of_cluster(client)
         yield from (lease.id for lease in client.leases(timeout=READ_SECONDS).leases)
-        yield from map(_member_fact, live_members(client))
+        yield from map(_describe_member, live_members(client))
 
 
-def _stored_facts(txn: ReadTxn) -> Iterator[Fact]:
+def _stored_metadata(txn: ReadTxn) -> Iterator[MetadataItem]:
     yield from lease_ids(txn)
     yield from users_of_store(txn)
 
 
-def _is_added_lease(txn: ReadTxn, fact: Fact) -> bool:
+def _is_added_lease(txn: ReadTxn, item: MetadataItem) -> bool:
     """An old etcd can have keys whose lease is gone. The import adds one that never expires."""
-    if not isinstance(fact, int):
+    if not isinstance(item, int):
         return False
-    return granted_seconds(txn, fact) == MISSING_LEASE_SECONDS
+    return granted_seconds(txn, item) == MISSING_LEASE_SECONDS
 
 
-def _member_fact(member: Member) -> str:
+def _describe_member(member: Member) -> str:
     return f"the member {member.name!r} at {sorted(member.peer_urls)}"

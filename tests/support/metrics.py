@@ -7,7 +7,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import Histogram, Meter
 from kvnode.api.metrics import MetricReadings, encode_probe
-from kvnode.api.node import MemberFacts
+from kvnode.api.node import MemberStatus
 from kvnode.base.system.process_usage import ProcessUsage
 
 
@@ -75,7 +75,7 @@ def readings() -> MetricReadings:
     gateways[1].store(metrics.LAST_PROBE, [encode_probe(10, good=False)], **probe)
     return MetricReadings(
         member_id=0xABC,
-        facts=MemberFacts(
+        status=MemberStatus(
             1000, 500, 1 << 31, 0xABC, 20, 19, 2, backup_ms=1, silences={"applier": 1.5}
         ),
         regions=[FakeRegion(RESTARTS=1), applier, consensus, FakeRegion(), *gateways],

@@ -33,27 +33,27 @@ def status(
     """Describe this member, without a read index. Native clients see kvnode's own version."""
     # The header comes first because it waits until acknowledged writes are in the database.
     header = node.header()
-    facts = node.facts()
-    errors = [] if facts.leader else ["etcdserver: no leader"]
-    errors += [alarm_text(*alarm) for alarm in facts.alarms]
-    if facts.quarantine:
-        errors.append(f"in quarantine: {facts.quarantine}")
-    errors += facts.warnings
+    own = node.status()
+    errors = [] if own.leader else ["etcdserver: no leader"]
+    errors += [alarm_text(*alarm) for alarm in own.alarms]
+    if own.quarantine:
+        errors.append(f"in quarantine: {own.quarantine}")
+    errors += own.warnings
     oldest_revision, oldest_time_ms = node.history_start() if request.history else (0, 0)
     return rpcpb.StatusResponse(
         header=header,
         version=__version__ if native else ETCD_VERSION,
-        dbSize=facts.db_bytes,
-        leader=facts.leader,
-        raftIndex=facts.committed_index,
-        raftTerm=facts.term,
-        raftAppliedIndex=facts.applied_index,
+        dbSize=own.db_bytes,
+        leader=own.leader,
+        raftIndex=own.committed_index,
+        raftTerm=own.term,
+        raftAppliedIndex=own.applied_index,
         errors=errors,
-        dbSizeInUse=facts.db_used_bytes,
-        isLearner=facts.learner,
-        storageVersion=facts.downgrade or ETCD_STORAGE_VERSION,
-        dbSizeQuota=facts.quota_bytes,
-        downgradeInfo={"enabled": bool(facts.downgrade), "targetVersion": facts.downgrade},
+        dbSizeInUse=own.db_used_bytes,
+        isLearner=own.learner,
+        storageVersion=own.downgrade or ETCD_STORAGE_VERSION,
+        dbSizeQuota=own.quota_bytes,
+        downgradeInfo={"enabled": bool(own.downgrade), "targetVersion": own.downgrade},
         oldest_revision=oldest_revision,
         oldest_time_ms=oldest_time_ms,
     )
@@ -73,7 +73,7 @@ def alarm(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> Non
 @linearizable
 def list_alarms(node: NodeInterface, request: rpcpb.AlarmRequest, reply: Reply) -> Message:
     response = rpcpb.AlarmResponse(header=node.header())
-    for alarm, member in node.facts().alarms:
+    for alarm, member in node.status().alarms:
         if request.alarm in (rpcpb.NONE, alarm):
             response.alarms.add(memberID=member, alarm=alarm)
     return response
@@ -165,7 +165,7 @@ def move_leader(node: NodeInterface, request: rpcpb.MoveLeaderRequest, reply: Re
 @linearizable
 def downgrade(node: NodeInterface, request: rpcpb.DowngradeRequest, reply: Reply) -> None:
     """Validate or change the etcd version that the cluster reports. No storage format changes."""
-    current = node.facts().downgrade
+    current = node.status().downgrade
     if request.action in (request.VALIDATE, request.ENABLE):
         target = _downgrade_target(request.version, current)
     elif request.action == request.CANCEL:

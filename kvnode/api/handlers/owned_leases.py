@@ -23,7 +23,7 @@ def list_page(node: NodeInterface, request: kvnodepb.OwnedLeasesRequest, reply: 
     """List some of the leases of a user or an address."""
     if not request.user and not request.address:
         raise refusal(Code.MALFORMED, "it names neither a user nor an address")
-    if node.facts().format < FORMAT_LEASE_OWNERS:
+    if node.status().format < FORMAT_LEASE_OWNERS:
         raise refusal(Code.NEEDS_UPGRADE)
     reader = node.snapshot()
     if isinstance(reader, Code):

@@ -27,7 +27,7 @@ def status(node: NodeInterface, request: kvnodepb.UpgradeStatusRequest, reply: R
             for row in node.members()
         ]
         return kvnodepb.UpgradeStatusResponse(
-            header=node.header(), format_in_force=node.facts().format, members=members
+            header=node.header(), format_in_force=node.status().format, members=members
         )
 
     if request.linearizable:
@@ -41,7 +41,7 @@ def finish(node: NodeInterface, request: Message, reply: Reply) -> None:
 
     def respond() -> Message:
         return kvnodepb.UpgradeFinishResponse(
-            header=node.header(), format_in_force=node.facts().format
+            header=node.header(), format_in_force=node.status().format
         )
 
     def done(code: int, detail: bytes) -> None:

@@ -129,7 +129,7 @@ class Application:
         return [*_CORS, (b"access-control-allow-origin", origin.encode("latin-1"))]
 
     async def version(self, scope: Scope) -> HttpResponse:
-        downgrade = self.site.facts().downgrade
+        downgrade = self.site.status().downgrade
         versions = {
             "etcdserver": ETCD_VERSION,
             "etcdcluster": downgrade or ETCD_CLUSTER_VERSION,
@@ -156,7 +156,7 @@ class Application:
 
     async def variables(self, scope: Scope) -> HttpResponse:
         """Serve /debug/vars in the format of Go's expvar."""
-        facts = self.site.facts()
+        status = self.site.status()
         member = self.site.member_id
         peak = 0
         with suppress(OSError):  # a sandbox may forbid it
@@ -170,12 +170,12 @@ class Application:
             "memstats": {"Sys": peak, "Alloc": resident},
             "raft.status": {
                 "id": f"{member:x}",
-                "term": facts.term,
-                "vote": f"{facts.leader:x}",
-                "commit": facts.committed_index,
-                "lead": f"{facts.leader:x}",
-                "raftState": "StateLeader" if facts.leader == member else "StateFollower",
-                "applied": facts.applied_index,
+                "term": status.term,
+                "vote": f"{status.leader:x}",
+                "commit": status.committed_index,
+                "lead": f"{status.leader:x}",
+                "raftState": "StateLeader" if status.leader == member else "StateFollower",
+                "applied": status.applied_index,
                 "progress": {},
                 "leadtransferee": "0",
             },

@@ -32,7 +32,7 @@ from kvnode._core.shared.metrics import PROBES
 from kvnode.api.http.asgi import TEXT, HttpResponse, PageHandler, Scope, text_response
 from kvnode.api.http.site import Site
 from kvnode.api.metrics import ALARMS
-from kvnode.api.node import MemberFacts, describe_stalls
+from kvnode.api.node import MemberStatus, describe_stalls
 from kvnode.base.codes import STATUS, Code
 from kvnode.base.limits import HUNG_SECONDS, STALLED_SECONDS
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -49,7 +49,7 @@ def _query(scope: Scope) -> dict[str, list[str]]:
     return parse_qs(scope["query_string"].decode("latin-1"), keep_blank_values=True)
 
 
-def own_alarms(facts: MemberFacts) -> list[str]:
+def own_alarms(status: MemberStatus) -> list[str]:
     """Return the names of the active alarms, except those for another member's quarantine.
 
     A member in *quarantine* serves nothing while its corrupt database is replaced. Its CORRUPT
@@ -57,15 +57,15 @@ def own_alarms(facts: MemberFacts) -> list[str]:
     """
     return [
         ALARMS.get(alarm, "UNKNOWN")
-        for alarm, member in facts.alarms
-        if alarm != rpcpb.CORRUPT or member not in facts.quarantined_peers
+        for alarm, member in status.alarms
+        if alarm != rpcpb.CORRUPT or member not in status.quarantined_peers
     ]
 
 
-def describe_stalled_gateways(facts: MemberFacts) -> str:
+def describe_stalled_gateways(status: MemberStatus) -> str:
     """Return the error text for invariant 4, which is empty if all gateways make progress."""
     silences = {
-        title: seconds for title, seconds in facts.silences.items() if title.startswith("gateway")
+        title: seconds for title, seconds in status.silences.items() if title.startswith("gateway")
     }
     return describe_stalls(silences, STALLED_SECONDS)
 
@@ -78,7 +78,7 @@ async def try_read(site: Site, serializable: bool) -> str:
     """
     # The gateway answers a serializable read alone, so that would succeed while another process
     # hangs. `silences` has the seconds since each process last made progress.
-    if hung := describe_stalls(site.facts().silences, HUNG_SECONDS):
+    if hung := describe_stalls(site.status().silences, HUNG_SECONDS):
         return hung
     request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
     outcome: asyncio.Future[int] = asyncio.Future()
@@ -93,27 +93,27 @@ async def try_read(site: Site, serializable: bool) -> str:
 async def run_check(site: Site, kind: str, name: str) -> str:
     """Run one check of the page `kind`, and return the error text, which is empty on success."""
     if name == "data_corruption":
-        return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.facts()) else ""
+        return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.status()) else ""
     if name == "non_learner":
-        return "not supported for learner" if site.facts().learner else ""
-    if kind == "readyz" and (stalled := describe_stalled_gateways(site.facts())):
+        return "not supported for learner" if site.status().learner else ""
+    if kind == "readyz" and (stalled := describe_stalled_gateways(site.status())):
         return stalled
     return await try_read(site, serializable=name == "serializable_read")
 
 
 async def health(site: Site, scope: Scope) -> HttpResponse:
     query = _query(scope)
-    facts = site.facts()
+    status = site.status()
     excluded = query.get("exclude", [])
     serializable = query.get("serializable", [""])[0] == "true"
     reason = ""
-    if alarms := [name for name in own_alarms(facts) if name not in excluded]:
+    if alarms := [name for name in own_alarms(status) if name not in excluded]:
         reason = f"ALARM {alarms[0]}"
-    elif (facts.disk_full or facts.quorum_full) and "NOSPACE" not in excluded:
+    elif (status.disk_full or status.quorum_full) and "NOSPACE" not in excluded:
         # With `quorum_full`, the voters that still have space are too few to commit a write.
-        subject = "the disk is" if facts.disk_full else "too many disks are"
+        subject = "the disk is" if status.disk_full else "too many disks are"
         reason = f"NOSPACE: {subject} full"
-    elif not serializable and not facts.leader:
+    elif not serializable and not status.leader:
         reason = "RAFT NO LEADER"
     elif error := await try_read(site, serializable):
         reason = f"RANGE ERROR:{error}"

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.api.local_calls import LocalServices
-from kvnode.api.node import Done, MemberFacts
+from kvnode.api.node import Done, MemberStatus
 from kvnode.config.node_config import Config
 
 
@@ -25,7 +25,7 @@ class Site(LocalServices, Protocol):
 
     def auth_enabled(self) -> bool: ...
 
-    def facts(self) -> MemberFacts: ...
+    def status(self) -> MemberStatus: ...
 
     def read(self, body: bytes, done: Done) -> None:
         """Execute an internal RangeRequest, which no metric counts."""

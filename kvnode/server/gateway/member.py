@@ -32,7 +32,7 @@ from kvnode.api.node import (
     ChangeDone,
     Done,
     HashDone,
-    MemberFacts,
+    MemberStatus,
     describe_stalls,
 )
 from kvnode.base.codes import Code
@@ -64,8 +64,8 @@ from kvnode.storage.quarantine import read_quarantine
 LEASE_OWNERS_MAX = 2000  # in a report of the load
 
 
-class _DatabaseFacts(NamedTuple):
-    """The part of `MemberFacts` that is stored in the database."""
+class _DatabaseStatus(NamedTuple):
+    """The part of `MemberStatus` that is stored in the database."""
 
     file_bytes: int = 0
     used_bytes: int = 0
@@ -174,14 +174,14 @@ class LocalMember:
             for (user, address), count in lease_counts(reader, LEASE_OWNERS_MAX).items()
         }
 
-    def _database_facts(self) -> _DatabaseFacts:
+    def _database_status(self) -> _DatabaseStatus:
         view = self.view
         if view.store is None:
-            return _DatabaseFacts()
+            return _DatabaseStatus()
         with view.begin_read() as txn:
             used_bytes = txn.used_bytes()  # this includes the memtables
             pages = view.store.base.info()["last_page"] + 1
-            return _DatabaseFacts(
+            return _DatabaseStatus(
                 file_bytes=max(used_bytes, pages * view.store.base.page_bytes),
                 used_bytes=used_bytes,
                 alarms=tuple(decode_alarms(txn.get(TREE_META, b"alarms"))),
@@ -211,12 +211,14 @@ class LocalMember:
             return "the repair waits for a leader with a verified database: see the server log"
         return ""
 
-    def facts(self) -> MemberFacts:
+    def status(self) -> MemberStatus:
         counters = self.counters
         if quarantine := self._quarantine_reason():
-            stored = _DatabaseFacts(alarms=(Alarm(self.member_id, ALARM_CORRUPT, automatic=False),))
+            stored = _DatabaseStatus(
+                alarms=(Alarm(self.member_id, ALARM_CORRUPT, automatic=False),)
+            )
         else:
-            stored = self._database_facts()
+            stored = self._database_status()
         quarantined = frozenset(
             alarm.member
             for alarm in stored.alarms
@@ -227,7 +229,7 @@ class LocalMember:
         silences = self.context.heartbeats.silences()
         if stalled := describe_stalls(silences, STALLED_SECONDS):
             warnings.append(stalled)
-        return MemberFacts(
+        return MemberStatus(
             db_bytes=stored.file_bytes,
             db_used_bytes=stored.used_bytes,
             quota_bytes=self.context.config.quota_backend_bytes,

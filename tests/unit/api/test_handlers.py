@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kvnode.api.node import Done, HashOfKeys, MemberFacts
+from kvnode.api.node import Done, HashOfKeys, MemberStatus
 from kvnode.api.routes import NATIVE_HANDLERS, attach, serve_native
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import Code, Grpc, Kind
@@ -83,7 +83,7 @@ class FakeNode:
         self.read_indexes = 0
         self.found: tuple[int, HashOfKeys | None] = (Code.OK, None)
         self.hashed: list[tuple[int, bool]] = []
-        self.seen = MemberFacts(4096, 1024, 2 << 30, 8, 20, 19, 2)
+        self.seen = MemberStatus(4096, 1024, 2 << 30, 8, 20, 19, 2)
 
     def members(self):
         return self.table
@@ -103,7 +103,7 @@ class FakeNode:
     def history_start(self) -> tuple[int, int]:
         return 1, 0
 
-    def facts(self) -> MemberFacts:
+    def status(self) -> MemberStatus:
         return self.seen
 
     def propose(
@@ -161,7 +161,7 @@ def test_every_rpc_that_is_not_hot_is_registered_once(router):
     ("format", "code"), [(0, Code.UNAVAILABLE), (2, Code.OK), (3, Code.UNAVAILABLE)]
 )
 def test_only_format_2_reports_that_it_has_no_store_id(node, format, code):
-    node.seen = MemberFacts(1, 1, 1, 8, 1, 1, 1, format=format)
+    node.seen = MemberStatus(1, 1, 1, 8, 1, 1, 1, format=format)
     assert native_call(node, Kind.REVISION_AT, kvnodepb_pb2.RevisionAtRequest(now=True))[0] == code
 
 
@@ -174,7 +174,7 @@ def test_status(node, router):
 
 
 def test_status_reports_a_missing_leader_and_each_alarm(node, router):
-    node.seen = MemberFacts(1, 1, 1, 0, 1, 1, 1, ((1, 8), (2, 5), (9, 4)), ("the disk is old",))
+    node.seen = MemberStatus(1, 1, 1, 0, 1, 1, 1, ((1, 8), (2, 5), (9, 4)), ("the disk is old",))
     status = router.call(M + "Status", rpcpb.StatusRequest())
     assert list(status.errors) == [
         "etcdserver: no leader", "memberID:8  alarm:NOSPACE", "memberID:5  alarm:CORRUPT",
@@ -183,7 +183,7 @@ def test_status_reports_a_missing_leader_and_each_alarm(node, router):
 
 
 def test_active_alarms_are_listed_after_a_read_index(node, router):
-    node.seen = MemberFacts(1, 1, 1, 8, 1, 1, 1, ((1, 8), (2, 5)))
+    node.seen = MemberStatus(1, 1, 1, 8, 1, 1, 1, ((1, 8), (2, 5)))
     nospace = rpcpb.AlarmMember(memberID=8, alarm=rpcpb.NOSPACE)
     corrupt = rpcpb.AlarmMember(memberID=5, alarm=rpcpb.CORRUPT)
     for kind, found in ((0, [nospace, corrupt]), (2, [corrupt]), (9, [])):
@@ -381,7 +381,7 @@ def test_a_malformed_request_fails_its_call(router):
 
 
 def test_a_handler_that_fails_ends_its_call(node, router, caplog):
-    node.facts = lambda: 1 // 0
+    node.status = lambda: 1 // 0
     assert router.call(M + "Status", b"")[0] == Grpc.INTERNAL
     assert "ZeroDivisionError" in caplog.text
 

@@ -63,7 +63,7 @@ class Member:
     def header(self) -> Machine:
         return self.machine
 
-    def facts(self) -> SimpleNamespace:
+    def status(self) -> SimpleNamespace:
         return SimpleNamespace(
             db_used_bytes=self.machine.used_bytes(),
             alarms=self.alarms,

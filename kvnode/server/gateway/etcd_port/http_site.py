@@ -59,7 +59,7 @@ class HttpSite:
         self.command = context.command
         self.open_local = self.http2.open_local
         self.request_turn = turns.soon
-        self.facts = member.facts
+        self.status = member.status
         self.read = member.requests.read
         self.accounts = self.http2.accounts
         self.count_probe = count_probe
@@ -110,12 +110,12 @@ class HttpSite:
         metrics.SCRAPES.add()
         self.publish()
         member = self.member
-        facts = self.facts()
+        status = self.status()
         keys = 0
-        if member.view.store is not None and not facts.quarantine:
+        if member.view.store is not None and not status.quarantine:
             with member.view.begin_read() as txn:
                 _, keys = counts.total(txn)
-        members = [] if facts.quarantine else [row.id for row in member.members()]
+        members = [] if status.quarantine else [row.id for row in member.members()]
         certificates = self.listener.certificates
         expiries = dict(certificates.expiries) if certificates else {}
 
@@ -128,7 +128,7 @@ class HttpSite:
                         expiries[f"peer-{kind}"] = expiry
             readings = MetricReadings(
                 member_id=self.member_id,
-                facts=facts,
+                status=status,
                 regions=self.regions,
                 use=read_usage(self.process_ids()),
                 keys=keys,

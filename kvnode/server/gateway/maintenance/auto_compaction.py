@@ -69,11 +69,11 @@ class HistoryMeter:
 
     def _used_and_quota(self) -> tuple[int, int]:
         """During NOSPACE, the quota counts only up to the level that clears the alarm."""
-        facts = self.member.facts()
-        quota = facts.quota_bytes if facts.quota_bytes > 0 else sys.maxsize
-        if any(kind == ALARM_NOSPACE for kind, _ in facts.alarms):
+        status = self.member.status()
+        quota = status.quota_bytes if status.quota_bytes > 0 else sys.maxsize
+        if any(kind == ALARM_NOSPACE for kind, _ in status.alarms):
             quota = int(quota * QUOTA_CLEAR_PART)
-        return facts.db_used_bytes, quota
+        return status.db_used_bytes, quota
 
 
 async def compact_periodically(mode: str, kept: float, member: LocalMember) -> None:

@@ -15,7 +15,7 @@ from typing import Any, ClassVar
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode.api.errors import Refused
 from kvnode.api.http.server import HttpServer
-from kvnode.api.node import MemberFacts
+from kvnode.api.node import MemberStatus
 from kvnode.api.rpc_table import RPCS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.config.node_config import Config
@@ -23,7 +23,7 @@ from kvnode.proto import rpc_pb2
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
-FACTS = MemberFacts(4096, 2048, 1 << 31, 7, 20, 20, 2)
+STATUS = MemberStatus(4096, 2048, 1 << 31, 7, 20, 20, 2)
 
 
 class FakeCall:
@@ -80,7 +80,7 @@ class FakeSite:
         self.handlers: dict[str, Any] = {}
         self.calls: list[FakeCall] = []
         self.metadata: list[dict[str, str] | None] = []
-        self.state = FACTS
+        self.state = STATUS
         self.auth = False
         self.reads: list[rpc_pb2.RangeRequest] = []
         self.read_code: int | None = 0
@@ -89,7 +89,7 @@ class FakeSite:
     def auth_enabled(self) -> bool:
         return self.auth
 
-    def facts(self) -> MemberFacts:
+    def status(self) -> MemberStatus:
         return self.state
 
     def alarm(self, *alarms: int) -> None:
