@@ -5,7 +5,7 @@ through a two-phase commit (live_migration/protocol). It sends its messages thro
 reads the answers from etcd's WAL files. So it runs on the machine of any member. The steps are:
 
     catch_up         Find the end of the WAL.
-    call_roll        Ask all migrators whether they are ready. etcd still takes writes.
+    wait_until_ready        Ask all migrators whether they are ready. etcd still takes writes.
     decide           Raise the *fence*, an alarm that stops etcd's writes. Collect the votes, and
                      propose Go or Abort. After a go, each migrator stops its etcd.
     wait_for_kvnode  Wait until kvnode serves in etcd's place.
@@ -49,7 +49,7 @@ from kvnode.live_migration.source import checked_status, commit_no_op
 from kvnode.live_migration.status import open_log
 
 ANSWER_SECONDS = 2.0
-"""A migrator has caught up if it answers a roll call in this time."""
+"""A migrator has caught up if it answers a readiness check in this time."""
 SILENT_CALLS_MAX = 10
 CALL_PAUSE_SECONDS = 0.2
 OUTCOME_SECONDS = 2 * DECISION_SECONDS
@@ -115,7 +115,7 @@ class Finisher:
                 return self._log.tail.index + 1
         raise CallerError("this machine's etcd lags behind its cluster: use another machine")
 
-    def call_roll(self, since: int) -> None:
+    def wait_until_ready(self, since: int) -> None:
         """Waits until all migrators have compared at the index `since` or later, and caught up.
 
         There is no time limit while all keep answering, because comparing a large store is slow.

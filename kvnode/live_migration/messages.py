@@ -50,16 +50,19 @@ class V2Write(UnfencedChange):
 
 @dataclass(frozen=True)
 class RollCall:
-    """Asks all migrators for a comparison with etcd that begins at the index `since` or later."""
+    """The readiness check: asks all migrators whether they can cut over.
+
+    Each needs a comparison with etcd that begins at the index `since` or later.
+    """
 
     number: int
-    """Random, so that a late answer to an earlier call is not taken for an answer to this one."""
+    """Random, so that a late answer to an earlier check is not taken for an answer to this one."""
     since: int
 
 
 @dataclass(frozen=True)
 class Answer:
-    """A migrator has caught up with the roll call `number`."""
+    """A migrator has caught up with the readiness check `number`."""
 
     number: int
     member: int
@@ -134,8 +137,8 @@ def _maybe_v2_write(entry: EtcdEntry) -> V2Write | None:
 def _maybe_note(text: bytes) -> Note | None:
     """Decodes a note. Returns None if it is malformed, or of another version.
 
-    Ignoring another version is safe. Such a finisher gets no answer to its roll call, so it gives
-    up before it raises a fence.
+    Ignoring another version is safe. Such a finisher gets no answer to its readiness check, so it
+    gives up before it raises a fence.
     """
     with suppress(ValueError, TypeError, KeyError, RecursionError):
         version, name, values = json.loads(text)

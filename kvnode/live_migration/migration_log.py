@@ -7,9 +7,9 @@ stores the *stage* GO on its disk, stops its etcd, checks the WAL, and stores SW
 then serve.
 
 `MigrationLog` reads the messages from the files of this machine's etcd, and `Sender` sends them
-through its API. The WAL also shows *harm*: an entry that *lifts* (clears) the fence or gets past
-it. etcd may then have a change that kvnode's copy lacks. A number called `fence` is the fence's log
-index.
+through its API. The WAL also shows any *fence violation*: an entry that *lifts* (clears) the fence
+or gets past it. etcd may then have a change that kvnode's copy lacks. A number called `fence` is
+the fence's log index.
 
 etcd writes its commit index only together with a later entry. If a vote is the last entry, no
 reader learns that it is committed. So `Sender` adds no-op entries.
@@ -76,7 +76,7 @@ class MigrationLog:
             if self.tail.at_end:
                 return messages
 
-    def read_harm(self, fence: int, is_stopped: bool) -> str:
+    def read_violation(self, fence: int, is_stopped: bool) -> str:
         """Reads to the end, and returns why kvnode must not start at this fence, or "".
 
         Entries without a known commit count too. For example, this etcd stores a lift and is
@@ -90,7 +90,7 @@ class MigrationLog:
         attempt = self.attempt
         for entry in self.tail.waiting:
             attempt = attempt.after(entry.position, maybe_message(entry))
-        return attempt.harm_since(fence)
+        return attempt.violation_since(fence)
 
     def awaited_index(self) -> int:
         """Returns the index of the last message or write whose commit is still unknown, or 0."""
@@ -112,7 +112,7 @@ def log_checksum(setup: Setup) -> str:
     return f"{newest.number}-{crc:08x}"
 
 
-def late_obstacle(directory: MigrationDirectory, is_stopped: bool = False) -> str:
+def late_blocker(directory: MigrationDirectory, is_stopped: bool = False) -> str:
     """Returns why a member that has accepted the go must not serve after all, or "".
 
     For example, kvnode did not come up, so the operator started etcd again and lifted its fence.
@@ -127,11 +127,11 @@ def late_obstacle(directory: MigrationDirectory, is_stopped: bool = False) -> st
             # The migrator has checked exactly this WAL. Decoding it again would take seconds,
             # while clients wait for the node to start.
             return ""
-        harm = MigrationLog(setup, record.fence - 1).read_harm(record.fence, is_stopped)
+        violation = MigrationLog(setup, record.fence - 1).read_violation(record.fence, is_stopped)
     except (CorruptionError, OSError) as error:
-        harm = f"its WAL can't be read: {error}"
-    return harm and (
-        f"etcd may have newer data ({harm}). Stop all migrators, and see "
+        violation = f"its WAL can't be read: {error}"
+    return violation and (
+        f"etcd may have newer data ({violation}). Stop all migrators, and see "
         "docs/reference/live-migration.md#if-etcd-restarts-after-the-cutover"
     )
 

@@ -4,7 +4,7 @@ It imports a snapshot into a kvnode database, the *replica*, and then applies th
 WAL as they are committed. That can go on for days. The cutover is a two-phase commit, whose
 messages are entries of the same Raft log:
 
-    RollCall  It compares with etcd, and reports any *obstacle*: a reason why it can't cut over.
+    RollCall  It compares with etcd, and reports any *blocker*: a reason why it can't cut over.
     Fence     etcd refuses writes from here on. It makes the replica durable, and votes.
     Abort     It asks etcd to lift the fence, and follows again.
     Go        It stops etcd, and checks that nothing got past the fence. It then *releases* the
@@ -60,7 +60,7 @@ from kvnode.live_migration.migration_log import (
     FENCED_POLL_SECONDS,
     MigrationLog,
     Sender,
-    late_obstacle,
+    late_blocker,
     log_checksum,
 )
 from kvnode.live_migration.node_link import NodeQuestion, absent_node
@@ -114,8 +114,8 @@ def follow(options: Options, client: Client, say: Say) -> None:
     # Report a wrong stop program at once, unless an attempt is under way. etcd is then fenced, and
     # this migrator may be needed to abort the attempt and lift the fence.
     must_check = record.stage == Stage.FOLLOWING and options.stop_command
-    if must_check and (obstacle := _unusable_stop_program(options.stop_command)):
-        raise CallerError(obstacle)
+    if must_check and (blocker := _unusable_stop_program(options.stop_command)):
+        raise CallerError(blocker)
     # A service manager may start the migrator again after the migration. If kvnode serves, it is
     # done.
     if record.stage != Stage.SWITCHED or not directory.has_node():
@@ -176,8 +176,8 @@ def _stop_etcd(options: Options, say: Say) -> None:
     a restarted migrator repeats it although etcd is gone.
     """
     hit("stopping")
-    if obstacle := _unusable_stop_program(options.stop_command):
-        raise CallerError(f"the cutover is decided, but {obstacle}")
+    if blocker := _unusable_stop_program(options.stop_command):
+        raise CallerError(f"the cutover is decided, but {blocker}")
     program = os.path.abspath(options.stop_command)
     status = subprocess.run([program], stdin=subprocess.DEVNULL).returncode
     hit("stop-command")
@@ -203,12 +203,12 @@ def _check_again(options: Options, directory: MigrationDirectory, say: Say) -> N
     a lift may arrive until then.
     """
     has_come_back = is_running(*options.source_folders) and not directory.has_node()
-    obstacle = late_obstacle(directory, is_stopped=not has_come_back)
-    if has_come_back and not obstacle:
+    blocker = late_blocker(directory, is_stopped=not has_come_back)
+    if has_come_back and not blocker:
         _stop_etcd(options, say)
-        obstacle = late_obstacle(directory, is_stopped=True)
-    if obstacle:
-        raise CallerError(f"kvnode does not serve, because {obstacle}")
+        blocker = late_blocker(directory, is_stopped=True)
+    if blocker:
+        raise CallerError(f"kvnode does not serve, because {blocker}")
 
 
 class Migrator:
@@ -236,7 +236,7 @@ class Migrator:
         self._comparer = Comparer(replica, setup, client, options.compare_every)
         self._sender = Sender(client)
         self._node_question = NodeQuestion(directory)
-        self._roll_call: RollCall | None = None
+        self._readiness_check: RollCall | None = None
         self._stage_since = time.monotonic()
 
     def close(self) -> None:
@@ -279,7 +279,7 @@ class Migrator:
             if self._log.attempt.phase is Phase.OPEN:
                 self._apply_up_to(entry)
             if isinstance(message, RollCall):
-                self._roll_call = message
+                self._readiness_check = message
             elif isinstance(message, V2Write):
                 self._shadow_phase.on_difference(message.what)
         self._sender.reveal_commits(self._log)
@@ -324,35 +324,35 @@ class Migrator:
         if warning := self._replica.apply(entry):
             self._shadow_phase.on_warning(warning)
 
-    def _obstacle(self) -> str:
+    def _blocker(self) -> str:
         """Returns why this member can't cut over now, or "". It asks no other program, so it is
         fast enough to be repeated under the fence."""
-        if obstacle := _unusable_stop_program(self._options.stop_command):
-            return obstacle
+        if blocker := _unusable_stop_program(self._options.stop_command):
+            return blocker
         if not is_running(self._snap, self._wal):
             return "its migrator does not see etcd's file locks, so it can't tell when etcd stops"
-        return self._shadow_phase.obstacle() or absent_node(self._directory)
+        return self._shadow_phase.blocker() or absent_node(self._directory)
 
-    def _answer(self, call: RollCall) -> None:
+    def _answer(self, check: RollCall) -> None:
         """Answers at once, which shows the finisher that this migrator has caught up.
 
         The comparison and the node's checks run on threads. Until both have ended, the answer has
-        `has_compared` false, and the finisher calls again.
+        `has_compared` false, and the finisher asks again.
         """
-        self._comparer.request(call.since)
+        self._comparer.request(check.since)
         comparison = self._shadow_phase.last_comparison
         # The check of the node's quota reads the data's size from the file.
         self._shadow_phase.save()
-        node_obstacle = self._node_question.maybe_obstacle(call.since)
-        has_compared = comparison.since >= call.since and node_obstacle is not None
-        obstacle = self._obstacle() or node_obstacle or ""
+        node_blocker = self._node_question.maybe_blocker(check.since)
+        has_compared = comparison.since >= check.since and node_blocker is not None
+        blocker = self._blocker() or node_blocker or ""
         if has_compared:
             self._replica.flush()  # so that little is left to flush under the fence
             if comparison.error:
-                obstacle = obstacle or f"it could not compare with etcd: {comparison.error}"
+                blocker = blocker or f"it could not compare with etcd: {comparison.error}"
         hit("answering")
         origin = short_hash(self._setup.origin, __version__)
-        self._sender.send(Answer(call.number, self._setup.member, origin, has_compared, obstacle))
+        self._sender.send(Answer(check.number, self._setup.member, origin, has_compared, blocker))
 
     # --- the steps
 
@@ -366,9 +366,9 @@ class Migrator:
     def _take(self, step: Step) -> None:
         attempt = self._log.attempt
         match step:
-            case Step.FOLLOW if self._roll_call:
-                self._answer(self._roll_call)
-                self._roll_call = None
+            case Step.FOLLOW if self._readiness_check:
+                self._answer(self._readiness_check)
+                self._readiness_check = None
             case Step.PREPARE:
                 self._prepare()
             case Step.VOTE:
@@ -386,7 +386,9 @@ class Migrator:
                 self._store_stage(Stage.GO)
                 self._say("Go: kvnode replaces etcd")
             case Step.REFUSE:
-                self._store_stage(Stage.REFUSED, attempt.harm or "too many others have refused")
+                self._store_stage(
+                    Stage.REFUSED, attempt.violation or "too many others have refused"
+                )
             case Step.CUT_OVER:
                 self._cut_over()
             case Step.END if self._record.stage == Stage.REFUSED:
@@ -411,9 +413,9 @@ class Migrator:
 
     def _prepare(self) -> None:
         """The first phase of the commit: makes the replica ready to serve, or proposes an abort."""
-        if obstacle := self._obstacle():
+        if blocker := self._blocker():
             name = self._setup.names(self._setup.member)
-            self._sender.send(Abort(self._log.attempt.fence, f"{name}: {obstacle}"))
+            self._sender.send(Abort(self._log.attempt.fence, f"{name}: {blocker}"))
             return
         hit("sealing")
         self._replica.seal()
@@ -451,6 +453,6 @@ class Migrator:
         # The node skips its own check of the WAL while this checksum matches. So take it before
         # reading: if etcd comes back in between, the checksum is outdated, and the node checks.
         checksum = log_checksum(self._setup)
-        harm = self._log.read_harm(self._record.fence, is_stopped=True)
+        violation = self._log.read_violation(self._record.fence, is_stopped=True)
         if not is_running(self._snap, self._wal):  # or else the next turn stops it again
-            self._store_stage(Stage.REFUSED if harm else Stage.SWITCHED, harm, checksum)
+            self._store_stage(Stage.REFUSED if violation else Stage.SWITCHED, violation, checksum)

@@ -2,7 +2,7 @@
 
 In a migration from etcd, `kvnode serve` starts early, and waits until etcd has stopped. A node that
 failed only then would leave both stores down. So the *migrator*, which prepares the node's data,
-asks first. An *obstacle* is a sentence that says why the cutover can't begin, or "" if it can.
+asks first. A *blocker* is a sentence that says why the cutover can't begin, or "" if it can.
 
 A certificate or a firewall can change during a week of waiting, and a process can freeze. So the
 node repeats its checks for each connection to its Unix socket. It then sends three lines, and
@@ -30,7 +30,7 @@ from kvnode.state.quota import is_well_below_quota
 SOCKET = "socket"
 ANSWER_SECONDS = 30.0
 FRESH_SECONDS = 10.0
-"""How long an answer is reused. A roll call is repeated several times a second."""
+"""How long an answer is reused. A readiness check is repeated several times a second."""
 _PROBLEM_CHARACTERS_MAX = 1000
 _ANSWER_BYTES_MAX = 8192
 
@@ -41,7 +41,7 @@ def encode_answer(problem: str, quota_bytes: int) -> bytes:
 
 
 def absent_node(directory: MigrationDirectory) -> str:
-    """Returns an obstacle if no node waits, or "". It does not block."""
+    """Returns a blocker if no node waits, or "". It does not block."""
     if directory.has_waiting_node():
         return ""
     return (
@@ -53,8 +53,8 @@ def absent_node(directory: MigrationDirectory) -> str:
 def ask_node(directory: MigrationDirectory) -> str:
     """Returns why the node is not ready, or "". Blocking: about ANSWER_SECONDS at most."""
     try:
-        if obstacle := absent_node(directory):
-            return obstacle
+        if blocker := absent_node(directory):
+            return blocker
         # Connect through a descriptor, because a socket's address has at most 107 bytes.
         with (
             closing_fd(open_file(directory.waiting / SOCKET, os.O_PATH)) as fd,
@@ -97,7 +97,7 @@ class NodeQuestion:
         self._answer: Future[str] = Future()
         self._expires_at = -inf
 
-    def maybe_obstacle(self, since: int) -> str | None:
+    def maybe_blocker(self, since: int) -> str | None:
         """Returns a recent result of `ask_node`, or None until there is one.
 
         `since` names one run of `--finish`. The next run asks again, because the operator may have

@@ -19,8 +19,8 @@ An attempt begins with the *fence*, an alarm under which etcd refuses writes. Ev
     105    Go(100)                GO      stores GO, stops etcd, reads on, and stores SWITCHED
     106    Abort(100), too late   GO
 
-An entry after the fence is *harmful* if it lifts the fence or gets past it, as a new user does.
-etcd may then have data that kvnode lacks.
+An entry after the fence is a *fence violation* if it lifts the fence or gets past it, as a new user
+does. etcd may then have data that kvnode lacks.
 
 A member can miss the decision: its etcd crashes after entry 104, and the others stop theirs after
 105. The operator then copies the others' stages to it. Those are called *evidence*.
@@ -30,8 +30,8 @@ Invariants, which tests/unit/live_migration/test_model.py checks in every order 
      every member.
   2. A program lifts a fence only in the phase ABORTED. Each attempt has its own fence, so a delayed
      request can't lift a later one.
-  3. A member cuts over only if its stopped etcd has no harmful entry after the fence, committed or
-     not. A committed entry is in the logs of a majority. So kvnode gets a quorum only if etcd has
+  3. A member cuts over only if its stopped etcd's WAL has no fence violation, committed or not. A
+     committed entry is in the logs of a majority. So kvnode gets a quorum only if etcd has
      acknowledged no change after the fence. No evidence overrides this, because it can be old: the
      members that had cut over may have started their etcd again, and committed that entry.
 """
@@ -118,8 +118,8 @@ class Attempt:
     """The index of the entry that began the latest attempt."""
     votes: frozenset[Vote] = frozenset()
     informed: frozenset[int] = frozenset()
-    harm: str = ""
-    """Describes the first harmful entry after the fence. It is empty if there is none."""
+    violation: str = ""
+    """Describes the first fence violation. It is empty if there is none."""
     why_aborted: str = ""
 
     @property
@@ -144,11 +144,13 @@ class Attempt:
                 # Two finishers ran at once. etcd takes writes again only when both alarms are gone.
                 return replace(self._aborted("two attempts met"), alarms=self.alarms | {alarm})
             case _, Lift(alarm) if alarm in self.alarms:
-                lifted = replace(self._harmed("the fence was lifted"), alarms=self.alarms - {alarm})
+                lifted = replace(
+                    self._violated("the fence was lifted"), alarms=self.alarms - {alarm}
+                )
                 is_over = lifted.phase is Phase.ABORTED and not lifted.alarms
                 return replace(lifted, phase=Phase.OPEN) if is_over else lifted
             case _, UnfencedChange(what):
-                return self._harmed(f"{what} after the fence")
+                return self._violated(f"{what} after the fence")
             case Phase.FENCED, Vote(self.fence) as vote:
                 return replace(self, votes=self.votes | {vote})
             case Phase.FENCED, Go(self.fence) if not self.missing and len(self.hashes) == 1:
@@ -164,10 +166,10 @@ class Attempt:
             return self
         return replace(self, phase=Phase.ABORTED, why_aborted=why)
 
-    def _harmed(self, harm: str) -> Attempt:
-        """Before the decision, harm aborts the attempt. After a go it can only be noted, because
+    def _violated(self, violation: str) -> Attempt:
+        """A violation aborts an undecided attempt. After a go it can only be noted, because
         some members may have stopped their etcd already. Invariant 3 then keeps the data safe."""
-        return replace(self._aborted(harm), harm=self.harm or harm)
+        return replace(self._aborted(violation), violation=self.violation or violation)
 
     def has_aborted(self, fence: int) -> bool:
         """Returns whether the attempt that began at this index has been aborted.
@@ -177,9 +179,9 @@ class Attempt:
         is_over = self.phase in (Phase.OPEN, Phase.ABORTED)
         return self.fence > fence or (self.fence == fence and is_over)
 
-    def harm_since(self, fence: int) -> str:
+    def violation_since(self, fence: int) -> str:
         """Returns why a member with this WAL must not cut over, or ""."""
-        return self.harm if self.fence == fence else "the fence is gone"
+        return self.violation if self.fence == fence else "the fence is gone"
 
 
 def maybe_decision(attempt: Attempt, revision: int) -> Go | Abort | None:
@@ -245,7 +247,7 @@ def _count_members(own: MemberStage, evidence: Collection[MemberStage], *stages:
 def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage]) -> StoreToServe:
     """Returns which store has to serve, as far as one machine can tell from its WAL and evidence.
 
-    KVNODE is not final until a majority has cut over. If half of the members find a harmful entry
+    KVNODE is not final until a majority has cut over. If half of the members find a fence violation
     and refuse, it turns into ETCD.
     """
     if own.stage is Stage.FOLLOWING:
@@ -260,8 +262,8 @@ def verdict(own: MemberStage, attempt: Attempt, evidence: Collection[MemberStage
     # rest are no majority. So kvnode has never had a quorum, and never will.
     if is_aborted or 2 * _count_members(own, evidence, Stage.REFUSED) >= len(attempt.members):
         return StoreToServe.ETCD
-    if own.stage is Stage.REFUSED or attempt.harm:
-        # The harmful entry may be only in this WAL, or the WAL may merely be corrupt. The others
+    if own.stage is Stage.REFUSED or attempt.violation:
+        # The fence violation may be only in this WAL, or the WAL may merely be corrupt. The others
         # can then have cut over, and the operator has to replace this member.
         return StoreToServe.UNDECIDED
     if attempt.phase is Phase.GO or _count_members(own, evidence, Stage.GO, Stage.SWITCHED):
@@ -278,7 +280,7 @@ def next_step(own: MemberStage, attempt: Attempt, evidence: Collection[MemberSta
         case Stage.READY if attempt.has_aborted(own.fence):
             return Step.RESUME
         case Stage.READY:
-            # A go is stored even if a harmful entry follows it. The next step then refuses.
+            # A go is stored even if a fence violation follows it. The next step then refuses.
             return Step.ACCEPT if may_cut_over or attempt.phase is Phase.GO else Step.VOTE
         case Stage.GO:
             return Step.CUT_OVER if may_cut_over else Step.REFUSE

@@ -2,7 +2,7 @@
 
 The *shadow phase* is the time in which etcd still serves, and kvnode executes the same writes on a
 copy, the *replica*. It shows how far the replica lags, whether it differs from etcd, and whether
-the data or a request would meet a limit of kvnode. An *obstacle* blocks the cutover, and a
+the data or a request would meet a limit of kvnode. A *blocker* prevents the cutover, and a
 *warning* does not. The findings are kept in a file, for a restart and for
 `kvnode migrate --status`.
 
@@ -98,7 +98,7 @@ class ShadowPhase:
         self._current_at = self._goal_at = time.monotonic()
         self._goal = 0
 
-    def obstacle(self) -> str:
+    def blocker(self) -> str:
         """Returns why this replica must not replace etcd, or ""."""
         if self._progress.difference:
             return f"kvnode differs from etcd: {self._progress.difference}"
@@ -120,7 +120,7 @@ class ShadowPhase:
         if not self._progress.difference:
             self._progress.difference = text
             self.save()
-            self._say(self.obstacle())
+            self._say(self.blocker())
 
     def on_comparison(self, comparison: Comparison) -> None:
         progress = self._progress

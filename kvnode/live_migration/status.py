@@ -8,7 +8,7 @@ gives a *verdict*, which is the store that has to serve, and advice on how to ge
 The verdict (live_migration/protocol) follows from three things:
 
     the stage     how far this machine's migrator has come
-    etcd's WAL    the decision, and any *harm*: a sign that etcd has changed after the fence
+    etcd's WAL    the decision, and any *fence violation*: a sign that etcd may have newer data
     the evidence  the stages of other machines, which the operator has copied from their output
 
 For example, this machine has voted, and its etcd has died before the decision. The verdict is
@@ -36,7 +36,7 @@ from kvnode.live_migration.directory import (
     Setup,
     StageRecord,
 )
-from kvnode.live_migration.migration_log import MigrationLog, late_obstacle
+from kvnode.live_migration.migration_log import MigrationLog, late_blocker
 from kvnode.live_migration.node_link import ask_node
 from kvnode.live_migration.protocol import Attempt, Phase, Stage, StoreToServe, verdict
 from kvnode.live_migration.shadow_phase import SAVE_SECONDS
@@ -76,8 +76,8 @@ def open_log(directory: MigrationDirectory) -> MigrationLog:
 def describe_node(directory: MigrationDirectory) -> str:
     """Says what this machine's kvnode does. Blocking: on its checks. Errors: as `read_status`."""
     if directory.read(StageRecord).stage == Stage.FOLLOWING:
-        if obstacle := ask_node(directory):
-            return f"This machine can't cut over yet, because {obstacle}."
+        if blocker := ask_node(directory):
+            return f"This machine can't cut over yet, because {blocker}."
         return "The waiting node has passed its checks."
     # Look at the programs first, and at kvnode's WAL afterwards. In the other order, a node could
     # take a write and exit in between, and would be reported as stopped without a write.
@@ -128,11 +128,11 @@ def read_status(directory: MigrationDirectory) -> MigrationStatus:
     progress = directory.read(MigrationProgress)
     attempt = Attempt(setup.member_ids)
     log_error = ""
-    obstacle = ""
+    blocker = ""
     try:
         if directory.read(StageRecord).stage == Stage.SWITCHED:
             # The decision is known. What matters now is whether etcd has run again, and changed.
-            obstacle = late_obstacle(directory)
+            blocker = late_blocker(directory)
         else:
             # A migrator that has stopped no longer updates the file, but its lag keeps growing.
             progress.lag_seconds += max(0, time.time() - progress.written_at - SAVE_SECONDS)
@@ -141,7 +141,8 @@ def read_status(directory: MigrationDirectory) -> MigrationStatus:
             attempt = log.attempt
     except (LogGapError, CorruptionError, OSError) as error:
         log_error = str(error)
-        attempt = replace(attempt, harm=log_error)  # The missing entries may have lifted the fence.
+        # The missing entries may have lifted the fence.
+        attempt = replace(attempt, violation=log_error)
     # Read the stage after the WAL, because the migrator may have voted meanwhile. An older stage
     # FOLLOWING, together with a go in the WAL, would look as if another directory had voted.
     record = directory.read(StageRecord)
@@ -155,9 +156,9 @@ def read_status(directory: MigrationDirectory) -> MigrationStatus:
     running = directory.has_migrator()
     advice = _advice(own_verdict, record, attempt, quote(str(directory.path)))
     evidence_stage = own.stage
-    if obstacle and own_verdict is not StoreToServe.ETCD:
+    if blocker and own_verdict is not StoreToServe.ETCD:
         own_verdict = StoreToServe.UNDECIDED
-        advice = f"{obstacle}."
+        advice = f"{blocker}."
         # SWITCHED would make others stop an etcd that serves, and REFUSED would tell them that
         # kvnode has taken no write. This machine can promise neither. READY proves nothing.
         evidence_stage = Stage.READY
@@ -200,10 +201,10 @@ def _advice(own_verdict: StoreToServe, record: StageRecord, attempt: Attempt, pa
             return f"{ANOTHER_DIRECTORY}."
         case StoreToServe.KVNODE, _:
             return "the cutover is decided. The migrator completes it, even without etcd's quorum."
-    if harm := record.why_refused or attempt.harm:
+    if violation := record.why_refused or attempt.violation:
         return (
-            f"{harm}. Let all migrators run until they end. If kvnode does not serve on a majority "
-            f"then, {ask_others}. If it does,"
+            f"{violation}. Let all migrators run until they end. If kvnode does not serve on a "
+            f"majority then, {ask_others}. If it does,"
             " docs/reference/live-migration.md#after-a-failure says "
             "what to check, and how to replace this member."
         )

@@ -37,7 +37,7 @@ from kvnode.base.files.safe_paths import closing_fd
 from kvnode.config.node_config import Config
 from kvnode.etcd_files.data_directory import is_log_locked
 from kvnode.live_migration.directory import MigrationDirectory, Setup, StageRecord
-from kvnode.live_migration.migration_log import late_obstacle
+from kvnode.live_migration.migration_log import late_blocker
 from kvnode.live_migration.node_checks import check_node
 from kvnode.live_migration.node_link import SOCKET, encode_answer
 from kvnode.live_migration.protocol import Stage
@@ -90,7 +90,7 @@ class WaitingNode:
         self._config = config
         self._directory = directory
         self._review_at = 0.0
-        self._obstacle = ""
+        self._blocker = ""
 
     def check(self) -> str:
         """Logs and returns why the node could not replace etcd now, or returns ""."""
@@ -123,8 +123,8 @@ class WaitingNode:
             return "waiting for the other node on this directory to stop"
         if is_log_locked(directory.read(Setup).etcd_log):
             return self._review() or "waiting, because etcd runs again"
-        if obstacle := late_obstacle(directory, is_stopped=True):
-            raise CallerError(f"kvnode does not serve, because {obstacle}")
+        if blocker := late_blocker(directory, is_stopped=True):
+            raise CallerError(f"kvnode does not serve, because {blocker}")
         return ""
 
     def _review(self) -> str:
@@ -132,12 +132,12 @@ class WaitingNode:
 
         The node would wait anyway. This only tells the operator that waiting will not help.
         """
-        if not self._obstacle and time.monotonic() > self._review_at:
-            self._obstacle = late_obstacle(self._directory)
+        if not self._blocker and time.monotonic() > self._review_at:
+            self._blocker = late_blocker(self._directory)
             self._review_at = time.monotonic() + REVIEW_SECONDS
-            if self._obstacle:
-                log.error(f"kvnode does not serve, because {self._obstacle}")
-        return self._obstacle and "waiting, because etcd may have newer data"
+            if self._blocker:
+                log.error(f"kvnode does not serve, because {self._blocker}")
+        return self._blocker and "waiting, because etcd may have newer data"
 
 
 @contextmanager

@@ -241,14 +241,14 @@ def _decide(args: Args, directory: MigrationDirectory, client: Client) -> None:
     with closing(Finisher(directory, client)) as finisher:
         since = finisher.catch_up()  # a log index; comparisons before it don't count
         _say("Waiting until all migrators have caught up, and have compared with etcd")
-        finisher.call_roll(since)
+        finisher.wait_until_ready(since)
         _say("\n".join(report(directory.read(MigrationProgress))))
         if not args.yes:
             _say(
                 "Writes will fail for a few seconds, and kvnode will replace etcd on all machines."
             )
             confirm()
-            finisher.call_roll(since)  # a migrator may have failed while the prompt waited
+            finisher.wait_until_ready(since)  # a migrator may have failed while the prompt waited
         attempt = finisher.decide()
     if attempt.phase is not Phase.GO:
         raise Fault(

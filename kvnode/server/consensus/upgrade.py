@@ -113,8 +113,8 @@ class UpgradeRounds:
         newest = max(round.question.format, *readable)
         if newest == in_force:
             return UpgradeDecision(newest)
-        obstacles = [_obstacle(row, round, newest) for row in rows]
-        reasons = [obstacle for obstacle in obstacles if obstacle]
+        blockers = [_blocker(row, round, newest) for row in rows]
+        reasons = [blocker for blocker in blockers if blocker]
         if reasons:
             # Some members may have recorded the new format already, which locks their old version
             # out. A check makes them record the format in force again.
@@ -154,7 +154,7 @@ class UpgradeRounds:
             round.formats[frame.sender] = frame.sender_format
 
 
-def _obstacle(member: Member, round: _Round, wanted: int) -> str:
+def _blocker(member: Member, round: _Round, wanted: int) -> str:
     """Return why this member keeps the cluster from the `wanted` format, or ""."""
     who = f"{member.name} ({member.id:x})" if member.name else f"{member.id:x}"
     formats = round.formats

@@ -105,15 +105,15 @@ def test_refused_writes_stay_refused_after_a_kill_in_an_abort(tmp_path: Path, st
         assert cluster.kvnode.user_list().users == ["late"]
 
 
-@pytest.mark.parametrize("harm", ["disarm", "user"])
-def test_etcd_stays_if_it_changed_after_the_go(tmp_path: Path, harm: str) -> None:
+@pytest.mark.parametrize("violation", ["disarm", "user"])
+def test_etcd_stays_if_it_changed_after_the_go(tmp_path: Path, violation: str) -> None:
     with MigratingCluster(tmp_path) as cluster:
         first, *others = cluster.machines
         cluster.follow()
         cluster.decide()
         wait_until(lambda: first.tend() or first.is_released())
         (fence,) = wait_until(lambda: cluster.etcd.alarms().alarms, retry_on=KvnodeError)
-        if harm == "disarm":
+        if violation == "disarm":
             cluster.etcd.alarms("DEACTIVATE", "CORRUPT", fence.member_id)
             cluster.wait_for_writes()
         else:

@@ -134,7 +134,7 @@ def rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
     monkeypatch.setattr(migrator, "is_running", lambda *_: not (tmp_path / "stopped").exists())
     monkeypatch.setattr(migrator, "INFORM_SECONDS", 0)
     monkeypatch.setattr(DiskSpace, "segment_bytes", lambda *_: 1 << 16)
-    monkeypatch.setattr(migrator.NodeQuestion, "maybe_obstacle", lambda *_: "")
+    monkeypatch.setattr(migrator.NodeQuestion, "maybe_blocker", lambda *_: "")
     monkeypatch.setattr(waiting_node, "is_log_locked", migrator.is_running)
     monkeypatch.setattr(waiting_node, "REVIEW_SECONDS", 0)
     rig = Rig(tmp_path, sender)
@@ -306,15 +306,15 @@ def test_writes_under_an_aborted_fence_stay_refused(rig: Rig) -> None:
 
 @pytest.mark.parametrize("commits", [False, True])
 @pytest.mark.parametrize(
-    ("harm", "kind"),
+    ("violation", "kind"),
     [(Lift(ALARM), 0), (ROLE_ADD, 0), (NO_SPACE, 0), (V2_PUT, 0), (b"", ENTRY_CONF_CHANGE)],
 )
-def test_after_harm_no_evidence_allows_the_cutover(
-    rig: Rig, tmp_path: Path, harm: bytes | Lift, kind: int, commits: bool
+def test_after_a_violation_no_evidence_allows_the_cutover(
+    rig: Rig, tmp_path: Path, violation: bytes | Lift, kind: int, commits: bool
 ) -> None:
     fence = rig.vote().fence
     rig.log(Go(fence))
-    rig.log(harm, commits=commits, kind=kind)
+    rig.log(violation, commits=commits, kind=kind)
     assert rig.run() == ("refused", "undecided")
     assert (tmp_path / "stopped").exists() != commits
     rig.hear(2, Stage.SWITCHED, fence)
@@ -401,7 +401,7 @@ def test_a_second_finish_does_not_know_how_the_first_ends(rig: Rig) -> None:
     with closing(finisher.Finisher(rig.directory, Mock())) as second:
         rig.log(Fence(ALARM))
         with pytest.raises(UncertainError, match="another attempt"):
-            second.call_roll(1)
+            second.wait_until_ready(1)
 
 
 def test_a_directory_that_has_not_voted_never_cuts_over(rig: Rig) -> None:

@@ -40,12 +40,14 @@ STORED = {
 
 class Machine(NamedTuple):
     member_stage: MemberStage
-    has_harm: bool = False  # its etcd has helped to commit a harmful entry after the go decision
+    has_violation: bool = (
+        False  # its etcd has helped to commit a fence violation after the go decision
+    )
     stopped_at: int | None = None  # the length of the log when its etcd stopped
 
 
 class World(NamedTuple):
-    log: tuple[Attempt, ...]  # the last state of each phase, and the one before the harm
+    log: tuple[Attempt, ...]  # the last state of each phase, and the one before the violation
     machines: tuple[Machine, ...]
     was_told_etcd: bool = False  # about the attempt that went on
 
@@ -57,19 +59,19 @@ class World(NamedTuple):
 def commit(world: World, message: object) -> Iterator[World]:
     old = world.log[-1]
     new = old.after(old.fence + 1, message)
-    new = replace(new, why_aborted="", harm=new.harm and "harm")
+    new = replace(new, why_aborted="", violation=new.violation and "violation")
     if new.phase in (Phase.OPEN, Phase.ABORTED):
-        new = replace(new, votes=frozenset(), harm="")
-    is_harm = old.phase is Phase.GO and isinstance(message, Lift | UnfencedChange)
-    if is_harm and any(machine.has_harm for machine in world.machines):
+        new = replace(new, votes=frozenset(), violation="")
+    is_violation = old.phase is Phase.GO and isinstance(message, Lift | UnfencedChange)
+    if is_violation and any(machine.has_violation for machine in world.machines):
         return
     past = [replace(attempt, votes=frozenset()) for attempt in world.log]
-    log = (*past, new) if is_harm or new.phase is not old.phase else (*past[:-1], new)
+    log = (*past, new) if is_violation or new.phase is not old.phase else (*past[:-1], new)
     running = [machine for machine in world.machines if machine.stopped_at is None]
     for majority in combinations(running, len(world.machines) // 2 + 1):
         after = world._replace(log=log)
-        for harmed in majority if is_harm else ():
-            after = after.changed(harmed._replace(has_harm=True))
+        for witness in majority if is_violation else ():
+            after = after.changed(witness._replace(has_violation=True))
         yield after
 
 
@@ -102,8 +104,8 @@ def take(world: World, machine: Machine, step: Step, view: Attempt) -> Iterator[
         assert world.log[-1].phase is Phase.GO, "stopped etcd without a decision"
         yield world.changed(machine._replace(stopped_at=len(world.log)))
     elif step is Step.CUT_OVER:
-        rest = world.log[-1] if machine.has_harm else view
-        yield store(Stage.REFUSED if rest.harm_since(own.fence) else Stage.SWITCHED)
+        rest = world.log[-1] if machine.has_violation else view
+        yield store(Stage.REFUSED if rest.violation_since(own.fence) else Stage.SWITCHED)
         yield store(Stage.REFUSED)  # for an entry that will never be committed
 
 
@@ -137,12 +139,14 @@ def check(world: World, is_settled: bool) -> None:
         now.phase is Phase.GO and member_stage.fence == now.fence for member_stage in switched
     )
     assert not any(
-        machine.has_harm and machine.member_stage in switched for machine in world.machines
+        machine.has_violation and machine.member_stage in switched for machine in world.machines
     )
     if is_settled and now.phase is Phase.GO:
         assert {report.stage for report in member_stages} <= {Stage.SWITCHED, Stage.REFUSED}
     if 2 * len(switched) > len(member_stages):
-        assert not any(machine.has_harm for machine in world.machines), "both stores take writes"
+        assert not any(machine.has_violation for machine in world.machines), (
+            "both stores take writes"
+        )
         assert not world.was_told_etcd, "the operator was told to use etcd"
     elif is_settled and now.phase is Phase.GO:
         assert {
@@ -181,7 +185,7 @@ def test_every_order_of_events_is_safe_and_can_end(size: int, attempts: int) -> 
 
 
 BUGS = {
-    "the rest of the log is ignored": (Attempt, "harm_since", lambda *_: ""),
+    "the rest of the log is ignored": (Attempt, "violation_since", lambda *_: ""),
     "a go needs only one vote": (Attempt, "missing", frozenset()),
     "an abort follows a go": (Attempt, "_aborted", lambda a, _: replace(a, phase=Phase.ABORTED)),
     "a vote is taken back": (Attempt, "has_aborted", lambda a, _: not a.missing),
