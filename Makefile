@@ -74,7 +74,7 @@ bench-core: setup
 bench-costs: setup
 	@$(PY) -m bench.costs $(ARGS)
 
-bench-crowd: setup
+bench-storm: setup
 	@$(PY) -m bench.storm $(ARGS)
 
 bench-first-run: setup
@@ -157,6 +157,6 @@ clean:
 	find kvnode tests/ext -name '*.so' -delete
 
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
-  bench bench-large bench-publish bench-core bench-costs bench-crowd bench-network bench-stores \
+  bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   sim sim-many sim-bugs fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs docs-serve \
   test-full coverage-smoke bench-first-run bench-instructions lint wheel release data-rewrite clean

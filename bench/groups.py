@@ -169,10 +169,10 @@ FOR_DEVELOPERS = {
     "watch_events": Group("One member: watches that get every put", [watches.events]),
     "locks": Group("Locks, with distant members", [clusters.free_locks], emulates_network=True),
     "console": Group("The console", [console.rows]),
-    "move_back": Group(
-        "Live migration from etcd, and rollback", [partial(live_migration.rows, goes_back=True)]
+    "rollback": Group(
+        "Live migration from etcd, and rollback", [partial(live_migration.rows, rolls_back=True)]
     ),
-    "cleaning": Group(
+    "background_work": Group(
         "Background work keeps up with writes",
         [
             garbage_collection.garbage_collection,

@@ -79,7 +79,7 @@ OUTAGES = FAILOVERS | {
     ("fault_outages", "`mtu`, leader, kubeadm, zones: the others"): (
         "Three zones: outage when a wrong MTU drops the leader's large packets"
     ),
-    ("crowd_waits", "`connections`, 1,000: resume all"): (
+    ("storm_waits", "`connections`, 1,000: resume all"): (
         "1,000 TLS clients resume their watches after a restart"
     ),
     ("move", "Longest gap between acknowledged writes"): "Cutover of a live migration from etcd",
@@ -104,7 +104,7 @@ LARGE_STORES = LARGE_STORE | {
 RESOURCES = {
     ("idle", "CPU time per second, all members"): "CPU time per second, three idle members",
     ("quiet", f"Puts and reads{CPU_SUFFIX}"): "CPU time per request at light load, three members",
-    ("crowd_memory", "`stm`, 100"): "Memory of a member with an almost empty store",
+    ("storm_memory", "`stm`, 100"): "Memory of a member with an almost empty store",
     **{
         ("quota", f"A value of {size:,} bytes"): f"Quota used by a value of {size:,} bytes"
         for size in (256, 1000, 5000)

@@ -115,7 +115,7 @@ def longest_lag(client: Client, machines: Sequence[Machine], seconds: float) -> 
     return max(at - times[max(0, bisect_right(revisions, known) - 1)] for known, at in notes)
 
 
-def rows(options: Options, goes_back: bool = False) -> Iterator[Row]:
+def rows(options: Options, rolls_back: bool = False) -> Iterator[Row]:
     """Migrates once, whatever the number of rounds."""
     settings = {"max-txn-ops": str(TXN_PUTS)}
     with (
@@ -152,7 +152,7 @@ def rows(options: Options, goes_back: bool = False) -> Iterator[Row]:
         yield kvnode_row("Watches reopened after `invalid auth token`", "", report.reopened)
         for fault in FAULTS:
             yield kvnode_row(fault.capitalize(), "", report.faults.get(fault, 0), limit=0)
-        if goes_back:
+        if rolls_back:
             with Witness(*site.client_flags, *CLIENT_FLAGS) as witness:
                 operator.restore_etcd()
                 operator.lift_fence()

@@ -1,1 +1,1 @@
-"""`make bench-crowd`: runs the workloads of large installations on kvnode and on etcd."""
+"""`make bench-storm`: runs the workloads of large installations on kvnode and on etcd."""

@@ -9,9 +9,9 @@ from bench.storm.trial import Outcome
 from kvnode.base.limits import MIB
 
 TITLES = {
-    "crowd_cpu": "Connection storms: CPU time of all members",
-    "crowd_memory": "Connection storms: anonymous and shared memory of the largest member",
-    "crowd_waits": "Connection storms: the longest waits",
+    "storm_cpu": "Connection storms: CPU time of all members",
+    "storm_memory": "Connection storms: anonymous and shared memory of the largest member",
+    "storm_waits": "Connection storms: the longest waits",
 }
 
 
@@ -26,9 +26,9 @@ def storm_rows(workload: str, size: int, etcd: Outcome | None, kvnode: Outcome) 
         if outcome.errors
     )
     cpu = ([outcome.cpu_seconds for outcome in own] for own in sides.values())
-    yield Row(name, "s", *cpu, higher=False, note=note, group="crowd_cpu")
+    yield Row(name, "s", *cpu, higher=False, note=note, group="storm_cpu")
     memory = ([outcome.member_bytes / MIB for outcome in own] for own in sides.values())
-    yield Row(name, "MiB", *memory, higher=False, note=note, group="crowd_memory")
+    yield Row(name, "MiB", *memory, higher=False, note=note, group="storm_memory")
     for step in sorted(
         {step for own in sides.values() for outcome in own for step in outcome.figures}
     ):
@@ -36,7 +36,7 @@ def storm_rows(workload: str, size: int, etcd: Outcome | None, kvnode: Outcome) 
             [outcome.figures[step] for outcome in own if step in outcome.figures]
             for own in sides.values()
         )
-        yield Row(f"{name}: {step}", "s", *waits, higher=False, note=note, group="crowd_waits")
+        yield Row(f"{name}: {step}", "s", *waits, higher=False, note=note, group="storm_waits")
 
 
 def _errors(outcome: Outcome) -> str:

@@ -145,9 +145,9 @@ def test_four_times_the_value_is_four_times_the_height() -> None:
 
 
 def test_publishing_drops_the_rows_that_no_group_has_any_more(root: Path) -> None:
-    published, storm = root / "docs/reference/benchmarks.json", ("crowd_cpu", "earlier")
+    published, storm = root / "docs/reference/benchmarks.json", ("storm_cpu", "earlier")
     save_rows(published, measured([("gone", "x"), ("failover", "old name"), storm], 1))
-    new = README_ROWS | {("crowd_cpu", "later")}
+    new = README_ROWS | {("storm_cpu", "later")}
     publish_rows(measured(new, 1), root)
     assert {(row.group, row.name) for row in read_rows(published)} == new | {storm}
 
@@ -322,7 +322,7 @@ def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
 
 @pytest.mark.slow(seconds=150)
 @pytest.mark.parametrize(
-    ("name", "count"), [("quota", 10), ("archive", 4), ("move_back", 21), ("cleaning", 32)]
+    ("name", "count"), [("quota", 10), ("archive", 4), ("rollback", 21), ("background_work", 32)]
 )
 def test_a_group_has_all_its_rows(tmp_path: Path, name: str, count: int) -> None:
     """The limits are not checked, because most depend on the machine's speed."""

@@ -1,4 +1,4 @@
-"""`make bench-crowd` runs, and fails on the right things."""
+"""`make bench-storm` runs, and fails on the right things."""
 
 from __future__ import annotations
 
