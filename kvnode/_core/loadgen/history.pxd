@@ -2,7 +2,7 @@
 
 from libc.stdint cimport int64_t, uint64_t
 
-from kvnode._core.loadgen.model cimport KeyFact, Model
+from kvnode._core.loadgen.model cimport Model, Observation
 from kvnode._core.loadgen.tally cimport Tally
 
 cdef enum:
@@ -40,19 +40,19 @@ cdef class WriteClaim(Claim):
 
 
 cdef class ReadClaim(Claim):
-    cdef KeyFact *facts
-    cdef int64_t fact_count
+    cdef Observation *observations
+    cdef int64_t key_count
     cdef int64_t count  # of the keys from `first` on, or NOT_CLAIMED
     cdef int64_t first  # NO_INDEX for the whole set
 
-    cdef int init(self, int64_t fact_count) except -1
+    cdef int init(self, int64_t key_count) except -1
     cdef void claim_count(self, int64_t count, int64_t first) noexcept
 
 
 cdef class EventClaim(Claim):
-    cdef KeyFact fact
+    cdef Observation observed
 
-    cdef void init(self, KeyFact fact) noexcept
+    cdef void init(self, Observation observed) noexcept
 
 
 cdef class PreviousValueClaim(EventClaim):

@@ -21,7 +21,7 @@ cimport cython
 from libc.stdlib cimport calloc, free
 from libc.string cimport memset
 
-from kvnode._core.loadgen.model cimport ABSENT, NO_INDEX, fact_of_revision
+from kvnode._core.loadgen.model cimport ABSENT, NO_INDEX, observation_of_revision
 
 import numpy as np
 
@@ -76,7 +76,9 @@ cdef class WriteClaim(Claim):
         cdef int64_t index
         problem = None
         if self.compared > NOT_CLAIMED:
-            problem = self.model.check_key(fact_of_revision(self.index, self.compared), self.at - 1)
+            problem = self.model.check_key(
+                observation_of_revision(self.index, self.compared), self.at - 1
+            )
         for index in range(self.index, self.index + self.count):
             self.model.write(index, self.at, self.planned_ns, self.is_new)
         return FALSE_COMPARISON if problem else None
@@ -87,15 +89,15 @@ cdef class ReadClaim(Claim):
     """The state of the keys that a read returned."""
 
     def __dealloc__(self):
-        free(self.facts)
+        free(self.observations)
 
-    cdef int init(self, int64_t fact_count) except -1:
-        """Starts without a count, and with facts that are all zero."""
-        self.facts = <KeyFact *> calloc(fact_count or 1, sizeof(KeyFact))
-        if self.facts == NULL:
+    cdef int init(self, int64_t key_count) except -1:
+        """Starts without a count, and with observations that are all zero."""
+        self.observations = <Observation *> calloc(key_count or 1, sizeof(Observation))
+        if self.observations == NULL:
             raise MemoryError
-        self.fact_count = fact_count
-        self.size_bytes = fact_count * sizeof(KeyFact)
+        self.key_count = key_count
+        self.size_bytes = key_count * sizeof(Observation)
         self.count = NOT_CLAIMED
         self.first = NO_INDEX
 
@@ -105,30 +107,30 @@ cdef class ReadClaim(Claim):
 
     cdef str check(self):
         cdef int64_t i
-        cdef int64_t last = self.fact_count - 1
-        for i in range(self.fact_count):
-            if problem := self.model.check_key(self.facts[i], self.at):
+        cdef int64_t last = self.key_count - 1
+        for i in range(self.key_count):
+            if problem := self.model.check_key(self.observations[i], self.at):
                 return problem
         if self.count == NOT_CLAIMED:
             return None
         problem = self.model.check_count(self.count, self.first, end=NO_INDEX, at=self.at)
-        if problem or self.first == NO_INDEX or not self.fact_count:
+        if problem or self.first == NO_INDEX or not self.key_count:
             return problem
         # A scan has left out no key before its last.
-        return self.model.check_count(last, self.first, self.facts[last].index, self.at)
+        return self.model.check_count(last, self.first, self.observations[last].index, self.at)
 
 
 @cython.no_gc
 cdef class EventClaim(Claim):
     """A watch saw this change."""
 
-    cdef void init(self, KeyFact fact) noexcept:
-        self.fact = fact
+    cdef void init(self, Observation observed) noexcept:
+        self.observed = observed
 
     cdef str check(self):
-        if self.fact.revision != ABSENT:
-            return self.model.check_key(self.fact, self.at)
-        return self.model.check_delete(self.fact.index, self.at)
+        if self.observed.revision != ABSENT:
+            return self.model.check_key(self.observed, self.at)
+        return self.model.check_delete(self.observed.index, self.at)
 
 
 @cython.no_gc
@@ -136,7 +138,7 @@ cdef class PreviousValueClaim(EventClaim):
     """The previous value that an event of the next revision reported."""
 
     cdef str check(self):
-        if self.model.check_key(self.fact, self.at):
+        if self.model.check_key(self.observed, self.at):
             return WRONG_PREVIOUS
 
 

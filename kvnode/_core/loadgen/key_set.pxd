@@ -15,7 +15,7 @@ from kvnode._core.codec.field_numbers cimport (
     FIELD_RESPONSE_HEADER_REVISION,
 )
 from kvnode._core.loadgen.history cimport History
-from kvnode._core.loadgen.model cimport KeyFact, LastChange, Model
+from kvnode._core.loadgen.model cimport LastChange, Model, Observation
 
 cdef struct KeyValueFields:
     kv_slice key
@@ -110,7 +110,7 @@ cdef class KeySet:
     cdef void on_unknown_change(self, int64_t index, bint is_delete) noexcept
     cdef int64_t take_new_indexes(self, int64_t count) noexcept
     cdef int sort_model(self) except -1
-    cdef KeyFact fact_of(self, KeyValueFields record) except *
+    cdef Observation observation_of(self, KeyValueFields record) except *
     cdef bint is_intact(self, KeyValueFields record) except -1
     cdef str check_record(
         self, KeyValueFields record, int64_t index, int64_t revision, bint keys_only

@@ -104,7 +104,7 @@ cdef class KeySet:
                 if index != NO_INDEX:
                     self.on_change(index, record.revision, self.planned_ns_of(record.value) or 1)
                     if self.verify:
-                        self.model.set(self.fact_of(record), record.revision)
+                        self.model.set(self.observation_of(record), record.revision)
                     self.next_new = max(self.next_new, index + 1)
         return bool(np.all(self.last_changes))
 
@@ -115,7 +115,7 @@ cdef class KeySet:
         """
         cdef Fields fields
         cdef KeyValueFields record
-        cdef KeyFact fact
+        cdef Observation observed
         cdef int64_t count = 0
         cdef int64_t revision = 0
         for response in responses:
@@ -125,10 +125,10 @@ cdef class KeySet:
             fields = fields_of(<bytes?> response, len(response))
             while next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS):
                 record = decode_record(fields.data)
-                fact = self.fact_of(record)
-                if problem := self.check_record(record, fact.index, revision, keys_only=False):
+                observed = self.observation_of(record)
+                if problem := self.check_record(record, observed.index, revision, keys_only=False):
                     return problem
-                if problem := self.model.check_key(fact, revision):
+                if problem := self.model.check_key(observed, revision):
                     return problem
                 count += 1
         return self.model.check_count(count, first=NO_INDEX, end=NO_INDEX, at=revision)
@@ -235,8 +235,8 @@ cdef class KeySet:
                 ids[index] = scatter(index)
             self.model.sort(np.lexsort((np.asarray(ids), np.asarray(ids) % 1000)))
 
-    cdef KeyFact fact_of(self, KeyValueFields record) except *:
-        return KeyFact(
+    cdef Observation observation_of(self, KeyValueFields record) except *:
+        return Observation(
             index=self.index_of(record.key),
             revision=record.revision,
             created=record.created,

@@ -14,14 +14,14 @@ cdef enum:
 ctypedef int64_t LastChange
 
 # What a response says about one key at some revision.
-cdef struct KeyFact:
+cdef struct Observation:
     int64_t index
     int64_t revision  # or ABSENT, in which case the later fields have no meaning
     int64_t created  # each of these three may be UNDETERMINED
     int64_t version
     int64_t planned_ns
 
-# What the model knows about one key. `created`, `version` and `planned_ns` are as in KeyFact.
+# What the model knows about one key. `created`, `version` and `planned_ns` are as in Observation.
 cdef struct KeyState:
     LastChange change
     int64_t created
@@ -43,9 +43,9 @@ cdef inline bint key_exists(LastChange change) noexcept:
     return change > 0
 
 
-cdef inline KeyFact fact_of_revision(int64_t index, int64_t revision) noexcept:
-    """Returns a fact whose other fields are undetermined."""
-    return KeyFact(
+cdef inline Observation observation_of_revision(int64_t index, int64_t revision) noexcept:
+    """Returns an observation whose other fields are undetermined."""
+    return Observation(
         index=index,
         revision=revision,
         created=UNDETERMINED,
@@ -68,13 +68,13 @@ cdef class Model:
     cdef int64_t[::1] ranks  # of each key, from 1 for the last key in the store
     cdef int64_t[::1] sums  # a Fenwick tree of the keys that exist, by rank
 
-    cdef void set(self, KeyFact fact, int64_t at) noexcept
+    cdef void set(self, Observation observed, int64_t at) noexcept
     cdef void write(self, int64_t index, int64_t at, int64_t planned_ns, bint is_new) noexcept
     cdef void add_unknown(self, int64_t index, bint is_delete, int count) noexcept
     cdef int sort(self, order) except -1
     cdef void add_to_sums(self, int64_t index, int count) noexcept
     cdef int64_t count_from(self, int64_t index) noexcept
-    cdef str check_key(self, KeyFact fact, int64_t at)
+    cdef str check_key(self, Observation observed, int64_t at)
     cdef str check_delete(self, int64_t index, int64_t at)
     cdef str check_quiet(self, int64_t since, int64_t events, int64_t at)
     cdef str check_count(self, int64_t count, int64_t first, int64_t end, int64_t at)

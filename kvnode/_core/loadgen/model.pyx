@@ -1,7 +1,7 @@
 """What a correct store holds in one set of keys. Apply the writes in the order of their revisions.
 
 The load generator compares responses with this model. A key is named by its index, and a value by
-`planned_ns`, the planned time of its write. A KeyFact is what a response says about one key.
+`planned_ns`, the planned time of its write. An Observation is what a response says about one key.
 
 A key that does not exist is ABSENT, and the model checks that like any other state. A property of
 an existing key is UNDETERMINED while nothing has revealed it, such as the planned time after a read
@@ -40,26 +40,26 @@ cdef class Model:
     def __dealloc__(self):
         free(self.states)
 
-    cdef void set(self, KeyFact fact, int64_t at) noexcept:
+    cdef void set(self, Observation observed, int64_t at) noexcept:
         """Changes a key. One that is not tracked must be new."""
         cdef KeyState *state
         cdef int added = 1
-        if fact.index >= self.size:
+        if observed.index >= self.size:
             self.live_untracked += 1
         else:
-            state = &self.states[fact.index]
-            added = 1 if fact.revision > ABSENT else 0
+            state = &self.states[observed.index]
+            added = 1 if observed.revision > ABSENT else 0
             if key_exists(state.change):
                 added -= 1
-            if fact.revision == ABSENT:
+            if observed.revision == ABSENT:
                 state.change = pack_change(at, is_delete=True)
             else:
-                state.change = pack_change(fact.revision, is_delete=False)
-            state.created = fact.created
-            state.version = fact.version
-            state.planned_ns = fact.planned_ns
+                state.change = pack_change(observed.revision, is_delete=False)
+            state.created = observed.created
+            state.version = observed.version
+            state.planned_ns = observed.planned_ns
             if added and self.is_sorted:
-                self.add_to_sums(fact.index, added)
+                self.add_to_sums(observed.index, added)
         if added:
             self.live += added
             self.counts_since = max(self.counts_since, at)
@@ -67,7 +67,7 @@ cdef class Model:
     cdef void write(self, int64_t index, int64_t at, int64_t planned_ns, bint is_new) noexcept:
         """Executes an acknowledged put, or a delete if `planned_ns` is DELETE_PLANNED_NS."""
         cdef bint is_delete = planned_ns == DELETE_PLANNED_NS
-        cdef KeyFact fact = KeyFact(
+        cdef Observation observed = Observation(
             index=index, revision=ABSENT if is_delete else at, created=at,
             version=1, planned_ns=planned_ns
         )
@@ -79,14 +79,17 @@ cdef class Model:
         if index < self.size:
             state = &self.states[index]
             if state.unknown_puts or state.unknown_deletes:
-                fact.created = fact.version = UNDETERMINED  # a failed write may have changed them
+                # A failed write may have changed them.
+                observed.created = observed.version = UNDETERMINED
             elif key_exists(state.change):
-                fact.created = state.created
-                fact.version = UNDETERMINED if state.version == UNDETERMINED else state.version + 1
+                observed.created = state.created
+                observed.version = (
+                    UNDETERMINED if state.version == UNDETERMINED else state.version + 1
+                )
         elif is_delete or not is_new:
             self.add_unknown(index, is_delete, count=1)
             return
-        self.set(fact, at)
+        self.set(observed, at)
 
     cdef void add_unknown(self, int64_t index, bint is_delete, int count) noexcept:
         cdef int puts = 0 if is_delete else count
@@ -129,36 +132,38 @@ cdef class Model:
 
     # --- checks -----------------------------------------------------------------------------------
 
-    cdef str check_key(self, KeyFact fact, int64_t at):
-        if fact.index >= self.size or changed_at(self.states[fact.index].change) > at:
+    cdef str check_key(self, Observation observed, int64_t at):
+        if observed.index >= self.size or changed_at(self.states[observed.index].change) > at:
             self.skipped += 1
             return None
-        cdef KeyState *state = &self.states[fact.index]
-        if fact.revision == ABSENT:
+        cdef KeyState *state = &self.states[observed.index]
+        if observed.revision == ABSENT:
             if not key_exists(state.change):
                 return None
             if not state.unknown_deletes or changed_at(state.change) == at:
                 return "a key is missing"
-        elif key_exists(state.change) and fact.revision == changed_at(state.change):
-            if not merge(&state.planned_ns, fact.planned_ns):
+        elif key_exists(state.change) and observed.revision == changed_at(state.change):
+            if not merge(&state.planned_ns, observed.planned_ns):
                 return "a value is stale"
-            if not (merge(&state.version, fact.version) and merge(&state.created, fact.created)):
+            if not (
+                merge(&state.version, observed.version) and merge(&state.created, observed.created)
+            ):
                 return "a key's version or create revision does not match its writes"
             return None
-        elif fact.revision <= changed_at(state.change):
+        elif observed.revision <= changed_at(state.change):
             return "a value is stale"
         elif not state.unknown_puts:
             return "a key has a revision that no put had"
         # Only an unknown write explains this state. It is used up, and the model adopts its change.
-        self.add_unknown(fact.index, is_delete=fact.revision == ABSENT, count=-1)
+        self.add_unknown(observed.index, is_delete=observed.revision == ABSENT, count=-1)
         self.counts_since = max(self.counts_since, at)
-        self.set(fact, at)
+        self.set(observed, at)
 
     cdef str check_delete(self, int64_t index, int64_t at):
         """Checks that a key was deleted at exactly this revision."""
         cdef KeyState *state
         problem = "an event has a delete that nobody made"
-        if self.check_key(fact_of_revision(index, revision=ABSENT), at):
+        if self.check_key(observation_of_revision(index, revision=ABSENT), at):
             return problem
         if index < self.size:
             state = &self.states[index]

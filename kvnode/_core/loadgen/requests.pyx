@@ -70,7 +70,7 @@ from kvnode._core.loadgen.key_set cimport (
     int_at,
     slice_of,
 )
-from kvnode._core.loadgen.model cimport ABSENT, DELETE_PLANNED_NS, NO_INDEX, fact_of_revision
+from kvnode._core.loadgen.model cimport ABSENT, DELETE_PLANNED_NS, NO_INDEX, observation_of_revision
 from kvnode._core.shared.codes cimport (
     KIND_COMPACT,
     KIND_LEASE_GRANT,
@@ -489,8 +489,8 @@ cdef class LoadRequest:
 
     cdef int claim_absent(self, int64_t revision) except -1:
         cdef ReadClaim read = ReadClaim.__new__(ReadClaim)
-        read.init(fact_count=1)
-        read.facts[0] = fact_of_revision(self.index, ABSENT)
+        read.init(key_count=1)
+        read.observations[0] = observation_of_revision(self.index, ABSENT)
         self.keys.history.add(read, self.keys.model, revision, self.template.number)
 
     cdef str check_range(self, kv_slice response, int64_t revision, int64_t returned):
@@ -516,12 +516,12 @@ cdef class LoadRequest:
         cdef kv_slice previous = kv_slice(NULL, 0)
         cdef ReadClaim read = ReadClaim.__new__(ReadClaim)
         cdef int64_t i, index
-        read.init(fact_count=returned)
+        read.init(key_count=returned)
         for i in range(returned):
             next_repeated(&fields, FIELD_RANGE_RESPONSE_KVS)
             record = decode_record(fields.data)
-            read.facts[i] = keys.fact_of(record)
-            index = read.facts[i].index
+            read.observations[i] = keys.observation_of(record)
+            index = read.observations[i].index
             if problem := keys.check_record(record, index, revision, self.template.keys_only):
                 return problem
             if self.start is None:

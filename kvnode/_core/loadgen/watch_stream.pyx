@@ -49,7 +49,7 @@ from kvnode._core.loadgen.key_set cimport (
     scatter,
     slice_of,
 )
-from kvnode._core.loadgen.model cimport ABSENT, DELETE_PLANNED_NS, NO_INDEX, KeyFact
+from kvnode._core.loadgen.model cimport ABSENT, DELETE_PLANNED_NS, NO_INDEX, Observation
 from kvnode._core.loadgen.tally cimport UNKNOWN_LATENCY, Tally
 
 from kvnode._core.loadgen.history import WRONG_PREVIOUS
@@ -76,9 +76,10 @@ cdef struct WatchPosition:
     uint64_t checksum
 
 
-cdef inline uint64_t add_to_digest(uint64_t digest, KeyFact fact) noexcept:
-    digest = scatter(scatter(digest + fact.index) + fact.revision)
-    return scatter(scatter(scatter(digest + fact.created) + fact.version) + fact.planned_ns)
+cdef inline uint64_t add_to_digest(uint64_t digest, Observation observed) noexcept:
+    digest = scatter(scatter(digest + observed.index) + observed.revision)
+    digest = scatter(scatter(digest + observed.created) + observed.version)
+    return scatter(digest + observed.planned_ns)
 
 
 cdef str check_order(WatchPosition *seen, int64_t index, int64_t at):
@@ -157,46 +158,48 @@ cdef class WatchVerifier:
         """`seen.revision` is still that of the response before."""
         cdef KeySet keys = self.keys
         cdef KeyValueFields record = decode_record(bytes_at(event, FIELD_EVENT_KV))
-        cdef KeyFact fact = keys.fact_of(record)
+        cdef Observation observed = keys.observation_of(record)
         cdef int64_t kind = int_at(event, FIELD_EVENT_TYPE)
         cdef int64_t at = record.revision
         cdef int64_t planned_ns = DELETE_PLANNED_NS
         problem = None
         if kind == EVENT_PUT:
-            planned_ns = fact.planned_ns or 1  # a short value has no planned time
-            problem = keys.check_record(record, fact.index, at, keys_only=False)
-        elif kind != EVENT_DELETE or fact.index == NO_INDEX or record.value.n or record.version:
+            planned_ns = observed.planned_ns or 1  # a short value has no planned time
+            problem = keys.check_record(record, observed.index, at, keys_only=False)
+        elif kind != EVENT_DELETE or observed.index == NO_INDEX or record.value.n or record.version:
             problem = "an event is neither a put nor a delete of a known key"
         else:
-            fact.revision = ABSENT
-        problem = problem or check_order(seen, fact.index, at)
+            observed.revision = ABSENT
+        problem = problem or check_order(seen, observed.index, at)
         if problem:
             self.report_wrong(problem)
         else:
-            self.claim_event(seen, fact, decode_record(bytes_at(event, FIELD_EVENT_PREV_KV)), at)
+            self.claim_event(
+                seen, observed, decode_record(bytes_at(event, FIELD_EVENT_PREV_KV)), at
+            )
         seen.last_events = seen.last_events + 1 if at == seen.last_revision else 1
         seen.last_revision = at
-        seen.last_index = fact.index
-        seen.checksum += keys.checksum_of(scatter(fact.index), at, planned_ns)
+        seen.last_index = observed.index
+        seen.checksum += keys.checksum_of(scatter(observed.index), at, planned_ns)
 
     cdef int claim_event(
-        self, WatchPosition *seen, KeyFact fact, KeyValueFields previous, int64_t at
+        self, WatchPosition *seen, Observation observed, KeyValueFields previous, int64_t at
     ) except -1:
         cdef KeySet keys = self.keys
         cdef History history = keys.history
         cdef EventClaim claim
-        cdef KeyFact before = fact
+        cdef Observation before = observed
         cdef uint64_t digest = add_to_digest(
-            scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), fact
+            scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), observed
         )
         if previous.key.n:
-            before = keys.fact_of(previous)
-            if before.index != fact.index:
+            before = keys.observation_of(previous)
+            if before.index != observed.index:
                 return self.report_wrong(WRONG_PREVIOUS)
-            if keys.check_record(previous, fact.index, at - 1, keys_only=False):
+            if keys.check_record(previous, observed.index, at - 1, keys_only=False):
                 return self.report_wrong(WRONG_PREVIOUS)
             digest = add_to_digest(digest, before)
-        elif self.prev_kv and fact.version != 1:  # this is right if a compaction has discarded it
+        elif self.prev_kv and observed.version != 1:  # right if a compaction has discarded it
             self.lacks_previous = max(self.lacks_previous, at)
         # All watches get the same events, so equal claims are checked only once.
         if not history.add_digest(digest):
@@ -208,7 +211,7 @@ cdef class WatchVerifier:
             claim.init(before)
             history.add(claim, keys.model, at - 1, self.number)
         claim = EventClaim.__new__(EventClaim)
-        claim.init(fact)
+        claim.init(observed)
         history.add(claim, keys.model, at, self.number)
 
     cdef int claim_quiet(self, WatchPosition *seen, int64_t until) except -1:
