@@ -5,6 +5,8 @@ Programmer errors are assertions; the node refuses to start with them switched o
 
 from __future__ import annotations
 
+import re
+
 from kvnode.base.codes import STATUS, Code, Grpc, code_of
 
 SALVAGE = (
@@ -85,6 +87,15 @@ class LockLostError(CallerError):
 
 class ArgumentError(CallerError):
     """The arguments of a call are wrong in themselves, whatever the store or the disk holds."""
+
+
+class SettingError(CallerError):
+    """A wrong setting that is both an argument and a flag. The message writes it as `curve_key`."""
+
+    @property
+    def flag_text(self) -> str:
+        """The message as a command prints it, with --curve-key in place of `curve_key`."""
+        return re.sub(r"`([a-z_]+)`", lambda name: "--" + name[1].replace("_", "-"), str(self))
 
 
 class ConfigError(CallerError):
@@ -178,6 +189,14 @@ class CorruptionError(DiskError):
         super().__init__(f"{path}: offset {offset}: {text}" if path else text)
 
 
+def command_line_text(error: BaseException) -> str:
+    """Returns an error's message for the user of a command.
+
+    An error whose `str` names Python's arguments has the same message with flags in `flag_text`.
+    """
+    return getattr(error, "flag_text", "") or str(error)
+
+
 def reason_of(error: BaseException) -> str:
     """Returns why a request failed, for a message about a job whose other requests did write."""
-    return str(error).replace("; nothing was changed", "")
+    return command_line_text(error).replace("; nothing was changed", "")

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kvnode.base.errors import CallerError, RequestError, UnavailableError
+from kvnode.base.errors import CallerError, RequestError, UnavailableError, command_line_text
 from kvnode.base.text.durations import parse_duration
 from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, parse_switch, switch
@@ -205,7 +205,7 @@ def endpoints(args: Args) -> list[str]:
     try:
         refuse_logins([text])
     except CallerError as error:
-        raise Fault(str(error), EXIT_ARGS) from None
+        raise Fault(command_line_text(error), EXIT_ARGS) from None
     addresses = [url.strip() for url in text.split(",") if url.strip()]
     if not addresses:
         raise Fault("no endpoint given", EXIT_ARGS, f"give one such as {DEFAULT_ENDPOINT}")
@@ -288,7 +288,7 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
             given.require_effect(scheme)
     except CallerError as error:
         raise Fault(
-            str(error),
+            command_line_text(error),
             EXIT_ARGS,
             "it comes from a flag, a KVNODE_* or ETCDCTL_* variable, or the context. An empty "
             "flag, such as --cacert=, turns it off",
@@ -333,7 +333,7 @@ def connect_with(
             password=password,
         )
     except CallerError as error:
-        raise Fault(str(error), EXIT_ARGS) from None
+        raise Fault(command_line_text(error), EXIT_ARGS) from None
 
 
 def warn_if_unavailable(args: Args) -> None:

@@ -24,7 +24,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from kvnode.base.errors import ArgumentError, KvnodeError
+from kvnode.base.errors import ArgumentError, KvnodeError, command_line_text
 from kvnode.base.system.utf8_mode import use_utf8
 from kvnode.cli.catalog import COMMANDS, load
 from kvnode.cli.command_lookup import HELP_COMMANDS, find_subcommand, full_name, split
@@ -72,7 +72,7 @@ def run(arguments: Sequence[str], program: str = "kvnode") -> int:
         what = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         status = _fail(what, "", EXIT_IO)
     except KvnodeError as error:
-        status = _fail(str(error), hint_for(error), status_for(error))
+        status = _fail(command_line_text(error), hint_for(error), status_for(error))
     except Exception as error:
         if isinstance(error, UnicodeError) and re.search("[\udc80-\udcff]", "".join(words)):
             status = _fail(
@@ -118,7 +118,7 @@ def _run(name: str, words: list[str]) -> int:
     except (UsageFault, ArgumentError) as error:
         if not is_own(name):
             raise
-        return _fail(str(error), getattr(error, "hint", ""), EXIT_ARGS)
+        return _fail(command_line_text(error), getattr(error, "hint", ""), EXIT_ARGS)
 
 
 def _dispatch(name: str, words: list[str]) -> int:

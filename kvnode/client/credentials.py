@@ -10,7 +10,7 @@ from os.path import isfile
 from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import CallerError, SettingError
 from kvnode.client.messages import wrong_type
 
 if TYPE_CHECKING:
@@ -72,14 +72,14 @@ class Credentials(NamedTuple):
         if scheme != "tcp":
             reasons |= dict.fromkeys(CURVE_FIELDS, "it needs tcp://")
         elif not self.curve_key:
-            reasons["curve_server_key"] = "it needs your own key as curve_key (--curve-key)"
+            reasons["curve_server_key"] = "it needs your own key as `curve_key`"
         return {name: why for name, why in reasons.items() if getattr(self, name)}
 
     def require_effect(self, scheme: str) -> None:
         """Raises CallerError if a field has no effect on endpoints with this scheme."""
         for name, why in self.unused(scheme).items():
             risk = "" if self.encrypts(scheme) else ". The connection would not be encrypted"
-            raise CallerError(f"the setting {name} has no effect on {scheme}://: {why}{risk}")
+            raise SettingError(f"the setting {name} has no effect on {scheme}://: {why}{risk}")
 
     def curve_keys(self) -> tuple[str, str] | None:
         """Returns the client's secret key and the server's key, if any. Errors: CallerError."""
@@ -89,9 +89,9 @@ class Credentials(NamedTuple):
 
         secret = read_key(self.curve_key)
         if not is_key(self.curve_server_key):
-            raise CallerError(
+            raise SettingError(
                 "a CURVE key needs the server's public key too: pass its 40 "
-                "characters as curve_server_key (--curve-server-key)"
+                "characters as `curve_server_key`"
             )
         return secret, self.curve_server_key
 
@@ -102,8 +102,8 @@ class Credentials(NamedTuple):
         from kvnode.base.connections.system_cas import add_system_cas
 
         if self.key and not self.cert:
-            raise CallerError(
-                f"the client key {self.key} needs its certificate: pass that as cert (--cert)"
+            raise SettingError(
+                f"the client key {self.key} needs its certificate: pass that as `cert`"
             )
         with _loading("the CA certificates", self.cacert):
             context = ssl.create_default_context(cafile=self.cacert or None)
@@ -194,7 +194,7 @@ class Login:
 
     def __init__(self, user: str = "", password: str = "", token: str | Token = "") -> None:
         if password and not user:
-            raise CallerError("a password has no effect without a user (--user)")
+            raise SettingError("a password has no effect without `user`")
         if user and token:
             raise CallerError("a token has no effect together with a user: give only one of them")
         self.user = user

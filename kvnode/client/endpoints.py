@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from kvnode.base.errors import CallerError
+from kvnode.base.errors import CallerError, SettingError
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.threads import in_thread
 
 SCHEMES = "tcp", "http", "https"
+ETCD_PORTS = 2379, 2380  # for clients, and for other members
 NATIVE_PORT = 2382
 VARIABLE = "KVNODE_ENDPOINTS"
 
@@ -49,6 +50,16 @@ def with_scheme(address: str, tls: bool) -> str:
     return address if "://" in address else f"{scheme}://{address}"
 
 
+def port_advice(endpoints: Sequence[Endpoint]) -> str:
+    """Returns advice if an endpoint has the usual port of another protocol, or else ""."""
+    for scheme, _, port in endpoints:
+        if scheme != "tcp" and port == NATIVE_PORT:
+            return f"{port} is usually kvnode's native port, which needs tcp://"
+        if scheme == "tcp" and port in ETCD_PORTS:
+            return f"tcp:// means ZeroMQ, which kvnode usually serves on {NATIVE_PORT}, not {port}"
+    return ""
+
+
 def parse_endpoints(endpoints: str | Sequence[str], tls: bool = False) -> list[Endpoint]:
     """Parses a list of addresses, or a string with commas between them. Errors: CallerError.
 
@@ -69,9 +80,8 @@ def parse_endpoints(endpoints: str | Sequence[str], tls: bool = False) -> list[E
 def refuse_logins(urls: Sequence[str]) -> None:
     """Raises CallerError if a URL contains a login. The message does not show it."""
     if any("@" in url for url in urls):
-        raise CallerError(
-            "an endpoint can't contain a user or a password: pass them as `user` and "
-            "`password` (--user NAME:PASSWORD)"
+        raise SettingError(
+            "an endpoint can't contain a user or a password: pass them as `user` and `password`"
         )
 
 

@@ -22,7 +22,7 @@ import zmq
 from kvnode._core.client.grpc_calls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
 from kvnode._core.loadgen.send_loop import PolledConnection
-from kvnode.base.errors import CallerError, DecodeError
+from kvnode.base.errors import DecodeError, SettingError
 from kvnode.base.wire.protocol import VERSION, Opcode
 from kvnode.client.links.grpc_channel import describe_failure
 from kvnode.client.links.native_connection import use_curve
@@ -52,9 +52,9 @@ def reserve_descriptors(target: Target, count: int) -> None:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (needed, hard))
         except (OSError, ValueError):
-            raise CallerError(
+            raise SettingError(
                 f"{count:,} connections need {needed:,} open files: use fewer "
-                "--conns, or raise `ulimit -n`"
+                "`conns`, or raise `ulimit -n`"
             ) from None
 
 

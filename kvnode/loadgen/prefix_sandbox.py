@@ -33,7 +33,7 @@ from kvnode._core.loadgen.send_loop import clock_ns
 from kvnode._core.loadgen.tally import WRONG
 from kvnode._core.loadgen.watch_stream import INCOMPLETE
 from kvnode.base.codes import AMBIGUOUS, RETRYABLE, Code, Kind
-from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
+from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError, SettingError
 from kvnode.base.limits import MIB
 from kvnode.client.conditions import put, version
 from kvnode.client.messages import range_request
@@ -103,7 +103,7 @@ class PrefixSandbox:
 
     def __enter__(self) -> Self:
         """Checks that the target responds, and allows the prefix. Errors: CallerError."""
-        needed = f"read and write {self.prefix}: choose another --prefix"
+        needed = f"read and write {self.prefix}: choose another `prefix`"
         with ExitStack() as stack:
             try:
                 self._client = stack.enter_context(self.target.client())
@@ -112,7 +112,7 @@ class PrefixSandbox:
                     raise CallerError(f"{self.prefix} is in use, so run the command again")
                 self._require_write_permission()
                 if self._compact:
-                    needed = "compact: leave out --compact, or log in as root"
+                    needed = "compact: leave out `compact`, or log in as root"
                     self._require_compact_permission()
                 self._size_before = self._quota.fullest()
                 if self._keep:
@@ -122,7 +122,7 @@ class PrefixSandbox:
                 why = str(error)
                 if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
                     why = f"the user may not {needed}"
-                raise CallerError(f"target {self.target.name} can't be used: {why}") from error
+                raise SettingError(f"target {self.target.name} can't be used: {why}") from error
             members = list_members(self._client)
             self.about += f" ({describe_cluster(self._client, members)})"
             self._servers = ServerMetrics(self.target, members) if self._wants_metrics else None

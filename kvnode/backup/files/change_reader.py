@@ -222,7 +222,7 @@ def _compare(
     if first <= last and _digest(pieces, first, last) != _digest(other_pieces, first, last):
         raise CorruptionError(
             f"this file and {file.name} disagree about the revisions {first} to {last}: two "
-            f"clusters with the same ID have written them; --at {first - 1} is before that",
+            f"clusters with the same ID have written them; revision {first - 1} is before that",
             other_file.name,
         )
 

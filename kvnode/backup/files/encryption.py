@@ -24,6 +24,10 @@ _HEADER_BYTES_MAX = 32 << 10
 class NoKeyError(CallerError):
     """A file is encrypted, and no identity is given, or none that fits."""
 
+    def __init__(self, problem: str, flag_advice: str) -> None:
+        self.flag_text = f"{problem}; {flag_advice}"
+        super().__init__(f"{problem}; pass keys=AgeKeys(identity_files=[...]) to Archive")
+
 
 class AgeKeys:
     """The recipients of new files, and the identities for reading. Both may be absent.
@@ -49,8 +53,8 @@ class AgeKeys:
         """Decrypts the age file called `name`. Errors: NoKeyError, CorruptionError."""
         if not self.decrypts:
             raise NoKeyError(
-                f"{name} is encrypted, and no private key is given; "
-                "name the key's file with --identity or KVNODE_IDENTITY"
+                f"{name} is encrypted, and no private key is given",
+                "name the key's file with --identity or KVNODE_IDENTITY",
             )
         if not data.startswith(b"age-") or b"\n--- " not in data[:_HEADER_BYTES_MAX]:
             raise CorruptionError("this file cannot be decrypted (its header is invalid)", name)
@@ -60,8 +64,8 @@ class AgeKeys:
             if "No matching keys" not in str(error):
                 raise CorruptionError(f"this file cannot be decrypted ({error})", name) from None
         raise NoKeyError(
-            f"the private key does not fit: {name} is encrypted to other recipients; "
-            "pass --identity once for each key that may have been in use then"
+            f"the private key does not fit: {name} is encrypted to other recipients",
+            "pass --identity once for each key that may have been in use then",
         )
 
 
@@ -97,5 +101,5 @@ def _read_identities(path: str) -> list[Any]:
         pass
     raise CallerError(
         f"{path} is not a private key from `age-keygen` or `ssh-keygen`; if it has a "
-        "passphrase, decrypt it first: --identity <(age -d FILE)"
+        "passphrase, decrypt it first: in a shell, pass <(age -d FILE)"
     )

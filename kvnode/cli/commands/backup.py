@@ -460,7 +460,7 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
     except CorruptionError as error:
         report(f"{name}: corrupt: {error}")
     except NoKeyError as error:
-        report(f"{name}: {error}")
+        report(f"{name}: {error.flag_text}")
     return False
 
 

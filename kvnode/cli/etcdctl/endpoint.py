@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from kvnode.base.codes import Code
-from kvnode.base.errors import KvnodeError, RequestError
+from kvnode.base.errors import KvnodeError, RequestError, command_line_text
 from kvnode.base.text.sizes import format_size
 from kvnode.base.text.times import format_time, from_ms
 from kvnode.cli.fault import EXIT_ERROR, Fault, hint_for
@@ -204,7 +204,7 @@ def _check_health(args: Args, url: str) -> tuple[_HealthRow, str, int]:
             alarms = "".join(f"{alarm.alarm} " for alarm in client.alarms().alarms)
     except KvnodeError as error:
         took = duration(time.monotonic() - started)
-        row = _HealthRow(url, health=False, took=took, error=str(error))
+        row = _HealthRow(url, health=False, took=took, error=command_line_text(error))
         return row, hint_for(error), cluster_id
     problem = f"Active Alarm(s): {alarms}" if alarms else ""
     return _HealthRow(url, health=not alarms, took=took, error=problem), "", cluster_id
@@ -264,8 +264,8 @@ def _ask_each(args: Args, what: str, call: _Call) -> tuple[list[tuple[str, Any]]
             with connect(args, url) as client:
                 responses.append((url, call(client)))
         except KvnodeError as error:
-            last_error = str(error) or repr(error)
-            report(f"Failed to get the {what} of endpoint {url} ({error})", hint_for(error))
+            last_error = command_line_text(error) or repr(error)
+            report(f"Failed to get the {what} of endpoint {url} ({last_error})", hint_for(error))
     _warn_of_different_clusters((url, response.header.cluster_id) for url, response in responses)
     return responses, last_error
 
@@ -295,7 +295,7 @@ def all_endpoints(args: Args) -> list[str]:
             connected = client.endpoint
     except KvnodeError as error:
         raise Fault(
-            f"failed to fetch endpoints from etcd cluster member list: {error}",
+            f"failed to fetch endpoints from etcd cluster member list: {command_line_text(error)}",
             hint=hint_for(error),
         ) from None
     urls: list[str] = []

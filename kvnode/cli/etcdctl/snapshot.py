@@ -12,7 +12,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from kvnode.base.errors import ConfigError, DiskError, KvnodeError
+from kvnode.base.errors import ConfigError, DiskError, KvnodeError, command_line_text
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.progress import Progress
 from kvnode.cli.fault import (
@@ -112,7 +112,7 @@ def save(args: Args) -> None:
         with connect(args) as client, progress_bar(args) as progress:
             version = snapshot_download.save(client.snapshot(), Path(path), progress)
     except KvnodeError as error:
-        raise Fault(str(error), EXIT_INTERRUPTED, hint_for(error)) from None
+        raise Fault(command_line_text(error), EXIT_INTERRUPTED, hint_for(error)) from None
     write_line(f"Snapshot saved at {path}")
     if version:
         write_line(f"Server version {version}")

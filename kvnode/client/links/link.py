@@ -28,7 +28,7 @@ from kvnode.base.errors import (
 )
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.credentials import TOKEN_REFUSED, Login
-from kvnode.client.endpoints import NATIVE_PORT, Endpoint
+from kvnode.client.endpoints import Endpoint, port_advice
 from kvnode.client.links.addresses import Addresses
 from kvnode.client.results import decode
 
@@ -288,9 +288,6 @@ class Link:
         reason = f": {self._last_error}" if self._last_error else ""
         if in_doubt:
             return UncertainError(f"{text}{IN_DOUBT}{reason}")
-        if any(
-            endpoint.scheme != "tcp" and endpoint.port == NATIVE_PORT
-            for endpoint in self._addresses.endpoints
-        ):
-            reason += f" ({NATIVE_PORT} is usually kvnode's native port, which needs tcp://)"
+        if advice := port_advice(self._addresses.endpoints):
+            reason += f" ({advice})"
         return UnavailableError(f"{text}nothing was changed{reason}")

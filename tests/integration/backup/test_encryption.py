@@ -128,7 +128,7 @@ def test_a_missing_or_wrong_key_says_so(
     """The key was changed between two backups."""
     old = add(tmp_path, new_key(tmp_path / "old"), taken=1)
     new = add(tmp_path, new_key(tmp_path / "new"), taken=2)
-    with pytest.raises(NoKeyError, match="is encrypted, and no private key is given"):
+    with pytest.raises(NoKeyError, match="no private key is given; pass keys=AgeKeys"):
         next(reader(tmp_path).read(old))
     verify = ["backup", "verify", "--archive", str(tmp_path)]
     assert run(verify) == 0

@@ -277,7 +277,7 @@ def test_an_encrypted_or_corrupt_archive_says_so(
     client.put("/shop/a", "1")
     recording.catch_up(ms(1))
     for name in ("history", "export"):
-        assert "no private key is given" in kvnode(name, status=1)
+        assert "name the key's file with --identity" in kvnode(name, status=1)
         assert "does not fit" in kvnode(name, f"--identity={tmp_path}/wrong", status=1)
         assert "/shop/a" in kvnode(name, f"--identity={tmp_path}/right")
     for path in tmp_path.glob("changes/*/*/*"):

@@ -12,6 +12,7 @@ from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS
 from kvnode.cli.main import run
 from kvnode.client.async_client import AsyncClient
+from kvnode.client.client import Client
 from kvnode.client.credentials import CredentialCache, Credentials
 from kvnode.client.links.link import OutageLog
 from kvnode.client.recipes.health_checks import HealthCheck
@@ -48,6 +49,36 @@ def test_no_setting_is_accepted_with_an_endpoint_in_plain_text() -> None:
 def test_a_flag_without_effect_is_refused(command: str, capfd: pytest.CaptureFixture[str]) -> None:
     assert run(command.split()) != 0
     assert "no effect" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("url", "given", "needed"),
+    [
+        ("a:1", "password", "user"),
+        ("al:secret@a:1", "password", "user"),
+        ("127.0.0.1:1", "key", "cert"),
+        ("tcp://a:1", "curve_server_key", "curve_key"),
+        ("tcp://a:1", "curve_key", "curve_server_key"),
+    ],
+)
+def test_python_names_the_argument_and_a_command_the_flag(
+    url: str, given: str, needed: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    key = tmp_path / "key"
+    key.write_text("0" * 40)
+    key.chmod(0o600)
+    settings = {given: str(key)}
+    if given in Credentials._fields:
+        settings = {"credentials": Credentials(**settings)}
+    with (
+        pytest.raises(CallerError, match=f"`{needed}`") as raised,
+        Client(url, **settings) as client,
+    ):
+        client.get("a")
+    assert "--" not in str(raised.value)
+    for command in "get a", "endpoint health", "endpoint status":
+        assert run([*command.split(), "--endpoints", url, f"--{given.replace('_', '-')}={key}"])
+        assert f"--{needed.replace('_', '-')}" in capfd.readouterr().err
 
 
 @pytest.mark.parametrize("name", ["ETCDCTL_CACERT", "KVNODE_CERT", "KVNODE_CURVE_SERVER_KEY"])
