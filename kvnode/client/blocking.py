@@ -13,7 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar, cast
+from typing import Any, Generic, Literal, NoReturn, Self, SupportsInt, TypeVar
 
 from kvnode._core.client.forks import current_process
 from kvnode.client.arguments import public
@@ -36,7 +36,7 @@ Part = TypeVar("Part", bound=ClientPart)
 Resource = TypeVar("Resource", bound=AsyncResource)
 
 
-class _InnerAttribute(Generic[T]):
+class _InnerAttribute:
     """An attribute that is read from the asynchronous counterpart."""
 
     def __init__(self, text: str) -> None:
@@ -45,9 +45,13 @@ class _InnerAttribute(Generic[T]):
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, wrapper: Any, owner: type | None = None) -> T:
-        value: Any = self if wrapper is None else getattr(wrapper._inner, self._name)
-        return cast(T, value)
+    def __get__(self, wrapper: Any, owner: type | None = None) -> object:
+        return self if wrapper is None else getattr(wrapper._inner, self._name)
+
+
+def _inner_attribute(text: str) -> Any:
+    """Hides the descriptor from type checkers. pyright would not accept a `Lock` as a `Guard`."""
+    return _InnerAttribute(text)
 
 
 class _Wrapper(Generic[Part]):
@@ -64,6 +68,9 @@ class _Wrapper(Generic[Part]):
         self._background = background
         self._process = current_process()
         self._inner = background.run(partial(_call, create))
+
+    def __repr__(self) -> str:
+        return f"<kvnode.{type(self).__name__} {self._inner._describe()}>"
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -138,8 +145,8 @@ class _BlockingIterator(EndlessIterator, Iterator[T]):
 @public
 @same_help(AsyncWatch)
 class Watch(_OpenResource[AsyncWatch], EndlessIterator, Iterator[Event]):
-    revision = _InnerAttribute[int]("The revision up to which all events have been delivered.")
-    connected = _InnerAttribute[bool]("Whether a member is serving the watch now.")
+    revision: int = _inner_attribute("The revision up to which all events have been delivered.")
+    connected: bool = _inner_attribute("Whether a member is serving the watch now.")
 
     def __next__(self) -> Event:
         events = self._inner._events
@@ -180,10 +187,10 @@ class Mirror(MirrorView, _OpenResource[AsyncMirror]):
 
 @same_help(AsyncLease)
 class Lease(_OpenResource[AsyncLease], LeaseHandle):
-    id = _InnerAttribute[int]("The lease's ID.")
-    ttl = _InnerAttribute[int]("How many seconds the lease lasts without a renewal.")
-    alive = _InnerAttribute[bool]("Whether the lease is certain to exist now.")
-    lost = _InnerAttribute[bool]("Whether a member has reported that the lease doesn't exist.")
+    id: int = _inner_attribute("The lease's ID.")
+    ttl: int = _inner_attribute("How many seconds the lease lasts without a renewal.")
+    alive: bool = _inner_attribute("Whether the lease is certain to exist now.")
+    lost: bool = _inner_attribute("Whether a member has reported that the lease doesn't exist.")
 
     def __int__(self) -> int:
         return self.id
@@ -193,8 +200,8 @@ class Lease(_OpenResource[AsyncLease], LeaseHandle):
 class Registration(_OpenResource[AsyncRegistration], WithoutTruth):
     _instead_of_truth = AsyncRegistration._instead_of_truth
 
-    key = _InnerAttribute[str]("The entry's key, NAME/ADDRESS.")
-    registered = _InnerAttribute[bool]("Whether this instance's entry is in the store.")
+    key: str = _inner_attribute("The entry's key, NAME/ADDRESS.")
+    registered: bool = _inner_attribute("Whether this instance's entry is in the store.")
 
 
 @public
@@ -202,14 +209,14 @@ class Registration(_OpenResource[AsyncRegistration], WithoutTruth):
 class Lock(_Wrapper[AsyncLock], WithoutTruth):
     _instead_of_truth = AsyncLock._instead_of_truth
 
-    name = _InnerAttribute[bytes]("The lock's name.")
-    key = _InnerAttribute[bytes]("The key that represents this holder in the store.")
-    value = _InnerAttribute[bytes]("The value of that key.")
-    revision = _InnerAttribute[int](
+    name: bytes = _inner_attribute("The lock's name.")
+    key: bytes = _inner_attribute("The key that represents this holder in the store.")
+    value: bytes = _inner_attribute("The value of that key.")
+    revision: int = _inner_attribute(
         "The revision that created that key, or 0 if the lock is not held."
     )
-    held = _InnerAttribute[bool]("Whether the lock is held, as far as this client can know.")
-    condition = _InnerAttribute[Condition](
+    held: bool = _inner_attribute("Whether the lock is held, as far as this client can know.")
+    condition: Condition = _inner_attribute(
         "A condition for `txn` that is true while the lock is held."
     )
 
@@ -258,7 +265,7 @@ class Leadership(Lock):
 class Election(_Wrapper[AsyncElection], WithoutTruth):
     _instead_of_truth = AsyncElection._instead_of_truth
 
-    name = _InnerAttribute[bytes]("The election's name.")
+    name: bytes = _inner_attribute("The election's name.")
 
     @same_help(AsyncElection.lead)
     def lead(
@@ -286,7 +293,7 @@ class Election(_Wrapper[AsyncElection], WithoutTruth):
 @public
 @same_help(AsyncTransaction)
 class Transaction(_Wrapper[AsyncTransaction]):
-    revision = _InnerAttribute[int]("The revision that it reads at, or 0 before the first read.")
+    revision: int = _inner_attribute("The revision that it reads at, or 0 before the first read.")
 
     @same_help(AsyncTransaction.get)
     def get(self, key: Data) -> bytes | None:

@@ -12,6 +12,7 @@ from collections import ChainMap
 from typing import Any, ClassVar, Self, dataclass_transform
 
 from kvnode._core.codec.results import KINDS, ResultDecoder
+from kvnode.base.text.short_repr import fields_repr
 from kvnode.base.wire.protobuf_wire import MessageType
 from kvnode.client.misuse import refuse_plain_value
 
@@ -80,8 +81,7 @@ class Result(metaclass=_Slots):
         return super().__getstate__()  # the oldest pickle protocols refuse the inherited method
 
     def __repr__(self) -> str:
-        fields = ", ".join(f"{name}={getattr(self, name)!r}" for name in self._types)
-        return f"{type(self).__name__}({fields})"
+        return fields_repr(self, self._types)
 
 
 # --- the decoder's table --------------------------------------------------------------------------

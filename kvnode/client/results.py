@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, NoReturn, SupportsIndex, overload
 
 from kvnode.base.codes import Kind
 from kvnode.base.text.times import from_ms
@@ -19,6 +19,7 @@ from kvnode.client.result_base import Result as Result
 
 Unsigned = int
 """An integer from 0 to 2**64 - 1."""
+_ONLY_COUNTED = "a read with count_only=True has no keys: use keys_only=True"
 
 
 class Header(Result):
@@ -92,7 +93,8 @@ class RangeResult(Response, numbers={"revision_at": protos.RangeResponse.numbers
     """`count` is the number of keys in the range. `more` is set if the limit cut `kvs` short.
 
     After a point-in-time read, `revision_at` is the revision that was read. Otherwise it is 0.
-    `bool`, `len`, `for` and `in` refer to `kvs`. `in` looks for a key, as bytes or str.
+    `bool`, `len`, `for`, `in`, indexes and slices refer to `kvs`. `in` looks for a key, as bytes or
+    str.
     """
 
     kvs: list[KeyValue]
@@ -105,6 +107,15 @@ class RangeResult(Response, numbers={"revision_at": protos.RangeResponse.numbers
 
     def __iter__(self) -> Iterator[KeyValue]:
         return iter(self.kvs)
+
+    @overload
+    def __getitem__(self, index: SupportsIndex) -> KeyValue: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[KeyValue]: ...
+    def __getitem__(self, index: SupportsIndex | slice) -> KeyValue | list[KeyValue]:
+        if isinstance(index, Data):
+            raise TypeError("a range is indexed by position: read one key with `client.get`")
+        return self.kvs[index]
 
     def __contains__(self, key: Data | KeyValue) -> bool:
         if isinstance(key, KeyValue):
@@ -119,7 +130,10 @@ class CountResult(RangeResult, numbers=RangeResult._message_type.numbers):
         return self.count
 
     def __iter__(self) -> Iterator[KeyValue]:
-        raise TypeError("a read with count_only=True has no keys: use keys_only=True")
+        raise TypeError(_ONLY_COUNTED)
+
+    def __getitem__(self, index: SupportsIndex | slice) -> NoReturn:
+        raise TypeError(_ONLY_COUNTED)
 
 
 class RevisionAtResult(Response):

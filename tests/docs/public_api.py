@@ -20,6 +20,7 @@ from itertools import zip_longest
 from typing import Any
 from unittest.mock import patch
 
+from kvnode.client.blocking import _InnerAttribute
 from kvnode.client.results import CountResult
 
 CONSTRUCTED = {"AsyncClient", "Client", "Credentials", "Files", "RangeGuard", "Store", "Target"}
@@ -115,8 +116,8 @@ def _own_members(owner: type) -> dict[str, Entry]:
         elif isinstance(value, property | cached_property):
             getter = value.fget if isinstance(value, property) else value.func
             members[name] = Entry(name, module, doc, annotation=getter.__annotations__["return"])
-        elif generic := getattr(value, "__orig_class__", None):  # a descriptor of `blocking`
-            members[name] = Entry(name, module, doc, annotation=generic.__args__[0].__name__)
+        elif isinstance(value, _InnerAttribute):
+            members[name].doc = doc
     return members
 
 

@@ -14,6 +14,13 @@ class ClientPart:
     _link: Link
     _client: Any = None
 
+    def __repr__(self) -> str:
+        return f"<kvnode.{type(self).__name__} {self._describe()}>"
+
+    def _describe(self) -> str:
+        """Returns its name and state for `repr`. Any thread may call this, and it never waits."""
+        raise NotImplementedError
+
     def _owned_by(self, client: object) -> Self:
         """Keeps the client from being collected, and so closed, while this object exists."""
         self._client = client

@@ -251,6 +251,7 @@ class KeyOperations(RequestSender):
 
         pairs: a mapping of keys to values, or (key, value) tuples. Both are bytes or str.
         one_revision: write all keys in one revision, or none of them. The keys must be unique.
+            This also works on kvnode's http:// and https:// endpoints.
         """
         kind = Kind.PUBLISH if one_revision else Kind.PUT_BATCH
         puts = list(pairs)  # `public` has converted a mapping to pairs

@@ -308,6 +308,9 @@ class AsyncWatch(AsyncResource, AsyncIterator[Event]):
         self._state = _WatchState.ACTIVE
         self._error: BaseException | None = None  # why it has FAILED
 
+    def _describe(self) -> str:
+        return f"{self._key!r}, revision={self.revision}, connected={self.connected}"
+
     @property
     def revision(self) -> int:
         """The revision up to which all events have been delivered."""

@@ -18,6 +18,7 @@ from collections.abc import (
 )
 from typing import Any
 
+from kvnode.base.text.short_repr import short_repr
 from kvnode.client.messages import Data, as_bytes
 from kvnode.client.misuse import require_prefix
 
@@ -43,17 +44,24 @@ class _EncodingSet(Set[Any]):
         return set(self) - self._from_iterable(other)
 
 
-class _Keys(_EncodingSet, KeysView[bytes]):
+class _ShortView(Iterable[Any]):
+    """The standard views print their whole mapping."""
+
+    def __repr__(self) -> str:
+        return short_repr(list(self))
+
+
+class _Keys(_ShortView, _EncodingSet, KeysView[bytes]):
     def __contains__(self, key: object) -> bool:
         return super().__contains__(_encoded(key))
 
 
-class _Items(_EncodingSet, ItemsView[bytes, bytes]):
+class _Items(_ShortView, _EncodingSet, ItemsView[bytes, bytes]):
     def __contains__(self, item: object) -> bool:
         return super().__contains__(_encoded(item))
 
 
-class _Values(ValuesView[bytes]):
+class _Values(_ShortView, ValuesView[bytes]):
     def __contains__(self, value: Any) -> bool:
         return super().__contains__(as_bytes(value))
 
@@ -103,7 +111,7 @@ class BytesDict(MutableMapping[Data, bytes]):
         return BytesDict({}) | other | self
 
     def __repr__(self) -> str:
-        return repr(self._contents)
+        return short_repr(self._contents)
 
     def copy(self) -> BytesDict:
         """Returns an independent copy."""

@@ -71,6 +71,9 @@ class AsyncLease(AsyncResource, LeaseHandle):
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
+    def _describe(self) -> str:
+        return f"id={self.id}, ttl={self.ttl}, alive={self.alive}"
+
     def __int__(self) -> int:
         """Returns the ID, so that the lease itself can be passed to `put`."""
         if not self.id:

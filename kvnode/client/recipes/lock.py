@@ -91,6 +91,9 @@ class AsyncLock(ClientPart, WithoutTruth):
         self._mutex = asyncio.Lock()  # held by the task that holds or is acquiring the lock
         self._held_by_parent = False
 
+    def _describe(self) -> str:
+        return f"{self.name!r}, held={self.held}"
+
     @property
     def held(self) -> bool:
         """Whether the lock's lease is certain to exist, and no deletion of its key has arrived."""
@@ -351,6 +354,9 @@ class AsyncElection(ClientPart, WithoutTruth):
         self._watches = watches
         self._link = watches.link
         self._ttl = ttl
+
+    def _describe(self) -> str:
+        return repr(self.name)
 
     def lead(
         self, value: Data, on_lost: Callable[[AsyncLeadership], object] | None = None

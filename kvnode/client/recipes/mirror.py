@@ -222,6 +222,12 @@ class AsyncMirror(MirrorView, AsyncResource):
         self._saver: asyncio.Task[None] | None = None
         self._cache_write: asyncio.Future[None] | None = None
 
+    def _describe(self) -> str:
+        if not self._revision:
+            return f"{self._prefix!r}, not open yet"
+        state = f"revision={self.revision}, connected={self.connected}, len={len(self)}"
+        return f"{self._prefix!r}, {state}: {self.copy()!r}"
+
     def _source(self) -> AsyncMirror:
         return self
 

@@ -98,6 +98,9 @@ class AsyncRegistration(AsyncResource, WithoutTruth):
         self._task: asyncio.Task[None] | None = None
         self._revocation: asyncio.Task[None] | None = None
 
+    def _describe(self) -> str:
+        return f"{self.key!r}, registered={self.registered}"
+
     @property
     def registered(self) -> bool:
         """Whether this instance's entry is in the store, as far as this client can know."""

@@ -35,6 +35,9 @@ class AsyncTransaction(ClientPart):
         self._read: dict[bytes, KeyValue | None] = {}
         self._written: dict[bytes, tuple[bytes | None, int]] = {}
 
+    def _describe(self) -> str:
+        return f"revision={self.revision}"
+
     async def get(self, key: Data) -> bytes | None:
         """Returns the key's value, or None if the key doesn't exist."""
         key = as_bytes(key)

@@ -24,6 +24,7 @@ import msgspec
 from kvnode.base.errors import CompactedError
 from kvnode.base.limits import PIPELINE_RUN_BYTES
 from kvnode.base.progress import Progress, no_progress
+from kvnode.base.text.short_repr import fields_repr
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_folder, prefix_range
 from kvnode.client.results import KeyValue
@@ -74,6 +75,9 @@ class Usage:
     has_history: bool = True
     """False if compactions kept removing the history while it was read. Then only live keys are
     counted, each as it was when it was read."""
+
+    def __repr__(self) -> str:
+        return fields_repr(self, vars(self))
 
 
 def usage(

@@ -16,6 +16,7 @@ from itertools import groupby
 from kvnode.base.codes import Code
 from kvnode.base.errors import CompactedError, RequestError
 from kvnode.base.progress import Progress, no_progress
+from kvnode.base.text.short_repr import fields_repr
 from kvnode.base.text.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, key_range
@@ -62,6 +63,9 @@ class History:
     def __bool__(self) -> bool:
         """Whether a revision was found."""
         return bool(self.revisions)
+
+    def __repr__(self) -> str:
+        return fields_repr(self, vars(self))
 
 
 @dataclass

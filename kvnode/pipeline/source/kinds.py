@@ -14,6 +14,7 @@ from typing import Any
 
 from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.progress import Progress, no_progress
+from kvnode.base.text.short_repr import fields_repr
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, prefix_range
@@ -111,6 +112,9 @@ class Validated:
 
     keys: int
     warnings: list[str]
+
+    def __repr__(self) -> str:
+        return fields_repr(self, vars(self))
 
 
 def validate(

@@ -183,9 +183,19 @@ def test_a_range_is_its_keys() -> None:
     found = RangeResult(header=None, kvs=kvs, more=True, count=5, revision_at=0)
     assert (len(found), list(found)) == (2, kvs)
     assert "/ä" in found and b"/b" in found and kvs[1] in found and "1" not in found
+    assert (found[0], found[-1], found[1:], list(reversed(found))) == (*kvs, kvs[1:], kvs[::-1])
+    with pytest.raises(IndexError):
+        found[2]
+    with pytest.raises(TypeError, match="by position"):
+        found["/b"]
     counted = CountResult(header=None, kvs=[], more=False, count=5, revision_at=0)
     assert len(counted) == 5
-    for mistake in (lambda: 1 in found, lambda: "/b" in counted, lambda: list(counted)):
+    for mistake in (
+        lambda: 1 in found,
+        lambda: "/b" in counted,
+        lambda: list(counted),
+        lambda: counted[0],
+    ):
         with pytest.raises(TypeError):
             mistake()
 
