@@ -99,7 +99,7 @@ def records(paths: list[Path]) -> Iterator[tuple[str, str]]:
 
 def main() -> None:
     """Prints the records to standard output and their number to standard error."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--lists", type=Path, default=LISTS, help="apt's lists directory")
     lists = find_lists(parser.parse_args().lists)
     count = 0

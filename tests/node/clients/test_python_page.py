@@ -1,4 +1,4 @@
-"""Runs the Python examples in docs/guides/use-python.md and the README against etcd and kvnode.
+"""Runs the Python examples of the client's guides and the README against etcd and kvnode.
 
 The examples run in order and must print the documented output.
 """
@@ -25,7 +25,8 @@ def test_examples_print_the_documented_output(
         pytest.skip(why_missing())
     examples = EXAMPLE.findall((ROOT / "docs/guides/use-python.md").read_text())
     assert len(examples) > 12
-    examples += EXAMPLE.findall((ROOT / "README.md").read_text())
+    for page in "docs/guides/service-discovery.md", "README.md":
+        examples += EXAMPLE.findall((ROOT / page).read_text())
     session = {"__name__": "__main__"}
     with server(tmp_path / "data") as running:
         for code, printed in examples:

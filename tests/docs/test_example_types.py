@@ -1,0 +1,56 @@
+"""Checks the Python examples with pyright, whose errors VS Code shows to whoever copies one."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from markdown_it import MarkdownIt
+
+from tests.support.paths import ROOT
+from tests.support.plugins.skips import need_programs
+
+GUARDS = """
+import kvnode
+
+async def write(client: kvnode.AsyncClient, lock: kvnode.AsyncLock | kvnode.AsyncLeadership):
+    await client.put("a", "1", guard=lock)
+    await client.put("a", "1", guard="the lock's name")
+"""
+"""Its last line is wrong. Without that error, pyright has not found kvnode's types."""
+
+
+def program_of(page: Path) -> str:
+    """Returns the Python blocks of a page as one program, with the page's line numbers."""
+    program = ""
+    for block in MarkdownIt().parse(page.read_text()):
+        if block.info == "python":
+            program += "\n" * (block.map[0] + 1 - program.count("\n")) + block.content
+    return program
+
+
+@pytest.mark.slow(seconds=30)
+def test_the_examples_pass_pyright(tmp_path: Path) -> None:
+    need_programs("node")  # otherwise pyright would download it
+    shutil.copytree(ROOT / "examples", tmp_path / "examples")
+    for page in ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/*/*.md"):
+        if program := program_of(page):
+            (tmp_path / f"{'_'.join(page.relative_to(ROOT).parts)}.py").write_text(program)
+    assert "guard=lock" in (tmp_path / "README.md.py").read_text()
+    (tmp_path / "guards.py").write_text(GUARDS)
+    done = subprocess.run(
+        [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "."],
+        cwd=tmp_path,
+        stdout=subprocess.PIPE,
+    )
+    problems = {
+        f"{Path(found['file']).name}:{found['range']['start']['line'] + 1}": found["message"]
+        for found in json.loads(done.stdout)["generalDiagnostics"]
+        if not found["message"].startswith('Import "pandas"')  # the reader installs it
+    }
+    assert '"guard"' in problems.pop("guards.py:6")
+    assert not problems, "\n".join(map(": ".join, problems.items()))
