@@ -102,11 +102,17 @@ class StoreReader(Generic[_Store]):
         pool = ThreadPoolExecutor(1)
         try:
             while page is not None:
-                following = pool.submit(lambda: next(pages, None))
+                try:
+                    following = pool.submit(lambda: next(pages, None))
+                except RuntimeError:  # a pool accepts no work in an `atexit` hook
+                    break
                 yield page
                 page = following.result()
         finally:
             pool.shutdown(wait=False)  # Ctrl-C must not wait for a server that doesn't answer
+        if page is not None:
+            yield page
+            yield from pages
 
     def pages_around(self, keys: list[bytes]) -> Iterator[list[KeyValue]]:
         """Yields pages that contain those of the sorted `keys` that exist.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from threading import Event
 from unittest.mock import Mock
 
@@ -37,3 +39,16 @@ def test_an_interrupt_does_not_wait_for_the_next_page() -> None:
             raise KeyboardInterrupt
     assert not has_answered.is_set()
     may_answer.set()
+
+
+def test_all_pages_are_read_in_an_atexit_hook() -> None:
+    program = """if True:
+        import atexit
+        from unittest.mock import Mock
+        from kvnode import Client
+        from kvnode.pipeline.store_reader import StoreReader
+        reader = StoreReader(Mock(Client))
+        reader.pages = lambda start, end: iter([[1], [2], [3]])
+        atexit.register(lambda: print(*reader.prefetched_pages(b"a", b"z")))
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b"[1] [2] [3]\n"
