@@ -1,4 +1,4 @@
-"""Finds the lines in which two values differ, and the parts of long lines that do.
+"""Finds the lines or JSON fields in which two values differ, and the parts of long lines that do.
 
 The work is bounded, because a pull request chooses the values.
 """
@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from difflib import Match, SequenceMatcher, unified_diff
 from itertools import islice
 
+from kvnode.cli.pipeline.field_diff import changed_fields
 from kvnode.pipeline import Change
 from kvnode.pipeline.keys import KeyPatterns, common_length, printable
 
@@ -27,11 +28,21 @@ _CONTEXT_CHARACTERS = 30
 
 
 def value_lines(change: Change, shown: ShownKeys) -> Iterator[Line]:
-    """Yields the lines that differ, and a few around them. Quotes and escapes reveal spaces."""
+    """Yields the lines that differ, and a few around them. Quotes and escapes reveal spaces.
+
+    For two values that are each one line of JSON, it yields the fields that differ instead.
+    """
     if shown is None:
         return
     if change.key not in shown:
         yield " ", "(masked)"
+        return
+    if (
+        change.previous
+        and change.value
+        and (fields := changed_fields(change.previous, change.value))
+    ):
+        yield from fields
         return
     old, new = _quoted_lines(change.previous), _quoted_lines(change.value)
     if len(old) * len(new) > _DIFF_PAIRS_MAX:
