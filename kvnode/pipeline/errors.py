@@ -11,6 +11,8 @@ from kvnode.base.text.long_lists import first_lines
 from kvnode.base.text.times import When
 from kvnode.client.arguments import when
 
+FRAME_TO_JSONL = '`frame.to_json("rows.jsonl", orient="records", lines=True, date_format="iso")`'
+NAN_ADVICE = f"write null for a missing number, as pandas does with {FRAME_TO_JSONL}"
 _NAME_CHARACTERS_MAX = 250
 
 

@@ -33,7 +33,19 @@ def by_name(path: str) -> str | None:
 
 def is_csv(path: str) -> bool:
     """Returns whether a file is named as CSV. Unlike EXTENSIONS, that needs a key template."""
-    return path.lower().endswith((".csv", ".tsv"))
+    return without_gzip_suffix(path).lower().endswith((".csv", ".tsv"))
+
+
+def without_gzip_suffix(path: str) -> str:
+    """Returns a.csv for a.csv.gz, and any other path as it is."""
+    return re.sub(r"(?i)\.gz\Z", "", path)
+
+
+def is_read_in_folder(name: str, with_tables: bool) -> bool:
+    """Returns whether a file's extension is known. `with_tables` says that there is a template."""
+    inner_format = by_name(without_gzip_suffix(name))
+    is_table = is_csv(name) or inner_format == "json"  # Spark names its JSONL part-0.json.gz
+    return bool(by_name(name)) or inner_format == "jsonl" or (with_tables and is_table)
 
 
 def is_dotnet_settings(path: str) -> bool:

@@ -25,7 +25,7 @@ from typing import Any
 import msgspec
 import yaml
 
-from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.errors import NAN_ADVICE, PipelineError
 from kvnode.pipeline.formats.detection import is_dotnet_settings
 from kvnode.pipeline.formats.tree import (
     DocumentError,
@@ -54,6 +54,7 @@ _DIRECTIVES_MAX = 100
 _DIRECTIVE_BYTES_MAX = 200
 _NODE_BYTES = 64  # what an alias is charged for each node, besides its text
 _DEPTH_MAX = 150
+_NAN = disputed("NaN")
 _TOO_DEEP = "the document is nested too deeply"
 
 
@@ -113,16 +114,20 @@ def _list(items: Iterable[tuple[int, Any]], out: Collector) -> List:
 
 
 def _parse_json(text: str, out: Collector) -> Any:
-    def build(value: Any, line: int) -> Any:
+    def build(value: Any, line: int, path: tuple[str | int, ...]) -> Any:
         # An object arrives as a tuple of pairs, because a dict would hide a repeated name.
         if type(value) is tuple:
-            return _map([entry(name, *next(places), item) for name, item in value], out)
+            return _map([entry(name, *next(places), item, path) for name, item in value], out)
         if isinstance(value, list):
-            return _list([(line, build(item, line)) for item in value], out)
+            items = [(line, build(item, line, (*path, at))) for at, item in enumerate(value)]
+            return _list(items, out)
+        if value == _NAN:
+            where = "/".join(map(str, path)) or "the document"
+            raise DocumentError(line, f"not JSON: {where} is NaN; {NAN_ADVICE}")
         return unquoted(json.dumps(value)) if isinstance(value, bool | None) else value
 
-    def entry(name: str, line: int, column: int, item: Any) -> Entry:
-        return Entry(name, out.file, line, column, build(item, line))
+    def entry(name: str, line: int, column: int, item: Any, path: tuple[str | int, ...]) -> Entry:
+        return Entry(name, out.file, line, column, build(item, line, (*path, name)))
 
     if is_dotnet_settings(out.file_names[out.file]):
         text = _TRAILING_COMMA.sub(_blanked, _JSON_COMMENT.sub(_blanked, text))
@@ -140,7 +145,7 @@ def _parse_json(text: str, out: Collector) -> Any:
             reason = "a comment must be closed, and only .NET's appsettings*.json may have one"
         raise DocumentError(error.lineno, f"not JSON: {reason}") from None
     places = _json_locations(text)
-    return build(parsed, line=1)
+    return build(parsed, line=1, path=())
 
 
 def _blanked(match: re.Match[str]) -> str:

@@ -105,5 +105,10 @@ def locate_items(data: bytes, items: list[msgspec.Raw]) -> Iterator[tuple[int, i
 
 def error_line(text: bytes, error: Exception, first_line: int = 1) -> int:
     """Returns the line of an error that msgspec has found in `text`."""
+    return first_line + text.count(b"\n", 0, error_offset(error))
+
+
+def error_offset(error: Exception) -> int:
+    """Returns the position in bytes of an error that msgspec has found, or 0 if it has none."""
     offset = re.search(r"\(byte (\d+)\)", str(error))
-    return first_line + (text.count(b"\n", 0, int(offset[1])) if offset else 0)
+    return int(offset[1]) if offset else 0

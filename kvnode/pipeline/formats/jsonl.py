@@ -7,12 +7,14 @@ exactly, even if they are empty or start with a slash.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any
+from io import BytesIO
+from itertools import chain
+from typing import Any, BinaryIO
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from kvnode.pipeline.formats.tables import table_hint
+from kvnode.pipeline.formats.table_hints import read_sample, table_hint
 from kvnode.pipeline.keys import key_below
 from kvnode.pipeline.source.collector import Collector, Record
 
@@ -27,20 +29,23 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 _decode: Callable[[bytes], Any] = msgspec.json.Decoder(_Line).decode
 
 
-def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
-    """Reads one record from each line that is not blank."""
+def read_jsonl(start: bytes, rest: BinaryIO, out: Collector) -> None:
+    """Reads one record from each line that is not blank. `start` has the file's first lines."""
     prefix = out.prefix
     add_key = out.add_key
     hint = ""
-    for number, text in enumerate(lines, 1):
+    if _starts_with_other_json(start):  # a later line like that is only an invalid record
+        start += read_sample(rest)
+        hint = table_hint(start, "jsonl")
+    for number, text in enumerate(chain(BytesIO(start), rest), 1):
         try:
             line = _decode(text)
         except (msgspec.DecodeError, UnicodeError) as error:
             if text.strip():
                 out.reject(number, _syntax_fault(text, error), text)
-                is_json = isinstance(error, msgspec.ValidationError)
-                if is_json and not hint and (hint := table_hint(text, "jsonl")):
+                if hint:
                     out.add_hint(hint)
+                    hint = ""
             continue
         key, value = line.key_b64, line.value_b64
         if (key is UNSET) == (line.key is UNSET):  # it has both forms, or neither
@@ -55,6 +60,15 @@ def read_jsonl(lines: Iterable[bytes], out: Collector) -> None:
                 line.value.encode() if value is UNSET else value,
                 number,
             )
+
+
+def _starts_with_other_json(start: bytes) -> bool:
+    """Returns whether the first line looks like JSON, but is not a record."""
+    try:
+        _decode(start.lstrip().partition(b"\n")[0])
+    except (msgspec.DecodeError, UnicodeError) as error:
+        return isinstance(error, msgspec.ValidationError)
+    return False
 
 
 def check_syntax(data: bytes, out: Collector) -> None:

@@ -7,14 +7,13 @@ specifications, because the template may come from the .kvnode.yml of an untrust
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Collection
 from itertools import islice
 
 from kvnode.pipeline.errors import OptionError
 
 _FIELD = re.compile(r"\{([^{}]+)\}")
-_FIELDS_MAX = 32  # limits how often a key can repeat a large field
+FIELDS_MAX = 32  # limits how often a key can repeat a large field
 _SHOWN_NAMES_MAX = 20
 _SHOWN_CHARACTERS_MAX = 200
 
@@ -29,9 +28,9 @@ class KeyTemplate:
     def __init__(self, text: str) -> None:
         self.fields: list[str] = _FIELD.findall(text)
         self.pattern = _FIELD.sub("%b", text.replace("%", "%%")).encode(errors="surrogateescape")
-        if not 1 <= len(self.fields) <= _FIELDS_MAX or re.search(rb"[{}]", self.pattern):
+        if not 1 <= len(self.fields) <= FIELDS_MAX or re.search(rb"[{}]", self.pattern):
             raise OptionError(
-                f"--key-template needs 1 to {_FIELDS_MAX} field names in braces, and no other "
+                f"--key-template needs 1 to {FIELDS_MAX} field names in braces, and no other "
                 "braces, as in '{region}/{sku}'"
             )
 
@@ -41,15 +40,6 @@ def describe_fields(names: Collection[str]) -> str:
     shown = [_in_braces(name) for name in islice(names, _SHOWN_NAMES_MAX)]
     more = f" and {len(names) - len(shown):,} more" if len(names) > len(shown) else ""
     return f"the fields are {', '.join(shown)}{more}" if shown else "there are no fields"
-
-
-def key_template_hint(names: Collection[str]) -> str:
-    """Returns how to import a table that has these fields."""
-    example = shlex.quote(_in_braces(next(iter(names), "FIELD")))
-    hint = (
-        f"to import a table, build each row's key from its fields, as in --key-template {example}"
-    )
-    return f"{hint}; {describe_fields(names)}" if names else hint
 
 
 def _in_braces(name: str) -> str:

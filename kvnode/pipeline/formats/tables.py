@@ -9,7 +9,6 @@ CSV and JSONL are read in blocks, so they may be larger than the memory.
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from io import BytesIO
@@ -19,16 +18,16 @@ from typing import BinaryIO
 import msgspec
 
 from kvnode.client.recipes.nested_data import escape_name
+from kvnode.pipeline.errors import NAN_ADVICE
 from kvnode.pipeline.formats import csv_rows, detection
-from kvnode.pipeline.formats.dumps import error_line, locate_items
-from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields, key_template_hint
+from kvnode.pipeline.formats.dumps import error_line, error_offset, locate_items
+from kvnode.pipeline.formats.key_template import KeyTemplate, describe_fields
 from kvnode.pipeline.formats.tree import DocumentError
 from kvnode.pipeline.keys import key_below
 from kvnode.pipeline.source.collector import Collector
 
 _BLOCK_BYTES = 256 << 10
 _JSON_ERRORS = msgspec.DecodeError, UnicodeError, RecursionError
-_PLAIN_NAME = re.compile(r" ?[^\W\d][\w ()./%-]*")
 _QUOTE, _BACKSLASH = b'"\\'
 
 _decode_row = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -56,18 +55,18 @@ def table_format(start: bytes, format: str | None, template: KeyTemplate) -> str
         return {b"[": "json", b"{": "jsonl"}.get(start[:1], "csv")
     if format == "json" and not start.startswith(b"["):
         # Many programs write JSONL into files named .json.
-        names = set(_json_fields(start))
-        is_jsonl = names and (names.issuperset(template.fields) or not _is_one_object(start))
+        names = set(json_fields(start))
+        is_jsonl = names and (names.issuperset(template.fields) or not is_one_object(start))
         return "jsonl" if is_jsonl else None
     return format if format in ("csv", "jsonl", "json") else None
 
 
-def _is_one_object(data: bytes) -> bool:
+def is_one_object(data: bytes) -> bool:
     """Returns whether JSON is a single line with an object, which may be a document or a row."""
     return data.lstrip().startswith(b"{") and b"\n" not in data.strip()
 
 
-def _json_fields(data: bytes) -> list[str]:
+def json_fields(data: bytes) -> list[str]:
     """Returns the names in the first row of a JSON array or of JSONL, or none for other data."""
     data = data.lstrip()
     with suppress(ValueError, RecursionError):
@@ -76,21 +75,6 @@ def _json_fields(data: bytes) -> list[str]:
         if isinstance(row, dict):
             return list(row)
     return []
-
-
-def table_hint(start: bytes, format: str | None) -> str:
-    """Returns how to import a file that seems to be a table, or ""."""
-    start = start.removeprefix(detection.BOM)
-    if format == "csv":
-        return key_template_hint(csv_rows.column_names(start))
-    if format not in (None, "json", "jsonl") or (format == "json" and _is_one_object(start)):
-        return ""
-    if names := _json_fields(start):
-        return key_template_hint(names)
-    # The first line of an unknown file may be a secret, so it must look like a header.
-    names = [] if format else csv_rows.column_names(start)
-    is_header = len(names) > 1 and all(map(_PLAIN_NAME.fullmatch, names))
-    return key_template_hint(names) if is_header else ""
 
 
 class TableReader:
@@ -176,7 +160,7 @@ class TableReader:
             except (_RowError, *_JSON_ERRORS) as error:
                 if text.strip():
                     where = f" (the row starts in column {column})" if column else ""
-                    self._out.reject(line, _json_reason(error) + where, text)
+                    self._out.reject(line, _json_reason(error, text) + where, text)
 
     def _add(self, key_parts: list[bytes], value: bytes, line: int, column: int = 0) -> None:
         out = self._out
@@ -202,7 +186,7 @@ def _array_items(data: bytes) -> Iterator[tuple[int, int, bytes]]:
     try:
         return locate_items(data, _decode_array(data))
     except _JSON_ERRORS as error:
-        raise DocumentError(error_line(data, error), _json_reason(error)) from None
+        raise DocumentError(error_line(data, error), _json_reason(error, data)) from None
 
 
 def _check_unique_names(row: bytes, unique_count: int) -> None:
@@ -226,7 +210,7 @@ def _key_parts(row: dict[str, msgspec.Raw], names: list[str]) -> list[bytes]:
     return parts
 
 
-def _json_reason(error: Exception) -> str:
+def _json_reason(error: Exception, text: bytes) -> str:
     match error:
         case _RowError():
             return str(error)
@@ -236,5 +220,7 @@ def _json_reason(error: Exception) -> str:
             return "the row is nested too deeply"
         case msgspec.ValidationError():
             return "a row must be a JSON object"
+        case _ if text.startswith(b"NaN", error_offset(error)):
+            return f"not JSON: a value is NaN; {NAN_ADVICE}"
         case _:
             return f"not JSON: {error}"

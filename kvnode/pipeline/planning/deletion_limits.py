@@ -7,9 +7,11 @@ be nearly all of them. So a large prune is refused until the user allows it with
 from __future__ import annotations
 
 import re
+import shlex
 from fractions import Fraction
 
-from kvnode.pipeline.errors import PipelineError
+from kvnode.base.text.long_lists import first_lines
+from kvnode.pipeline.errors import PipelineError, place
 from kvnode.pipeline.source.collector import SourceContents
 
 MaxDeletes = int | str | None
@@ -42,6 +44,8 @@ def check_prune(
     deleted: int, existing: int, source: SourceContents, max_deletes: MaxDeletes, allow_empty: bool
 ) -> None:
     """Raises PipelineError if a prune looks like an accident."""
+    if deleted and source.unread_files:
+        raise _unread_files_refusal(deleted, existing, source)
     is_empty = not source.records.item_count
     if deleted and is_empty and not allow_empty:
         raise PipelineError(
@@ -65,6 +69,18 @@ def _default_limit(existing: int) -> int:
     """
     for_small_prefix = min(_FEW_KEYS, existing // 2)
     return max(existing // 5, for_small_prefix)
+
+
+def _unread_files_refusal(deleted: int, existing: int, source: SourceContents) -> PipelineError:
+    heading = (
+        f"{deleted:,} of {existing:,} keys would be deleted, but their rows may be in a file that "
+        "was left out for its format; replace it with a .csv or .jsonl file"
+    )
+    lines = (
+        f"{place(path)}: if it is not a part of the table, add --ignore {shlex.quote(pattern)}"
+        for path, pattern in source.unread_files.items()
+    )
+    return PipelineError("\n".join([heading, *first_lines(lines)]))
 
 
 def _refusal(deleted: int, existing: int, reason: str) -> PipelineError:

@@ -90,7 +90,8 @@ def plan(
         shows the difference, and can't be applied.
     source: a path, several paths, `Files`, `Store`, a mapping, or an iterable of (key, value).
         Keys and values are str or bytes. A mapping with any other value is nested data, and is
-        read like the same JSON file.
+        read like the same JSON file. NaN is refused. Write a data frame to a JSONL file first, and
+        pass `Files` with a `key_template`.
     prefix: the folder that the keys go to. A missing final slash is added.
     prune: delete the keys under the prefix that the source lacks, except leased keys.
     exclude: patterns of keys that prune leaves alone, such as "team/**".

@@ -138,6 +138,13 @@ def export(
 
 
 def _check_options(path: str, format: str, lists: str) -> None:
+    if format.lower() in ("csv", "tsv", "parquet", "xlsx"):
+        raise OptionError(
+            f"cannot export as {format}; to get a table back, write its rows as JSONL with "
+            "`kvnode get PREFIX --prefix --print-value-only > rows.jsonl`, and convert that file "
+            "(docs/guides/batch-ingestion.md#get-a-table-back). "
+            f"The formats of an export are {', '.join(FORMATS)}"
+        )
     if format not in FORMATS:
         raise OptionError(f"cannot export as {format}; use --format {', '.join(FORMATS)}")
     if lists not in LIST_FORMS:

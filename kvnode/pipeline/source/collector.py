@@ -35,6 +35,10 @@ _EXCERPT_BYTES = 64 << 10
 # The records of a source may be this many times its size, plus a fixed number of bytes.
 _EXPANSION_FACTOR = 100
 _EXPANSION_BYTES = 8 << 20
+_EXPANDS_TOO_MUCH = (
+    f"this gzip file expands to more than {_EXPANSION_FACTOR} times its size; if you trust it, "
+    "decompress it with `gzip -dc FILE > OUTPUT`, and import that file instead"
+)
 
 
 class Record(msgspec.Struct, array_like=True, gc=False):
@@ -64,6 +68,8 @@ class SourceContents:
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
     empty_files: dict[str, bytes] = field(default_factory=dict)
     """The path of each empty file, and the key that its name stands for, or b"" for none."""
+    unread_files: dict[str, str] = field(default_factory=dict)
+    """The files of a table's folder that have an unknown format, each with a pattern to ignore."""
     settings_files: set[int] = field(default_factory=set)
     """The numbers of the files in YAML, JSON, TOML, env or properties."""
     table_files: set[int] = field(default_factory=set)
@@ -116,6 +122,8 @@ class Collector:
         self._record_bytes_max = record_bytes_max
         self._keeps_layers = override or for_schema
         self._budget_bytes = _EXPANSION_BYTES
+        self._decompression_budget_bytes = _EXPANSION_BYTES
+        self._compressed_files: set[int] = set()
         self._lists: dict[bytes, Entry] = {}  # the location of each list, by its name
         self._run: list[Record] = []
         self._run_bytes = 0
@@ -127,6 +135,11 @@ class Collector:
     def record_count(self) -> int:
         """The number of records so far."""
         return self._spool.item_count + len(self._run)
+
+    @property
+    def is_compressed(self) -> bool:
+        """Whether the current file is gzip."""
+        return self.file in self._compressed_files
 
     def overridden_files(self) -> set[tuple[int, int]]:
         """Returns the numbers of each earlier and later file, if the later one replaced a value."""
@@ -160,7 +173,21 @@ class Collector:
 
     def note_input(self, size: int) -> None:
         """Allows `charge` for this many more bytes of the source."""
-        self._budget_bytes += _EXPANSION_FACTOR * size
+        if not self.is_compressed:
+            self._budget_bytes += _EXPANSION_FACTOR * size
+
+    def mark_compressed(self, size: int) -> None:
+        """Notes that the current file is gzip. Only its compressed `size` counts as input."""
+        self.note_input(size)
+        self._decompression_budget_bytes += _EXPANSION_FACTOR * size
+        self._compressed_files.add(self.file)
+
+    def charge_decompressed(self, size: int) -> None:
+        """Counts bytes that came out of the current gzip file. Errors: DocumentError."""
+        self._decompression_budget_bytes -= size
+        if self._decompression_budget_bytes < 0:
+            self._decompression_budget_bytes = 0
+            raise DocumentError(0, _EXPANDS_TOO_MUCH)
 
     def charge(self, size: int, line: int) -> None:
         """Counts bytes that a file has only once, but its records repeat. Errors: DocumentError.
@@ -171,6 +198,8 @@ class Collector:
         self._budget_bytes -= size
         if self._budget_bytes < 0:
             self._budget_bytes = 0
+            if self.is_compressed:
+                raise DocumentError(0, _EXPANDS_TOO_MUCH)
             raise DocumentError(line, "long names or aliases make the document too large")
 
     def add_layer(self, layer: Map) -> None:
@@ -260,15 +289,27 @@ class Collector:
         key = key_below(self.prefix, name) if name else b""
         self.contents.empty_files[self.file_names[self.file]] = key
 
+    def mark_unread(self, path: str, pattern: str) -> None:
+        """Notes a file that was left out, but may have rows. `pattern` would ignore it."""
+        self.contents.unread_files[path] = pattern
+
     def reject(self, line: int, reason: str, text: bytes = b"") -> None:
-        """Reports an invalid record. `reason` must not show its value."""
+        """Reports an invalid record. `reason` must not show its value.
+
+        Errors: in a gzip file, those of `charge_decompressed`.
+        """
         kept = text[:_EXCERPT_BYTES].decode(errors="replace").strip() if self._skip_invalid else ""
         self.contents.problems.append(Problem(self.file_names[self.file], line, reason, kept))
+        if self.is_compressed:  # a problem stays in memory, however short its line was
+            self.charge_decompressed(_RECORD_OVERHEAD_BYTES)
 
     def reject_file(self, line: int, reason: str) -> None:
         """Reports a fault that is never skipped, because the records after it can't be listed."""
         self._skip_invalid = False
-        self.reject(line, reason)
+        problems = self.contents.problems
+        # Corrupt gzip can yield many invalid rows first, and a message has only the first problems.
+        index = 0 if self.is_compressed else len(problems)
+        problems.insert(index, Problem(self.file_names[self.file], line, reason))
 
     def reject_duplicate(self, what: str, earlier: Record | Entry, later: Record | Entry) -> None:
         """Reports a key or a name that is given twice."""
@@ -283,6 +324,8 @@ class Collector:
             advice = f"add a field to --key-template, {advice}"
         reason = f"{what} is given twice, at {' and '.join(places)}; {advice}"
         self.contents.problems.append(Problem(self.file_names[later.file], later.line, reason))
+        if self.is_compressed:  # as in `reject`, but the next read of the file raises the error
+            self._decompression_budget_bytes -= _RECORD_OVERHEAD_BYTES
 
     def unreadable(self, path: str, reason: str) -> None:
         """Reports a file or folder that cannot be read."""

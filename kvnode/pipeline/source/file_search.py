@@ -18,13 +18,21 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvnode.base.files.folders import LOST_AND_FOUND
-from kvnode.pipeline.formats import detection
+from kvnode.pipeline.formats import binary_files, detection
 from kvnode.pipeline.source.collector import Collector
-from kvnode.pipeline.source.shape import OPTIONS_FILE
+from kvnode.pipeline.source.shape import OPTIONS_FILE, ignore_pattern
 
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
-_NEVER_SETTINGS = re.compile(r"\.git(ignore|attributes|keep|hub)|(README|LICENSE)(\.\w+)?")
-"""Nearly every repository has these, so they are left out without a warning."""
+_NEVER_DATA = re.compile(
+    r"""
+    \.git(ignore|attributes|keep|hub) | _SUCCESS
+    | (?!(?i:.*\.(csv|tsv|jsonl?|ndjson|parquet|xlsx?)\b))  # LICENSE.parquet is a table
+      ([A-Z]+-|UN)?(README|LICEN[CS]E|COPYING|NOTICE)([-_.].*)?
+    | (?i:(readme|licen[cs]e|copying)(\.(md|markdown|txt|rst|adoc|html|pdf))?)
+    """,
+    re.VERBOSE,
+)
+"""Repositories and the output of batch jobs have these, so they are left out without a warning."""
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
@@ -85,32 +93,56 @@ class FileFinder:
         own_folder = Path(os.path.realpath(written.parent))
         return self._admit_link({own_folder, *self._roots}, path)
 
-    def files_in(self, folder: str, ignores: Callable[[str], bool], with_csv: bool) -> list[str]:
+    def files_in(self, folder: str, ignores: Callable[[str], bool], with_tables: bool) -> list[str]:
         """Returns the paths to read. `ignores` gets paths below the folder."""
         left_out: list[str] = []
         paths = []
         try:
-            paths = list(self._walk(folder, ignores, with_csv, left_out))
+            paths = list(self._walk(folder, ignores, with_tables, left_out))
         except RecursionError:
             self._out.unreadable(folder, "its folders are nested too deeply")
+        unexpected = [path for path in left_out if not _NEVER_DATA.fullmatch(Path(path).name)]
         if left_out and not paths:
-            self._out.unreadable(
-                folder,
-                f"no file ends in {', '.join(detection.EXTENSIONS)}; "
-                "--format files stores each file as one value, and --key-template reads CSV",
-            )
-        for path in left_out:
-            if detection.is_csv(path) and not with_csv:
-                self._out.warn_of_path(path, "left out (CSV needs --key-template)")
-            elif not _NEVER_SETTINGS.fullmatch(os.path.basename(path)):
-                self._out.warn_of_path(path, "left out (hidden, or unknown extension)")
+            self._report_no_files(folder, unexpected, with_tables)
+        for path in unexpected:
+            self._report_left_out(folder, path, with_tables)
+        listed = set(paths)
+        for path in paths:
+            plain_path = detection.without_gzip_suffix(path)
+            if plain_path != path and plain_path in listed and not self._takes_all:
+                self._out.warn_of_path(path, "it is read in addition to the file without .gz")
         return paths
+
+    def _report_no_files(self, folder: str, left_out: list[str], with_tables: bool) -> None:
+        extensions = ", ".join(detection.EXTENSIONS)
+        if with_tables:
+            reason = f"no file ends in .csv, .tsv, {extensions}"
+        else:
+            reason = (
+                f"no file ends in {extensions}; "
+                "--format files stores each file as one value, and --key-template reads CSV"
+            )
+        self._out.unreadable(folder, reason)
+        for path in left_out:
+            if not detection.is_csv(path) and (reason := _explain_binary(path)):
+                self._out.unreadable(path, reason)
+                break
+
+    def _report_left_out(self, folder: str, path: str, with_tables: bool) -> None:
+        if with_tables and not os.path.basename(path).startswith("."):
+            self._out.mark_unread(path, ignore_pattern(os.path.relpath(path, folder)))
+            reason = _explain_binary(path) or "unknown extension"
+        elif detection.is_csv(path) and not with_tables:
+            reason = "CSV needs --key-template"
+        else:
+            reason = "hidden, or unknown extension"
+        self._out.warn_of_path(path, f"left out ({reason})")
 
     def _walk(
         self,
         folder: str,
         ignores: Callable[[str], bool],
-        with_csv: bool,
+        with_tables: bool,
         left_out: list[str],
         below: str = "",
         parents: tuple[str, ...] = (),
@@ -142,7 +174,7 @@ class FileFinder:
                 continue
             with report_if_unreadable(path, out):
                 mode = os.stat(path).st_mode
-                is_known = detection.by_name(name) or (with_csv and detection.is_csv(name))
+                is_known = detection.is_read_in_folder(name, with_tables)
                 if not (is_folder or self._takes_all or is_known):
                     left_out.append(path)
                 elif not self._admit_visit(path, os.path.join(real_path, name)):
@@ -157,7 +189,7 @@ class FileFinder:
             yield from self._walk(
                 os.path.join(folder, name),
                 ignores,
-                with_csv,
+                with_tables,
                 left_out,
                 below=f"{below}{name}/",
                 parents=(*parents, real_path),
@@ -208,6 +240,15 @@ class FileFinder:
             path, "a link leads out of the source; if you trust it, add --allow-links"
         )
         return False
+
+
+def _explain_binary(path: str) -> str:
+    """Returns what a binary file is, or "". It follows no link, which may leave the source."""
+    with suppress(OSError):
+        if stat.S_ISREG(os.lstat(path).st_mode):
+            with open(path, "rb") as file:
+                return binary_files.explain(file.read(binary_files.START_BYTES))
+    return ""
 
 
 def _is_submodule(folder: str) -> bool:

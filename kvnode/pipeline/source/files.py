@@ -7,18 +7,17 @@ the prefix. A file that is named by itself gives only port. Records, faults and 
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import sys
 from collections.abc import Iterable, Mapping
 from io import BytesIO
-from itertools import chain
 from typing import Any, BinaryIO, TypeVar
 
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.formats import (
     assignments,
+    binary_files,
     detection,
     documents,
     dumps,
@@ -28,8 +27,9 @@ from kvnode.pipeline.formats import (
     tree,
 )
 from kvnode.pipeline.formats.key_template import KeyTemplate
+from kvnode.pipeline.formats.table_hints import read_sample, table_hint
 from kvnode.pipeline.formats.tree_to_records import flatten
-from kvnode.pipeline.source import mistakes
+from kvnode.pipeline.source import gzip_input, mistakes, python_data
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.file_search import FileFinder, report_if_unreadable
 from kvnode.pipeline.source.shape import (
@@ -59,7 +59,8 @@ class Files:
     """A source that consists of files and directories. The path "-" is standard input.
 
     format: jsonl, csv, yaml, json, toml, env, properties, files, consul or etcdctl. By
-        default, each file's extension and content decide.
+        default, each file's extension and content decide. Tables and JSONL may be compressed
+        with gzip. The format `files` never decompresses.
     strip_newline: for the format `files`, drop one newline at the end of each value.
     allow_encrypted: read encrypted files and pointers, such as those of Git LFS, as they are.
         Encrypted values then get no warning.
@@ -127,22 +128,15 @@ class Files:
 def read_nested(data: Mapping[Any, Any], out: Collector, shape: Shape) -> None:
     """Reads nested data as the JSON file that `json.dumps(data, indent=2)` gives.
 
-    Errors: TypeError or ValueError if JSON can't hold the data.
+    Errors: SourceError, TypeError or ValueError if JSON can't hold the data.
     """
-    text = json.dumps(data, indent=2, default=_as_dict)
+    text = python_data.encode_nested(data, bool(shape.exact))
     if shape.exact:
         out.mark_exact()
-    _FileReader(Files(format="json"), shape, out).read(BytesIO(text.encode()), "<data>", name="")
+    _FileReader(Files(format="json"), shape, out).read(
+        BytesIO(text), python_data.DATA_NAME, name=""
+    )
     _flatten_layers(shape, out)
-
-
-def _as_dict(value: object) -> dict[Any, Any]:
-    if not isinstance(value, Mapping):
-        raise TypeError(
-            f"nested data must have only the types of JSON, not {type(value).__name__}; "
-            "in flat pairs, all keys and values must be str or bytes"
-        )
-    return dict(value)
 
 
 def _flatten_layers(shape: Shape, out: Collector) -> None:
@@ -172,7 +166,7 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
             continue
         if os.path.isdir(path):
             for file_path in finder.files_in(
-                path, matchers[path], with_csv=bool(shape.key_template)
+                path, matchers[path], with_tables=bool(shape.key_template)
             ):
                 reader.read_file(file_path, os.path.relpath(file_path, path).replace(os.sep, "/"))
         else:
@@ -246,10 +240,22 @@ class _FileReader:
     def read(self, file: BinaryIO, path: str, name: str) -> None:
         """Reads one file. `name` is its path below the prefix, including its extension."""
         out = self._out
-        files = self._files
         out.begin(path)
-        data = tables.read_block(file)
-        format, is_table = self._detect(path, data)
+        start = tables.read_block(file)
+        if self._files.format == "files" or not gzip_input.is_gzip(path, start):
+            self._read_content(start, file, path, name)
+            return
+        try:
+            with gzip_input.decompressed(start, file, out) as content:
+                self._read_content(tables.read_block(content), content, path, name)
+        except tree.DocumentError as error:
+            out.reject_file(*error.args)
+
+    def _read_content(self, data: bytes, file: BinaryIO, path: str, name: str) -> None:
+        """`data` is the first block of the content, and `file` has the rest."""
+        out = self._out
+        files = self._files
+        format, is_table = self._detect(detection.without_gzip_suffix(path), data)
         if is_table or format in (None, "jsonl", "csv"):
             checked = BytesIO(data).readline()  # a later record may hold an encrypted file
         else:
@@ -259,18 +265,26 @@ class _FileReader:
             out.unreadable(
                 path, f"this file is {reason}, or add --allow-encrypted to publish it as it is"
             )
-        elif format is None:
-            out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
-            if hint := tables.table_hint(data, format):
-                out.add_hint(hint)
         elif format == "files":
             self._add_whole_file(data, path, name)
+        elif reason := binary_files.explain(data, format):
+            out.reject_file(0, reason)
+        elif format is None:
+            out.unreadable(path, f"the format is unknown; give --format ({', '.join(FORMATS)})")
+            if hint := table_hint(data + read_sample(file), format):
+                out.add_hint(hint)
         elif data.startswith(detection.UTF16_BOMS):
             out.reject(1, "not UTF-8 text: save the file as UTF-8")
         elif is_table or format == "jsonl":
             self._read_rows(data.removeprefix(detection.BOM), file, format)
         elif format == "csv":
-            out.reject_file(1, f"CSV has no keys; {tables.table_hint(data, format)}")
+            out.reject_file(1, f"CSV has no keys; {table_hint(data + read_sample(file), format)}")
+        elif out.is_compressed:
+            out.reject_file(
+                0,
+                "gzip is read only for JSONL, and for tables with --key-template; "
+                "decompress this file with `gzip -dc FILE > OUTPUT`",
+            )
         else:
             self._read_text(data.removeprefix(detection.BOM), format, name)
 
@@ -290,7 +304,7 @@ class _FileReader:
         if self._template:
             tables.TableReader(self._template, out).read(start, file, format)
         else:
-            jsonl.read_jsonl(chain(BytesIO(start), file), out)
+            jsonl.read_jsonl(start, file, out)
         if out.record_count == count_before:
             out.mark_empty(b"")
 
@@ -306,7 +320,7 @@ class _FileReader:
         out.mark_settings(keeps_templates=KEEP_TEMPLATES.encode() in data)
         hint = mistakes.format_hint(data, format)
         if len(out.contents.problems) > problems_before:
-            if hint := hint or tables.table_hint(data, format) or template_hint(data):
+            if hint := hint or table_hint(data, format) or template_hint(data):
                 out.add_hint(hint)
         elif hint:
             out.warn(0, hint)
@@ -372,6 +386,9 @@ class _FileReader:
 
     def _add_whole_file(self, data: bytes, path: str, name: str) -> None:
         out = self._out
+        if not name:
+            out.reject(0, "standard input has no file name to use as the key; save it as a file")
+            return
         if out.checks_files:
             self._check_whole_file(data.removeprefix(detection.BOM), path, name)
         if self._files.strip_newline and data.endswith(b"\n"):

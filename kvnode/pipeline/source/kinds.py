@@ -30,6 +30,7 @@ from kvnode.pipeline.source.mistakes import (
     round_trip_warnings,
     schema_file_warnings,
 )
+from kvnode.pipeline.source.python_data import ROWS_ADVICE, refuse_data_frame
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.source.schema_coverage import SchemaCoverage
 from kvnode.pipeline.source.shape import NO_OPTIONS, Shape, make_shape
@@ -163,6 +164,7 @@ def _read(source: Source, shape: Shape, exclusions: Exclusions, out: Collector) 
     elif isinstance(source, Data):  # empty bytes would pass for an empty list
         raise TypeError("a source can't be bytes: give a path as a str, or a mapping of keys")
     elif not isinstance(source, Mapping):
+        refuse_data_frame(source)
         _read_items(source, shape, out)
     elif shape.exact or not _is_flat(source):
         read_nested(source, out, shape)
@@ -212,8 +214,10 @@ def _read_items(items: Iterable[Any], shape: Shape, out: Collector) -> None:
             case (key, value):
                 raise TypeError(
                     f"keys and values must be str or bytes, but item {number} has "
-                    f"{type(key).__name__} and {type(value).__name__}"
+                    f"{type(key).__name__} and {type(value).__name__}; {ROWS_ADVICE}"
                 )
             case _:
-                raise TypeError(f"item {number} is neither a path nor a pair of key and value")
+                raise TypeError(
+                    f"item {number} is neither a path nor a pair of key and value; {ROWS_ADVICE}"
+                )
     read_files(Files(*paths), out, shape)

@@ -78,6 +78,11 @@ def combine(first: Shape, second: Shape) -> Shape:
     return msgspec.structs.replace(first, **options)
 
 
+def ignore_pattern(path: str) -> str:
+    """Returns a pattern for one path below a source folder. It has ? for each special character."""
+    return "/" + re.sub(r"[^\w./=+-]", "?", path)
+
+
 def ignore_matcher(patterns: tuple[str, ...]) -> Callable[[str], bool]:
     """Returns a test for paths below a source folder. Errors, also of the test: PipelineError."""
     if not patterns:

@@ -11,6 +11,7 @@ import pytest
 
 from kvnode import Client
 from kvnode.cli.main import run
+from kvnode.client.messages import as_bytes
 
 on_kvnode = pytest.mark.parametrize("store", ["grpc", "native"], indirect=True)
 on_etcd = pytest.mark.parametrize("store", ["etcd"], indirect=True)
@@ -38,15 +39,15 @@ class StoreUnderTest:
     def contents(self) -> dict[str, str]:
         return {key.decode(): value.decode() for key, value in self.raw().items()}
 
-    def run(self, command: str, status: int = 0, stdin: str = "") -> str:
+    def run(self, command: str, status: int = 0, stdin: str | bytes = "") -> str:
         """Runs `kvnode COMMAND` and checks its status. Returns its messages, then its output."""
-        with patch("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(stdin.encode())))):
+        with patch("sys.stdin", io.TextIOWrapper(io.BufferedReader(io.BytesIO(as_bytes(stdin))))):
             actual = run(shlex.split(command))
         out, err = self.capture.readouterr()
         assert actual == status, err + out
         return err + out
 
-    def refused(self, command: str, status: int = 1, stdin: str = "") -> str:
+    def refused(self, command: str, status: int = 1, stdin: str | bytes = "") -> str:
         """Like `run`, and checks that nothing was written."""
         before = self.revision
         printed = self.run(command, status, stdin)

@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -20,12 +21,15 @@ GUIDES = (
     ("publish-from-ci", ""),
     ("undo-a-change", ""),
     ("batch-ingestion", "Import a CSV file or another table"),
+    ("batch-ingestion", "Import rows from a database"),
     ("batch-ingestion", "Import data on a schedule"),
     ("batch-ingestion", "Publish from Python"),
     ("batch-ingestion", "Migrate from Consul"),
     ("configure-applications", "Render a configuration file from a template"),
     ("configure-applications", "Pass keys as environment variables"),
 )
+if find_spec("pandas"):  # it is not a dependency, and CI allows no skipped test in this file
+    GUIDES += (("batch-ingestion", "Import a data frame or a Parquet file"),)
 
 
 @pytest.mark.slow(seconds=10)

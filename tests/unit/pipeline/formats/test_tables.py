@@ -151,7 +151,7 @@ def test_braces_hold_only_a_name() -> None:
     [
         ("a.csv", "\ufeffsku;price\nsecret;1"),
         ("a.jsonl", '{"sku": "secret", "price": 1}'),
-        ("a.json", '{"sku": "secret", "price": 1}\n' * 2),
+        ("a.json", '{"sku": "secret", "price": 1}\n{"sku": "b", "price": 1}'),
         ("a.json", '[\n{"sku": "secret",\n"price": 1}]'),
     ],
 )

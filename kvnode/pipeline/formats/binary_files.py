@@ -1,0 +1,70 @@
+"""Recognizes the binary formats that tables often come in, and says how to convert each.
+
+The conversions use Polars where they can, because pandas rounds numbers when it writes JSON. They
+say FILE in place of the file's name, which an untrusted pull request may have chosen.
+"""
+
+from __future__ import annotations
+
+import re
+
+from kvnode.pipeline.formats import csv_rows, detection
+
+START_BYTES = 64 << 10
+"""How much of a file `explain` needs."""
+
+
+def _with_polars(function: str) -> str:
+    program = f"import polars; polars.{function}('FILE').write_ndjson('rows.jsonl')"
+    return f'convert it to JSONL, as with `python -c "{program}"`'
+
+
+def _compressed(program: str) -> str:
+    return f"compressed with {program}; decompress it with `{program} -dc FILE > OUTPUT`"
+
+
+_SAVE_SHEET = (
+    'save the sheet as "CSV UTF-8", or convert the first one with `python -c "import pandas; '
+    "pandas.read_excel('FILE', dtype=str, na_filter=False).to_csv('rows.csv', index=False)\"`"
+)
+# No pattern may match text, such as a header whose first column is named PAR1.
+_BY_START = [
+    (re.compile(start, re.DOTALL), reason)
+    for start, reason in [
+        (rb"PAR1[\x15\x19\x26].*\0", f"a Parquet table; {_with_polars('read_parquet')}"),
+        (rb"ARROW1\0", f"an Arrow (Feather) table; {_with_polars('read_ipc')}"),
+        (rb"Obj\x01", f"an Avro table; {_with_polars('read_avro')}"),
+        (rb"PK\x03\x04.*xl/(workbook|worksheets|_rels)", f"an Excel workbook; {_SAVE_SHEET}"),
+        (rb"\xd0\xcf\x11\xe0", f"in the old format of Excel and Office; {_SAVE_SHEET}"),
+        (rb"PK\x03\x04.{26,99}opendocument\.spreadsheet", f"an ODS spreadsheet; {_SAVE_SHEET}"),
+        (rb"PK\x03\x04", "a ZIP archive; extract it with `unzip FILE`"),
+        (rb".{257}ustar(  )?\0", "a tar archive; extract it with `tar -xf FILE`"),
+        (
+            rb"SQLite format 3\0",
+            "an SQLite database; export a table with "
+            "`sqlite3 -json FILE 'SELECT * FROM TABLE' > rows.json`",
+        ),
+        (rb"\x28\xb5\x2f\xfd|\x50\x2a\x4d\x18", _compressed("zstd")),
+        (rb"\xfd7zXZ\0", _compressed("xz")),
+        (rb"BZh[1-9](1AY&SY|\x17rE8P)", _compressed("bzip2")),
+        (rb"\x04\x22\x4d\x18", _compressed("lz4")),
+        (rb"\x1f\x8b", _compressed("gzip")),
+    ]
+]
+_CONTROL_CHARACTER = re.compile(rb"[\x01-\x08\x0e-\x19]")
+
+
+def explain(start: bytes, format: str | None = None) -> str:
+    """Returns what a binary file is and how to convert it, or "" for any other file.
+
+    format: what the file would be read as. CSV takes binary data for text in another encoding, so
+        in that case unknown binary formats are reported too.
+    """
+    start = start[:START_BYTES]
+    for pattern, reason in _BY_START:
+        if pattern.match(start):
+            return f"this file is {reason}"
+    is_binary = _CONTROL_CHARACTER.search(start) and not start.startswith(detection.UTF16_BOMS)
+    if format == "csv" and is_binary and not csv_rows.column_names(start):
+        return "this file has binary data in an unknown format; export the table as CSV or JSONL"
+    return ""

@@ -1,0 +1,148 @@
+"""Says how to import a file that was refused, but looks like a table.
+
+Users follow such advice as it is written. So a suggested key is first tried on the rows, and a dump
+of Consul or etcd is never called a table, which would store its values in base64.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from typing import Any, BinaryIO
+
+from kvnode.pipeline.formats import csv_rows, detection
+from kvnode.pipeline.formats.key_template import FIELDS_MAX, describe_fields
+from kvnode.pipeline.formats.tables import is_one_object, json_fields
+from kvnode.pipeline.formats.tree import DocumentError
+
+_SAMPLE_BYTES = 8 << 20
+_SAMPLE_ROWS = 100_000
+_PLAIN_NAME = re.compile(r" ?[^\W\d][\w ()./%-]*")
+_TEMPLATE_NAME = re.compile(r"[^{}]{1,200}")
+_FRACTION = re.compile(r"-?[0-9]*\.[0-9]+")
+_BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
+_ROW_START = re.compile(r"[\s,\[]*+(?=\{)")
+_ETCDCTL_START = re.compile(rb'\s*\{\s*"header"\s*:\s*\{\s*"cluster_id"')
+_CONSUL_FIELDS = {"key", "value", "flags", "namespace", "partition"}
+
+_Row = dict[str, Any]
+
+
+def read_sample(file: BinaryIO) -> bytes:
+    """Returns as many further lines of a file as `table_hint` should see."""
+    return file.read(_SAMPLE_BYTES) + file.readline()
+
+
+def table_hint(start: bytes, format: str | None) -> str:
+    """Returns how to import a file that seems to be a table or a dump, or ""."""
+    is_whole = len(start) < _SAMPLE_BYTES
+    start = start.removeprefix(detection.BOM)
+    if format == "csv":
+        return _key_hint(csv_rows.column_names(start), _csv_rows(start), is_whole)
+    if format not in (None, "json", "jsonl") or (format == "json" and is_one_object(start)):
+        return ""
+    if _ETCDCTL_START.match(start) or detection.by_content(start) == "etcdctl":
+        return "this looks like the output of `etcdctl get -w json`; give --format etcdctl"
+    if names := json_fields(start):
+        hint = _key_value_hint(set(names), start) or _key_hint(names, _json_rows(start), is_whole)
+        may_be_document = format is None and is_one_object(start)
+        return (
+            f"for a document of settings, give --format json; {hint}" if may_be_document else hint
+        )
+    # The first line of an unknown file may be a secret, so it must look like a header.
+    names = [] if format else csv_rows.column_names(start)
+    is_header = len(names) > 1 and all(map(_PLAIN_NAME.fullmatch, names))
+    return _key_hint(names, _csv_rows(start), is_whole) if is_header else ""
+
+
+def _key_value_hint(names: set[str], start: bytes) -> str:
+    """Returns advice for JSON whose rows already are keys and values, or ""."""
+    if names >= {"Key", "Value", "ModifyIndex"}:
+        return "this looks like a response of Consul's API; import the output of `consul kv export`"
+    is_array = start.lstrip().startswith(b"[")
+    if names == {"key", "value"} and not is_array:
+        return "each key and value must be a string in quotes"
+    values = (row.get("value") for row in _json_rows(start, numbers=float))
+    if {"key", "value"} <= names <= _CONSUL_FIELDS and all(map(_is_consul_value, values)):
+        first = "" if is_array else "make it an array with `jq -s .`, and "
+        return f"if this is an export of Consul, with values in base64, {first}give --format consul"
+    return ""
+
+
+def _is_consul_value(value: object) -> bool:
+    if not isinstance(value, str):
+        return value is None
+    return len(value) % 4 == 0 and bool(_BASE64.fullmatch(value))
+
+
+def _csv_rows(start: bytes) -> Iterator[_Row]:
+    delimiter, start = csv_rows.find_delimiter(start)
+    with suppress(DocumentError):
+        rows = (row for _, row in csv_rows.parse_rows([start], delimiter))
+        header = next(rows, [])
+        yield from (dict(zip(header, row, strict=True)) for row in rows if len(row) == len(header))
+
+
+def _json_rows(start: bytes, numbers: type[str | float] = str) -> Iterator[_Row]:
+    """Yields the objects of an array or of JSONL, up to the first invalid or incomplete one."""
+    text = start.decode(errors="replace")
+    decoder = json.JSONDecoder(parse_int=numbers, parse_float=numbers)
+    end = 0
+    with suppress(ValueError, RecursionError):
+        while separator := _ROW_START.match(text, end):
+            row, end = decoder.raw_decode(text, separator.end())
+            yield row
+
+
+def _key_hint(names: list[str], rows: Iterator[_Row], is_whole: bool) -> str:
+    """Suggests a key template. `is_whole` says that `rows` are all rows of the table."""
+    hint = "to import a table, build each row's key from its fields"
+    if not names:
+        return f"{hint} with --key-template"
+    sample = list(islice(rows, _SAMPLE_ROWS))
+    if fields := _key_fields(_filled_columns(names, sample), len(sample)):
+        template = "/".join(f"{{{name}}}" for name in fields)
+        hint += f", as in --key-template {shlex.quote(template)}"
+        if not is_whole or next(rows, None):
+            hint += f" (checked only for the first {len(sample):,} rows)"
+    else:
+        hint += (
+            " with --key-template; no fields were found that are never empty and tell all rows "
+            "apart, so add one, such as a row number"
+        )
+    return f"{hint}; {describe_fields(names)}"
+
+
+def _filled_columns(names: list[str], rows: list[_Row]) -> dict[str, list[str]]:
+    """Returns the cells of the first columns that a key template could use in every row."""
+
+    def is_filled(name: str) -> bool:
+        return all(isinstance(row.get(name), str | bool) and row[name] != "" for row in rows)
+
+    usable = (name for name in names if name.isprintable() and _TEMPLATE_NAME.fullmatch(name))
+    filled = islice(filter(is_filled, usable), FIELDS_MAX)
+    return {name: [str(row[name]) for row in rows] for name in filled}
+
+
+def _key_fields(columns: dict[str, list[str]], row_count: int) -> list[str]:
+    """Returns one column that is unique, or else several that are unique together, or none."""
+    # A price or a measurement is unique only by chance, so it is the last choice.
+    measurements = {name for name, cells in columns.items() if any(map(_FRACTION.fullmatch, cells))}
+    for name, cells in columns.items():
+        if len(set(cells)) == row_count and name not in measurements:
+            return [name]
+    fields: list[str] = []
+    keys = [""] * row_count
+    for name, cells in sorted(columns.items(), key=lambda column: column[0] in measurements):
+        longer_keys = [f"{key}/{cell}" for key, cell in zip(keys, cells, strict=True)]
+        key_count = len(set(longer_keys))
+        if key_count == row_count:
+            return [*fields, name]
+        if key_count > len(set(keys)):
+            fields.append(name)
+            keys = longer_keys
+    return []
