@@ -11,7 +11,7 @@ import os
 import sys
 from contextlib import suppress
 
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import KvnodeError, command_line_text
 from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import setting
 from kvnode.cli.output.stdio import is_terminal, report
@@ -64,7 +64,7 @@ def note_undo(args: Args, client: Client, key: bytes, range_end: bytes, done: De
     except (KvnodeError, KeyboardInterrupt) as error:
         report(
             f"Note: deleted in revision {done.revision}, but the undo could not be prepared: "
-            f"{str(error) or 'interrupted'}",
+            f"{command_line_text(error) or 'interrupted'}",
             f"root can try `kvnode revert {done.revision} --dry-run` on this cluster",
         )
     else:

@@ -37,7 +37,7 @@ from starlette.types import Message, Receive, Scope, Send
 
 from kvnode import __version__
 from kvnode.base.codes import Code
-from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError
+from kvnode.base.errors import CallerError, KvnodeError, PeerError, RequestError, command_line_text
 from kvnode.base.limits import MIB
 from kvnode.base.text.key_names import Key, key_of
 from kvnode.client.client import Client
@@ -229,7 +229,9 @@ class Console:
             self._access.forget()  # the user's roles may have changed
             user = self._user or "Your user"
             return PlainTextResponse(f"{user} has no permission for this.", 403)
-        return PlainTextResponse(str(error), 503 if isinstance(error, PeerError) else 400)
+        return PlainTextResponse(
+            command_line_text(error), 503 if isinstance(error, PeerError) else 400
+        )
 
 
 async def _arguments(request: Request, signature: inspect.Signature) -> dict[str, Any]:

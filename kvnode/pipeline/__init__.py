@@ -17,7 +17,7 @@ The modules beside them are what these folders share:
     store_reader, recorded_past    read one revision of a store, or of a backup archive
     changes, keys, stamp_text      changes and their counts; rules for keys; times and authors
     spool, private_file            temporary files that bound the memory; output files
-    errors, progress               what a caller is told
+    errors, argument_names         what a caller is told
     prefix_counts                  counts keys for a hint, if that is permitted
     warning_lines                  one line for each kind of warning
 """

@@ -15,6 +15,7 @@ import msgspec
 
 from kvnode.base.errors import KvnodeError, UncertainError
 from kvnode.client.results import KeyValue, StoreIdentity
+from kvnode.pipeline.argument_names import with_argument_names
 from kvnode.pipeline.keys import printable
 
 Action = Literal["added", "changed", "deleted"]
@@ -147,7 +148,9 @@ class PartialWriteError(KvnodeError):
     """Only some of the changes were written. `result` counts them."""
 
     def __init__(self, text: str, result: Result) -> None:
-        super().__init__(text)
+        super().__init__(with_argument_names(text))
+        self.flag_text = text
+        """The message as a command prints it."""
         self.result = result
 
 
@@ -155,6 +158,8 @@ class UnknownOutcomeError(UncertainError):
     """Some changes may or may not have been written. `result.unknown` is their number."""
 
     def __init__(self, text: str, result: Result) -> None:
-        super().__init__(text)
+        super().__init__(with_argument_names(text))
+        self.flag_text = text
+        """The message as a command prints it."""
         self.result = result
         """What is known to have been written."""

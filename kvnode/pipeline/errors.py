@@ -10,6 +10,7 @@ from kvnode.base.errors import ArgumentError, CallerError
 from kvnode.base.text.long_lists import first_lines
 from kvnode.base.text.times import When
 from kvnode.client.arguments import when
+from kvnode.pipeline.argument_names import with_argument_names
 
 FRAME_TO_JSONL = '`frame.to_json("rows.jsonl", orient="records", lines=True, date_format="iso")`'
 NAN_ADVICE = f"write null for a missing number, as pandas does with {FRAME_TO_JSONL}"
@@ -18,6 +19,14 @@ _NAME_CHARACTERS_MAX = 250
 
 class PipelineError(CallerError):
     """A pipeline refused to continue, and wrote nothing. The message says why, and what to do."""
+
+    @property
+    def flag_text(self) -> str:
+        """The message as a command prints it, with flags in place of Python's arguments."""
+        return super().__str__()
+
+    def __str__(self) -> str:
+        return with_argument_names(self.flag_text)
 
 
 class OptionError(PipelineError, ArgumentError):
@@ -62,6 +71,11 @@ class SourceError(PipelineError):
         self.problems = problems
 
     def __str__(self) -> str:
+        return with_argument_names(self.flag_text, of_source=True)
+
+    @property
+    def flag_text(self) -> str:
+        """The message as a command prints it. Like each of `problems`, it names flags."""
         lines = ["the source is not valid, so nothing was written", *first_lines(self.problems)]
         return "\n".join(lines)
 

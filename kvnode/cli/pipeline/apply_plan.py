@@ -45,12 +45,12 @@ def apply_plan(args: Args, plan: Plan, display: Display) -> None:
         succeeded = True
     except UnknownOutcomeError as error:
         raise Fault(
-            str(error),
+            error.flag_text,
             EXIT_UNKNOWN,
             f"`kvnode history` shows what was written after revision {plan.revision}; {again}",
         ) from None
     except PartialWriteError as error:
-        raise Fault(str(error), EXIT_PARTIAL, again) from None
+        raise Fault(error.flag_text, EXIT_PARTIAL, again) from None
     except KeyboardInterrupt as error:
         # `Plan.apply` adds a note to the interrupt if it has written anything, or may have.
         (outcome,) = getattr(error, "__notes__", ["nothing was written"])

@@ -129,7 +129,7 @@ def diff(args: Args) -> int:
             if not is_past:  # nothing can be imported into the past
                 plan.check(**safeguard_options(args))
         except PipelineError as error:
-            raise Fault(f"`kvnode import` would refuse this: {error}") from None
+            raise Fault(f"`kvnode import` would refuse this: {error.flag_text}") from None
         if args.save is not None:
             plan.save(args.save, **safeguard_options(args))
     return 1 if plan.summary.total else 0
@@ -286,7 +286,7 @@ def _source_faults(args: Args) -> Iterator[None]:
             hint = "the arguments are files; name a folder of keys with --prefix PREFIX"
         elif any(path.endswith("plan") for path in args.positional):
             hint = "`kvnode import --plan FILE` publishes a saved plan"
-        raise Fault(str(error), EXIT_IO if unreadable else EXIT_INPUT, hint) from None
+        raise Fault(error.flag_text, EXIT_IO if unreadable else EXIT_INPUT, hint) from None
 
 
 def _has_piped_input() -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from io import BytesIO
 from typing import Any, BinaryIO, TypeVar
 
+from kvnode.base.errors import command_line_text
 from kvnode.pipeline.errors import OptionError, PipelineError, check_switches
 from kvnode.pipeline.formats import (
     assignments,
@@ -209,7 +210,7 @@ def _read_folder_options(
                 options = _read_options(path)
             shape = combine(shape, options)
         except (PipelineError, OSError) as error:
-            out.unreadable(path, str(error))
+            out.unreadable(path, command_line_text(error))
         ignored[folder] = options.ignore + files.shape.ignore
     return shape, ignored
 

@@ -316,10 +316,10 @@ def test_the_largest_publication(store: StoreUnderTest) -> None:
         source = {f"{number:06}": letter * size for number in range(count)}
         return pipeline.plan(client, source | {"000000": letter * (size + extra)}, prefix="/p/")
 
-    with pytest.raises(PipelineError, match="--no-atomic"):
+    with pytest.raises(PipelineError, match="atomic=False"):
         plan("a", count + 1).apply()
     first = plan("a", count).apply()
-    with pytest.raises(PipelineError, match="--no-atomic"):
+    with pytest.raises(PipelineError, match="atomic=False"):
         plan("b", count, rest + 1).apply()
     with client.watch("/p/", prefix=True, prev_kv=True) as watch, client.mirror("/p/") as mirror:
         changes = mirror.changes()

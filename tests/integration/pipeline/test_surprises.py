@@ -107,7 +107,7 @@ def test_the_python_functions(store: StoreUnderTest) -> None:
     with open("out.yaml", "wb") as redirected:
         [warning] = pipeline.export(client, redirected, prefix="/p").warnings
     assert "out.yaml is written as jsonl" in warning
-    with pytest.raises(pipeline.PipelineError, match="--allow PATH"):
+    with pytest.raises(pipeline.PipelineError, match="allow='PATH'"):
         pipeline.export(client, "a.env", prefix="/p/d", allow="LD_*")
     assert pipeline.export(client, "a.env", prefix="/p/d", allow="PATH").keys == 1
     assert pipeline.plan(client, {}, prefix="/p").warnings == ["the source has no keys"]

@@ -61,7 +61,7 @@ def test_a_file_as_a_value_keeps_its_bytes(tmp_path: Path) -> None:
 
 
 def test_text_without_an_extension_needs_a_format() -> None:
-    with pytest.raises(SourceError, match="--format"):
+    with pytest.raises(SourceError, match=r"Files\(format=\)"):
         read_text('a="x"', "input")
     assert pairs(read_text('a="x"', "input", "properties")) == {b"a": b'"x"'}
 
