@@ -56,10 +56,12 @@ class Lineage:
 
     def __str__(self) -> str:
         times_ms = [timeline.tail.end_ms for timeline in self.timelines if timeline.tail]
-        times_ms += [backup.taken * 1000 for backup in self.plain_backups]
+        times_ms += [backup.taken * 1000 for backup in self.backups if not backup.timeline]
         until = f", {time_text(max(times_ms))}" if times_ms else ""
         parts = [f"timeline {timeline.name}" for timeline in self.timelines[-1:]]
-        parts += [f"backup {backup.name}" for backup in self.plain_backups[-1:]]
+        for backup in self.plain_backups[-1:]:
+            corrupt = " (its manifest is corrupt)" if backup.has_corrupted_manifest else ""
+            parts.append(f"backup {backup.name}{corrupt}")
         retired = ", retired" if self.is_retired else ""
         return f"{self.name}  up to revision {self.last}{until}, {', '.join(parts)}{retired}"
 
