@@ -17,6 +17,10 @@ def record(main: int, key: bytes, value: bytes) -> tuple[bytes, bytes]:
     return struct.pack(">QcQ", main, b"_", 0), kv.SerializeToString()
 
 
-def database(keys: int = 40, version: bytes = b"3.7.0") -> bytes:
+def database(
+    keys: int = 40, version: bytes = b"3.7.0", **buckets: list[tuple[bytes, bytes]]
+) -> bytes:
+    """`buckets` has the sorted entries of any further buckets."""
     records = [record(2 + i, b"key%d" % i, bytes(50)) for i in range(keys)]
-    return build({b"key": records, b"meta": sorted({**META, b"storageVersion": version}.items())})
+    buckets |= {"key": records, "meta": sorted({**META, b"storageVersion": version}.items())}
+    return build({name.encode(): buckets[name] for name in sorted(buckets)})

@@ -19,6 +19,7 @@ import pytest
 
 from kvnode.backup import archiver, capture, clocks, snapshot_backup
 from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.restore import restore_point
 from kvnode.base.errors import CompactedError
 from kvnode.client.concurrency.threads import job_starter
@@ -31,6 +32,20 @@ DAY = 86_400
 
 def text_of(kv: Any) -> bytes:
     return b"%d:%s=%s " % (kv.mod_revision, kv.key, kv.value)
+
+
+class ClearKeys(AgeKeys):
+    """Makes an archive count as encrypted, without the cost."""
+
+    def __init__(self, decrypts: bool) -> None:
+        self.encrypts = True
+        self.decrypts = decrypts
+
+    def encrypt(self, data: bytes) -> bytes:
+        return data
+
+    def decrypt(self, data: bytes, name: str) -> bytes:
+        return data if self.decrypts else super().decrypt(data, name)
 
 
 @dataclass(eq=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import json
 import os
@@ -10,10 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import Mock
 
+import pyrage
 import pytest
 
 from kvnode.backup.files import archive as module
 from kvnode.backup.files.archive import ABANDONED_SECONDS, Archive, Backup
+from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.files.storage import Folder
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.restore_point import choose
@@ -222,3 +225,33 @@ def test_a_full_disk_in_the_cluster_does_not_fail_a_stored_backup() -> None:
     report_with(Code.NO_SPACE)
     with pytest.raises(RequestError):
         report_with(Code.PERMISSION_DENIED)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("code", "parts"), [(errno.ENOSPC, 0), (errno.EDQUOT, 0), (errno.EIO, 1)])
+def test_a_failed_backup_frees_a_full_volume(tmp_path: Path, code: int, parts: int) -> None:
+    archive = Archive(Watched(str(tmp_path), Mock(side_effect=[None, OSError(code, "failed")])))
+    with pytest.raises(OSError, match="failed"):
+        add(archive)
+    assert archive.backups() == [] and len(list(tmp_path.glob("*/*"))) == parts
+
+
+@pytest.mark.full
+def test_a_manifest_that_is_pruned_after_the_listing_is_left_out(tmp_path: Path) -> None:
+    archive = Archive(Folder(str(tmp_path)))
+    old, new = add(archive, b"old"), add(archive, b"new", taken=1)
+    listing = archive.storage.listing()
+    archive.remove(old)
+    archive.storage.listing = lambda: listing
+    assert archive.backups() == [new]
+
+
+@pytest.mark.full
+def test_a_corrupt_file_is_not_blamed_on_the_private_key(tmp_path: Path) -> None:
+    identity = pyrage.x25519.Identity.generate()
+    (tmp_path / "key").write_text(str(identity))
+    keys = AgeKeys([str(identity.to_public())], [str(tmp_path / "key")])
+    stored = keys.encrypt(b"secret")
+    assert keys.decrypt(stored, "file") == b"secret"
+    with pytest.raises(CorruptionError, match="cannot be decrypted"):
+        keys.decrypt(stored[:-1], "file")

@@ -12,14 +12,14 @@ import pytest
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive
-from kvnode.backup.files.change_reader import NotArchivedError
-from kvnode.backup.files.changes import ChangeFile, last_file, list_timelines
+from kvnode.backup.files.change_reader import ChangeReader, NotArchivedError
+from kvnode.backup.files.changes import ChangeFile, last_file, list_timelines, write_changes
 from kvnode.backup.files.merged_files import encode_merged
 from kvnode.backup.files.records import Origin, SyncPoint, write_record
 from kvnode.backup.files.storage import Folder
-from kvnode.backup.fingerprints import Fingerprints
-from kvnode.backup.restore.lineages import list_recovery_windows
-from kvnode.backup.restore.restore_point import choose
+from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, recent_sync_points
+from kvnode.backup.restore.lineages import Lineage, list_recovery_windows
+from kvnode.backup.restore.restore_point import _newest, choose, only_lineage
 from kvnode.backup.retention import expire
 from kvnode.backup.timeline_choice import TimelineChooser
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
@@ -34,6 +34,7 @@ from tests.support.files.handmade_archives import (
     add_snapshot,
     events_at,
 )
+from tests.unit.backup.simulated_clusters import ClearKeys
 
 
 def response(*revisions: int, value: bytes = b"v", stamped: bool = True) -> bytes:
@@ -248,3 +249,90 @@ def test_a_reconnection_lists_only_new_files() -> None:
     assert steps.count("name") <= 4
     archive.storage.remove([own.name, newest.name])
     assert asyncio.run(chooser.choose(identify, Mock())).tail.last == own.last - 1
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("method", ["read", "read_backward"])
+@pytest.mark.parametrize("lost", [1, 2, 3])
+def test_a_read_fails_if_a_file_is_pruned_meanwhile(
+    archive: Archive, method: str, lost: int
+) -> None:
+    add_snapshot(archive, 1, 1000)
+    files = {revision: add_file(archive, revision, revision) for revision in (1, 2, 3)}
+    (window,) = list_recovery_windows(archive)
+    read = getattr(window.reader, method)
+    assert len(list(read(1, 3))) == 3
+    archive.storage.remove([files[lost].name])
+    with pytest.raises(NotArchivedError, match=f"revision {lost} has just been removed"):
+        list(read(1, 3))
+
+
+@pytest.mark.full
+def test_a_listed_file_that_is_not_found_is_an_error(archive: Archive) -> None:
+    reader = ChangeReader(archive, TIMELINE, [add_file(archive, 1, 1)])
+    list(reader.read(1, 1))
+    archive.storage.read = Mock(side_effect=[FileNotFoundError] * 2)
+    with pytest.raises(FileNotFoundError):
+        list(reader.read(1, 1))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("data", [b"", response(2)], ids=["empty", "only events"])
+def test_a_file_needs_its_head(archive: Archive, data: bytes) -> None:
+    add_snapshot(archive, 1, 1000)
+    file = add_file(archive, 1, 2)
+    assert revisions(archive) == [1, 2]
+    archive.storage.remove([file.name])
+    archive.files.write(file.label(), data)
+    with pytest.raises(CorruptionError, match="does not begin with its format"):
+        revisions(archive)
+
+
+@pytest.mark.full
+def test_a_sync_point_is_checked_without_the_private_key() -> None:
+    archive = Archive(MemoryStorage(), ClearKeys(decrypts=False))
+    reader = ChangeReader(archive, TIMELINE, [add_file(archive, 1, 5)])
+    inside, at_the_end = add_snapshot(archive, 4, 4000), add_snapshot(archive, 5, 5000)
+    for snapshot in inside, at_the_end:
+        write_record(archive.storage, SyncPoint(snapshot.name, snapshot.revision, fingerprint=7))
+    reader.check_snapshot(inside)  # The file's name has only the fingerprint of its end.
+    with pytest.raises(CorruptionError, match="don't continue this backup"):
+        reader.check_snapshot(at_the_end)
+
+
+@pytest.mark.full
+def test_a_revision_without_events_does_not_continue_a_timeline(archive: Archive) -> None:
+    tail = add_file(archive, 1, 5)._replace(fingerprint=7)
+    chooser = TimelineChooser(archive)
+    chooser.compare(tail, Fingerprints(7, 8), has_stamps=True)
+    with pytest.raises(NoEvidenceError, match="revision 5 can't be compared"):
+        chooser.compare(tail, Fingerprints(), has_stamps=True)
+
+
+@pytest.mark.full
+def test_a_verification_without_the_private_key_says_so() -> None:
+    for decrypts in False, True:
+        archive = Archive(MemoryStorage(), ClearKeys(decrypts))
+        assert ChangeReader(archive, TIMELINE, [add_file(archive, 1, 5)]).verify(1, 5) == decrypts
+
+
+@pytest.mark.full
+def test_nothing_is_chosen_without_an_intact_backup() -> None:
+    with pytest.raises(NotArchivedError, match="no intact backup"):
+        only_lineage([])
+    with pytest.raises(CorruptionError, match="L1-c has no intact manifest"):
+        _newest(Lineage("L1-c"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("stamped", "compared"), [(False, {1, 2}), (True, {2})])
+def test_only_files_of_etcd_are_compared_without_their_times(
+    archive: Archive, stamped: bool, compared: set[int]
+) -> None:
+    """After a rollback to etcd, the archive ends with files of kvnode."""
+    events = ChangeBuffer(1, keep_first=True)
+    events.add(response(1, 2, stamped=stamped), False, 1000)
+    data, start_ms, end_ms, _ = events.take()
+    file = ChangeFile(TIMELINE, 1, 2, start_ms, end_ms, events.closing[0])
+    tail = write_changes(archive, file, data, {})
+    assert {point.revision for point in recent_sync_points(archive, tail)} == compared

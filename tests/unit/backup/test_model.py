@@ -31,7 +31,6 @@ from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import list_timelines
-from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import CorruptionError, StoreReplacedError
@@ -39,6 +38,7 @@ from kvnode.base.limits import REVISION_BUMP
 from kvnode.proto import kv_pb2
 from tests.unit.backup.simulated_clusters import (
     DAY,
+    ClearKeys,
     Cluster,
     Connection,
     Running,
@@ -48,21 +48,6 @@ from tests.unit.backup.simulated_clusters import (
 
 KEEP = 3 * DAY
 KINDS = "format 3", "format 3, encrypted", "format 2", "etcd"
-
-
-class ClearKeys(AgeKeys):
-    """Makes an archive count as encrypted, without the cost."""
-
-    def __init__(self, decrypts: bool) -> None:
-        self.encrypts = True
-        self.decrypts = decrypts
-
-    def encrypt(self, data: bytes) -> bytes:
-        return data
-
-    def decrypt(self, data: bytes, name: str) -> bytes:
-        assert self.decrypts
-        return data
 
 
 class Owed(NamedTuple):

@@ -11,18 +11,19 @@ import re
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.backup import retention
 from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files import merged_files
-from kvnode.backup.files.archive import Archive
+from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.changes import ChangeFile, list_files, list_timelines, write_changes
 from kvnode.backup.files.records import SyncPoint, write_record
 from kvnode.backup.restore.lineages import Lineages, list_recovery_windows
 from kvnode.backup.restore.restore_point import choose
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import DiskError, KvnodeError
 from kvnode.base.text.times import to_ms
 from kvnode.cli.commands.backup import _window_rows
 from kvnode.cli.flags import parse_seconds
@@ -114,6 +115,19 @@ class Script:
             ClockReadings(ms(now), ms(now)),
             bool(dry_run),
         )
+
+    def during_verification(self, *words: str) -> None:
+        """Runs a command while the next snapshot is verified."""
+
+        def verify(backup: Backup) -> None:
+            del self.archive.verify
+            assert not self.play(" ".join(words))
+            self.archive.verify(backup)
+
+        self.archive.verify = verify
+
+    def fill_volume(self) -> None:
+        self.storage.write = Mock(side_effect=DiskError("No space left"))
 
     def retire(self, name: str) -> None:
         Lineages(self.archive).retire(name)
