@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable
 from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -14,7 +14,6 @@ import pytest
 
 from kvnode._core.codec.messages import encode_put, encode_txn
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError, UncertainError
-from kvnode.base.fence import MANUAL_FENCE
 from kvnode.base.files.safe_paths import closing_fd
 from kvnode.base.limits import TXN_DEPTH_MAX
 from kvnode.base.wire import protos
@@ -22,124 +21,25 @@ from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.cli.main import run
 from kvnode.etcd_files.membership import V2_REQUEST
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
-from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
-from kvnode.live_migration import finisher, migrator, replica, waiting_node
+from kvnode.live_migration import finisher, migrator, replica
 from kvnode.live_migration.comparison import Comparison
 from kvnode.live_migration.directory import (
-    Evidence,
-    MigrationDirectory,
     MigrationProgress,
-    Setup,
     StageRecord,
 )
-from kvnode.live_migration.messages import Note, RollCall, encode_message
+from kvnode.live_migration.messages import RollCall
 from kvnode.live_migration.protocol import Abort, Fence, Go, Lift, MemberStage, Stage, Vote
 from kvnode.live_migration.shadow_phase import ShadowPhase, warnings
 from kvnode.live_migration.status import add_evidence, describe_node, read_status
-from kvnode.net.members import Member
 from kvnode.server.bootstrap.data_directory import open_data_dir
-from kvnode.state.members import MemberTable
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import DiskFullError
-from tests.support.files.etcd_databases import database
-from tests.support.files.etcd_wals import commit_record, entry_record, log_of, write_segment
+from tests.unit.live_migration.rig import ALARM, SNAPSHOT_REVISION, Rig
 
-ALARM = MANUAL_FENCE + 1
 PUT = encode_fields([(4, encode_put(b"key", b"value"))])
 ROLE_ADD = encode_fields([(1200, protos.AuthRoleAddRequest.encode(name="role"))])
 NO_SPACE = encode_fields([(10, protos.AlarmRequest.encode(action=1, memberID=1, alarm=1))])
 V2_PUT = V2_REQUEST.encode(method="PUT", path="/1/key")
-SNAPSHOT_INDEX, SNAPSHOT_REVISION = 5, 41
-
-
-class Rig:
-    """etcd runs until the stop command has created the file `stopped`."""
-
-    def __init__(self, folder: Path, sender: Mock) -> None:
-        self.sender = sender
-        self.wal = folder / "etcd/member/wal"
-        self.wal.mkdir(parents=True)
-        db = folder / "etcd/member/snap/db"
-        db.parent.mkdir()
-        db.write_bytes(database())
-        self.records = [(1, encode_fields([(1, 1), (2, 9)]))]
-        self.index = SNAPSHOT_INDEX
-        self.log()
-        table = MemberTable.of(Member(i, f"n{i}", (f"http://n{i}:2380",)) for i in (1, 2, 3))
-        self.setup = Setup(str(self.wal), 9, 1, table.encode().hex(), SNAPSHOT_INDEX, "origin")
-        self.directory = MigrationDirectory(str(folder / "new"))
-        with self.directory.lock(), closing(EtcdDatabaseFile(db)) as snapshot:
-            replica.create_replica(self.directory, self.setup, snapshot, str(folder / "log"))
-        for content in (StageRecord(), Evidence([]), MigrationProgress(SNAPSHOT_INDEX), self.setup):
-            self.directory.write(content)
-        self.directory.admit_node(db.stat())
-        self.node = waiting_node.WaitingNode(Mock(), self.directory)
-        self.stop_program = folder / "stop"
-        self.stop_program.write_text(f"#!/bin/sh\n: > {folder}/stopped\n")
-        self.stop_program.chmod(0o700)
-        self.options = migrator.Options(
-            source_data_dir=str(folder / "etcd"),
-            source_wal_dir="",
-            data_dir=str(folder / "new"),
-            wal_dir="",
-            snapshot="",
-            stop_command=str(self.stop_program),
-            quota_backend_bytes=0,
-            compare_every=1,
-        )
-
-    def log(
-        self, *requests: bytes | Fence | Lift | Note, commits: bool = True, kind: int = 0
-    ) -> None:
-        for request in requests:
-            data = (
-                request
-                if isinstance(request, bytes)
-                else encode_fields([(10, encode_message(request))])
-            )
-            self.index += 1
-            self.records.append(entry_record(self.index, 2, data, kind))
-        if commits:
-            self.records.append(commit_record(self.index))
-        write_segment(self.wal, log_of(*self.records))
-
-    def run(self) -> tuple[str, str]:
-        """Starts a migrator, and ends it without a flush. Returns its stage and the verdict."""
-        with closing(migrator.Migrator(self.options, self.directory, Mock(), print)) as running:
-            running.turn()
-            running.turn()
-        status = read_status(self.directory)
-        return status.stage, status.verdict
-
-    @property
-    def sent(self) -> Note:
-        return self.sender.send.call_args.args[0]
-
-    def vote(self, alarm: int = ALARM) -> Vote:
-        self.log(Fence(alarm))
-        assert self.run() == ("ready", "undecided")
-        self.log(*(replace(self.sent, member=member) for member in (1, 2, 3)))
-        return self.sent
-
-    def hear(self, member: int, stage: Stage, fence: int) -> None:
-        add_evidence(
-            self.directory, [self.setup.encode_evidence(MemberStage(member, stage, fence))]
-        )
-
-
-@pytest.fixture
-def rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
-    sender = Mock()
-    monkeypatch.setattr(migrator, "Sender", lambda _: sender)
-    monkeypatch.setattr(migrator, "is_running", lambda *_: not (tmp_path / "stopped").exists())
-    monkeypatch.setattr(migrator, "INFORM_SECONDS", 0)
-    monkeypatch.setattr(DiskSpace, "segment_bytes", lambda *_: 1 << 16)
-    monkeypatch.setattr(migrator.NodeQuestion, "maybe_blocker", lambda *_: "")
-    monkeypatch.setattr(waiting_node, "is_log_locked", migrator.is_running)
-    monkeypatch.setattr(waiting_node, "REVIEW_SECONDS", 0)
-    rig = Rig(tmp_path, sender)
-    with closing_fd(rig.directory.lock_waiting()):
-        yield rig
 
 
 def test_a_node_can_start_only_after_a_committed_go(rig: Rig, tmp_path: Path) -> None:
@@ -464,3 +364,95 @@ def test_the_report_names_limits_and_a_small_quota(rig: Rig) -> None:
     assert "entry 7" in depth and "b'deep'" in depth
     assert "entry 9" in work and "b'x'" in work
     assert "too small" in quota and rig.sent.obstacle == quota
+
+
+@pytest.mark.full
+def test_a_change_of_members_ends_the_migration(rig: Rig) -> None:
+    rig.log(b"", kind=ENTRY_CONF_CHANGE)
+    with pytest.raises(CallerError, match="members changed in entry 6"):
+        rig.run()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("cause", "reason"),
+    [
+        (lambda rig: rig.log(NO_SPACE), "etcd has an alarm"),
+        (lambda rig: vars(rig.options).update(stop_command=""), "has no --stop-command"),
+        (lambda rig: rig.log(V2_PUT), "differs from etcd"),
+        (
+            lambda rig: rig.stop_program.with_name("stopped").touch(),
+            "does not see etcd's file locks",
+        ),
+    ],
+)
+def test_a_blocker_prevents_the_vote(rig: Rig, cause: Callable[[Rig], None], reason: str) -> None:
+    cause(rig)
+    rig.log(Fence(ALARM))
+    assert rig.run() == ("following", "etcd") and reason in rig.sent.why
+
+
+@pytest.mark.full
+def test_a_failed_comparison_is_a_blocker(rig: Rig) -> None:
+    with closing(migrator.Migrator(rig.options, rig.directory, Mock(), print)) as running:
+        for error, blocker in ("", ""), ("timeout", "it could not compare with etcd: timeout"):
+            running._comparer.comparisons.put(Comparison(since=1, error=error))
+            rig.log(RollCall(1, 1))
+            running.turn()
+            assert rig.sent.obstacle == blocker
+
+
+@pytest.mark.full
+def test_a_go_for_the_vote_of_another_directory_is_refused(rig: Rig) -> None:
+    rig.log(Fence(ALARM))
+    assert rig.run() == ("ready", "undecided")
+    fence = rig.sent.fence
+    rig.log(*(Vote(fence, member, SNAPSHOT_REVISION, "other") for member in (1, 2, 3)), Go(fence))
+    with pytest.raises(CallerError, match="another directory"):
+        rig.run()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [("true", "is decided, but --stop-command"), ("#!/bin/sh\nexit 3", "status 3")],
+)
+def test_there_is_no_cutover_until_the_stop_program_works(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, text: str, reason: str
+) -> None:
+    monkeypatch.setattr(migrator, "SLOW_STOP_SECONDS", 0)
+    rig.log(Go(rig.vote().fence))
+    working = rig.stop_program.read_text()
+    rig.stop_program.write_text(text)
+    with pytest.raises(CallerError, match=reason):
+        rig.run()
+    rig.stop_program.write_text(working)
+    assert rig.run() == ("switched", "kvnode")
+
+
+@pytest.mark.full
+def test_there_is_no_cutover_if_etcd_restarts_at_once(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rig.log(Go(rig.vote().fence))
+    monkeypatch.setattr(migrator, "is_running", Mock(side_effect=[False, True]))
+    assert rig.run() == ("go", "kvnode")
+
+
+@pytest.mark.full
+def test_a_node_does_not_start_after_a_refusal_or_without_its_directory(rig: Rig) -> None:
+    rig.directory.write(StageRecord(Stage.REFUSED, why_refused="test"))
+    assert "refused to cut over: test" in rig.node.reason_to_wait()
+    shutil.rmtree(rig.directory.path)
+    with pytest.raises(CallerError, match="was removed while this node waited"):
+        rig.node.reason_to_wait()
+
+
+@pytest.mark.full
+def test_a_deleted_member_may_have_had_writes(rig: Rig) -> None:
+    rig.log(Go(rig.vote().fence))
+    rig.run()
+    assert "may have taken writes" not in describe_node(rig.directory)
+    migrator.follow(rig.options, Mock(), print)
+    shutil.rmtree(rig.directory.node.member)
+    assert "may have taken writes" in describe_node(rig.directory)

@@ -1,10 +1,13 @@
-"""The check of a waiting node's listeners agrees with a real start."""
+"""The checks of a waiting node find what would fail at its start."""
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import os
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -13,6 +16,7 @@ from kvnode.config.loader import load_config
 from kvnode.live_migration import node_checks
 from kvnode.net.listening_sockets import open_sockets
 from tests.support.servers.process import free_ports
+from tests.unit.live_migration.rig import Rig
 
 
 @pytest.mark.parametrize(
@@ -45,3 +49,54 @@ def test_a_second_listener(
             second.close()
         with outcome:
             node_checks._check_listeners(config, Mock(client_urls=()), has_peers=False)
+
+
+@pytest.fixture
+def check(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., None]]:
+    """Checks a node with further flags. Without any, it could replace etcd."""
+
+    def check(*flags: str) -> None:
+        words = [
+            "--name=n1",
+            "--initial-cluster-state=existing",
+            f"--listen-client-urls=http://127.0.0.1:{ports[0]}",
+            f"--listen-peer-urls=http://127.0.0.1:{ports[1]}",
+            *(flag.format(in_use=f"127.0.0.1:{ports[2]}") for flag in flags),
+        ]
+        node_checks.check_node(load_config(words, {}).config, rig.directory)
+
+    monkeypatch.setattr(node_checks, "is_log_locked", Mock(return_value=True))
+    monkeypatch.setattr(node_checks, "_check_peer", Mock())
+    ports = free_ports(3)
+    with ExitStack() as listeners:
+        for port in ports:
+            listeners.enter_context(socket.create_server(("127.0.0.1", port)))
+        check()
+        yield check
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("flag", "reason"),
+    [
+        ("--name=n2", "its --name is 'n2'"),
+        ("--force-new-cluster", "would remove all other members"),
+        ("--initial-cluster-state=new", "never bootstraps"),
+        ("--wal-dir=/other", "its --wal-dir is /other"),
+        ("--listen-client-urls=http://127.0.0.1:0", "but etcd serves at"),
+        ("--listen-zmq-urls=tcp://{in_use}", "stop what uses it"),
+    ],
+)
+def test_a_wrong_flag(check: Callable[..., None], flag: str, reason: str) -> None:
+    with pytest.raises(ConfigError, match=reason):
+        check(flag)
+
+
+@pytest.mark.full
+def test_a_wal_that_the_node_cannot_use(check: Callable[..., None]) -> None:
+    read_only = patch("os.statvfs", return_value=Mock(f_flag=os.ST_RDONLY))
+    with read_only, pytest.raises(ConfigError, match="is read-only"):
+        check()
+    node_checks.is_log_locked.return_value = False
+    with pytest.raises(ConfigError, match="sees no WAL of a running etcd"):
+        check()
