@@ -13,8 +13,10 @@ from pathlib import Path
 import bcrypt
 import pytest
 
+from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.wal.wal_records import HEADER_BYTES
-from kvnode.base.errors import REPLACE_MEMBER, SALVAGE, CallerError
+from kvnode.base.errors import REPLACE_MEMBER, SALVAGE, CallerError, CorruptionError
+from kvnode.base.trees import TREE_LEASES, TREE_REVS
 from kvnode.cli.fault import EXIT_ARGS, EXIT_DATA_LOST
 from kvnode.proto import auth_pb2
 from kvnode.server.bootstrap.corruption import with_fitting_remedy
@@ -23,12 +25,14 @@ from kvnode.server.offline.snapshot import save_stopped
 from kvnode.server.offline.stopped_member import stopped_member
 from kvnode.storage.disk.files import write_checked
 from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.quarantine import write_exact_quarantine
 from kvnode.storage.wal.log import Log
 from kvnode.storage.wal.recover import scan_log
 from kvnode.storage.wal.state import LogState
 from tests.cluster.versions.upgrades import kvnode
 from tests.faults.salvage.pages import page_of, used_spans
 from tests.faults.salvage.sample import CLUSTER, Contents, Sample
+from tests.oracle.requests import Compact, Delete, Put
 from tests.support.clients.commands import KVNODE
 from tests.support.faults.flipped_bits import PAGE_BYTES, flip
 
@@ -171,6 +175,62 @@ def test_a_lost_root_gets_a_new_password(sample: Sample) -> None:
     root = auth_pb2.User.FromString(found.buckets[b"authUsers"][b"root"])
     (password,) = re.findall(r"with the password (\w+)", said)
     assert found.has_auth and bcrypt.checkpw(password.encode(), root.password)
+
+
+@pytest.mark.parametrize(
+    ("tree", "text", "loss"),
+    [(TREE_REVS, b"newest", "the key b is missing"), (TREE_LEASES, b"", "leases may be missing")],
+)
+def test_a_loss_that_no_checksum_shows(sample: Sample, tree: int, text: bytes, loss: str) -> None:
+    with closing(LmdbStore(sample.database.parent, 1 << 28)) as store, store.begin_write() as txn:
+        for key in [key for key, value in txn.items(tree) if text in value]:
+            txn.delete(tree, key)
+        txn.commit()
+    assert loss in salvage(sample, EXIT_DATA_LOST)[1]
+
+
+def test_a_stale_page_does_not_bring_back_a_compacted_key(tmp_path: Path) -> None:
+    with closing(Sample(tmp_path / "data")) as sample:
+        sample.write(Put(b"deleted", b"1"))
+        sample.flush()
+        with sample.store.begin_read() as txn:
+            (stale,) = txn.items(TREE_REVS)
+        sample.write(Delete(b"deleted"), Put(b"a", b"overwritten"), Put(b"a", b"2"), Compact(4))
+        sample.flush()
+        while sample.machine.free_some(100):
+            pass
+        with sample.store.begin_write() as txn:
+            txn.put(TREE_REVS, *stale)
+            txn.commit()
+    flip(sample.database, sample.find("revs", b"overwritten"), 0)
+    assert salvage(sample, 0)[0].values() == {b"a": b"2"}
+
+
+def test_a_lost_role_is_reported_and_prevents_a_plain_save(sample: Sample, tmp_path: Path) -> None:
+    flip(sample.database, sample.find("auth", b"rrole-of-user07") + 1, 0)
+    _, said = salvage(sample, EXIT_DATA_LOST)
+    assert "the role role-of-user07 has lost its permissions" in said
+    with pytest.raises(CorruptionError, match=r"the database of .* is corrupt"):
+        save_stopped(str(sample.data_dir), tmp_path / "plain.db")
+
+
+def test_a_stale_or_quarantined_database_is_reported(sample: Sample) -> None:
+    sample.database.write_bytes(sample.former[sample.database][-1])
+    write_exact_quarantine(sample.layout.state, 0, "test")
+    _, said = salvage(sample, EXIT_DATA_LOST)
+    assert "has lost its last flush" in said and "is in quarantine" in said
+
+
+def test_entries_that_a_snapshot_has_replaced_are_not_applied(tmp_path: Path) -> None:
+    state = LogState(CLUSTER, 1)
+    with closing(Log.create(RealDisk(), str(tmp_path), state, segment_bytes=64 << 10)) as wal:
+        wal.append([(index, 1, 0, b"old") for index in (1, 2, 3)])
+        wal.save_snapshot(index=2, term=2, configuration=b"", configuration_index=0, generation="2")
+        wal.submit(here=True)
+        wal.completed()
+    for applied, problem in (0, "entry 1 of 2 in the WAL is corrupt or missing"), (2, ""):
+        found = SalvagedWal(str(tmp_path), applied, CLUSTER)
+        assert (found.entries, found.problem) == ([], problem)
 
 
 def test_a_stale_last_block_is_reported(tmp_path: Path) -> None:

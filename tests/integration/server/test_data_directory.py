@@ -12,7 +12,12 @@ import pytest
 
 from kvnode.base.errors import ConfigError, DiskError
 from kvnode.cli.main import run
-from kvnode.server.bootstrap.data_directory import create_wal_directory, lock_log, log_folder
+from kvnode.server.bootstrap.data_directory import (
+    create_wal_directory,
+    lock_log,
+    log_folder,
+    private_folder,
+)
 from kvnode.server.process import NodeLayout
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.wal.log import Log
@@ -150,3 +155,10 @@ def test_a_copy_of_the_directory_does_not_use_its_wal(tmp_path: Path, layout: No
     with pytest.raises(ConfigError, match=r"in use by another node: is .*copy a copy"):
         lock_log(NodeLayout(str(tmp_path / "copy"), ""))
     os.close(held)
+
+
+def test_a_private_folder_must_not_be_a_link(tmp_path: Path, layout: NodeLayout) -> None:
+    private_folder(layout.member)
+    os.symlink(tmp_path, layout.state)
+    with pytest.raises(DiskError, match="is not a directory"):
+        private_folder(layout.state)

@@ -7,21 +7,26 @@ from __future__ import annotations
 
 import errno
 import uuid
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from kvnode.base.errors import UnavailableError
+from kvnode.base.codes import Code
+from kvnode.base.errors import ConfigError, UnavailableError
 from kvnode.config.loader import load_config
 from kvnode.config.node_config import Config
-from kvnode.net.members import Member
+from kvnode.net.frames import MemberChanged
+from kvnode.net.members import Member, StoreID
 from kvnode.server.bootstrap import auto_join, bootstrap_record, corrupt_wal
 from kvnode.server.bootstrap.auto_join import NotYetError
-from kvnode.server.bootstrap.identity import Identity, PeerClusterView, PeerRoute
+from kvnode.server.bootstrap.bootstrap_record import claim as real_claim
+from kvnode.server.bootstrap.identity import Identity, PeerClusterView, PeerRoute, join_cluster
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
 from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.quarantine import write_exact_quarantine
 from kvnode.storage.wal.log import Log
 from kvnode.storage.wal.state import LogState
 
@@ -207,3 +212,131 @@ def test_of_all_read_errors_only_eio_counts_as_corruption(tmp_path: Path, code: 
     assert not corrupt_wal.find_corruption(layout, own)
     with mock.patch.object(RealDisk, "read", side_effect=OSError(code, "failed")):
         assert bool(corrupt_wal.find_corruption(layout, own)) == (code == errno.EIO)
+
+
+def create_corrupt_wal(layout: NodeLayout, own: Identity) -> None:
+    """The WAL lacks an entry that the member has applied."""
+    Log.create(
+        RealDisk(), layout.wal, LogState(own.cluster, own.member), segment_bytes=8192
+    ).close()
+    Path(layout.state).mkdir()
+    write_exact_quarantine(layout.state, 1, "test")
+
+
+@pytest.mark.full
+def test_only_the_members_own_wal_counts_as_corrupt(tmp_path: Path) -> None:
+    own, (_, layout) = found(tmp_path, 0), node(tmp_path, 0)
+    create_corrupt_wal(layout, own)
+    assert corrupt_wal.find_corruption(layout, own)
+    for other in replace(own, member=7), replace(own, cluster=7):
+        assert not corrupt_wal.find_corruption(layout, other)
+
+
+@pytest.mark.full
+def test_a_member_replaces_itself_only_in_a_cluster_with_its_data(tmp_path: Path) -> None:
+    own, (config, _) = found(tmp_path, 1), node(tmp_path, 1)
+    view = view_of(own, starts=1)
+    first, second = (
+        view._replace(table=view.table._replace(store_id=StoreID(id))) for id in (1, 2)
+    )
+    for right, wrong, reason in (
+        (view, view._replace(cluster=7), "belongs to cluster 7"),
+        (view, view_of(own, starts=0), "has never seen this member run"),
+        (first, second, "has another store ID"),
+    ):
+        auto_join.check_may_replace(config, own, right.table, right)
+        with pytest.raises(NotYetError, match=reason):
+            auto_join.check_may_replace(config, own, right.table, wrong)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [
+        (None, "has not confirmed the change"),
+        (Code.NO_LEADER, "has no leader"),
+        (Code.LEADER_CHANGED, "is not the leader"),
+        (Code.MEMBER_EXIST, "still hears from member"),
+        (Code.PERMISSION_DENIED, "permission denied"),
+    ],
+)
+def test_a_member_joins_only_after_both_changes_are_committed(
+    tmp_path: Path, code: Code | None, reason: str
+) -> None:
+    def join(*codes: Code | None) -> Identity:
+        responses = [
+            None if code is None else (None, MemberChanged(0, code).encode()) for code in codes
+        ]
+        with mock.patch.object(auto_join, "request", side_effect=responses):
+            return auto_join.join(*member, [view])
+
+    member, view = node(tmp_path, 1), view_of(found(tmp_path, 1))
+    for removal, addition in (code, Code.OK), (Code.OK, code):
+        with pytest.raises(NotYetError, match=reason):
+            join(removal, addition)
+    assert join(Code.OK, Code.OK).joined
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_data", [False, True], ids=["empty", "corrupt WAL"])
+def test_without_a_quorum_a_member_waits_and_keeps_its_files(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    has_data: bool,
+) -> None:
+    def files() -> dict[Path, bytes]:
+        return {
+            path: path.read_bytes()
+            for path in (*tmp_path.rglob("*.json"), *tmp_path.rglob("*.wal"))
+        }
+
+    own = auto_join.open_member(*node(tmp_path / "first", 0))
+    config, layout = node(tmp_path / ("first" if has_data else "second"), 0)
+    if has_data:
+        create_corrupt_wal(layout, own)
+    before = files()
+    monkeypatch.setattr(corrupt_wal, "last_known_members", lambda *_: view_of(own).table)
+    monkeypatch.setattr(auto_join, "time", mock.Mock(sleep=mock.Mock(side_effect=SystemExit)))
+    with pytest.raises(SystemExit):
+        auto_join.open_member(config, layout)
+    assert "joining needs a quorum" in caplog.text and files() == before
+
+
+@pytest.mark.full
+def test_an_error_of_the_api_server_neither_grants_nor_refuses_a_claim() -> None:
+    def claim(status: int, **response: object) -> str | None:
+        with mock.patch.object(bootstrap_record, "_patch", return_value=(status, response)):
+            return real_claim("record", "key", "value")
+
+    assert claim(201, metadata={"uid": "7"}) == "7"
+    assert claim(409, details={"causes": [{"reason": "FieldManagerConflict"}]}) is None
+    for status in 403, 409:
+        with pytest.raises(UnavailableError, match="try again"):
+            claim(status, message="try again")
+
+
+@pytest.mark.full
+def test_without_auto_join_a_member_must_have_been_added(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    view = view_of(found(tmp_path, 0))
+    monkeypatch.setattr("kvnode.server.bootstrap.identity.fetch_views", lambda *_: [view])
+    monkeypatch.setattr("kvnode.server.bootstrap.identity.JOIN_SECONDS", 0)
+    assert join_cluster(*node(tmp_path, 2)).cluster == view.cluster
+    with pytest.raises(ConfigError, match="add it first"):
+        join_cluster(*node(tmp_path, 3, count=4))
+    with pytest.raises(ConfigError, match="names no other member"):
+        join_cluster(*node(tmp_path, 0, count=1))
+
+
+@pytest.mark.full
+def test_the_only_voter_does_not_replace_itself(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, layout = node(tmp_path, 0, count=1)
+    own = auto_join.open_member(config, layout)
+    create_corrupt_wal(layout, own)
+    monkeypatch.setattr(corrupt_wal, "last_known_members", lambda *_: view_of(own).table)
+    monkeypatch.setattr(auto_join, "join", lambda *_: pytest.fail("it would wait forever"))
+    assert auto_join.open_member(config, layout).member == own.member
