@@ -12,6 +12,7 @@ from collections.abc import Callable
 from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -23,6 +24,8 @@ from kvnode.cli.main import run
 from kvnode.console.access import ReadAccess
 from kvnode.console.history import HistoryRoutes
 from kvnode.pipeline import spool
+from kvnode.pipeline.planning.lost_writes import find_write
+from kvnode.pipeline.planning.writer import ChangeWriter
 from tests.integration.pipeline.losses import WAIT_SECONDS, Loss, losing
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
 from tests.support.files.pipeline_sources import write_files
@@ -282,3 +285,38 @@ def test_make_mirror_says_where_it_stopped(store: StoreUnderTest, what: str, sta
         printed = store.run(f"{words} {url}", status)
     assert f"--rev {second + (status == PARTIAL)}" in printed and "nothing was" not in printed
     assert "/n/a" in store.contents() and "/n/c" not in store.contents()
+
+
+@on_one_store
+def test_another_write_is_not_taken_for_the_lost_one(store: StoreUnderTest) -> None:
+    compared_at = store.revision
+    written_at = store.client.put("a", "1").revision
+    store.client.put("a", "2")
+    for value, found in (b"1", written_at), (b"2", 0):
+        assert find_write(store.client, [pipeline.Change(b"a", value)], compared_at) == found
+
+
+@on_one_store
+def test_after_a_compaction_only_the_keys_tell_of_a_lost_write(store: StoreUnderTest) -> None:
+    def find(*fields: object) -> int:
+        return find_write(store.client, [pipeline.Change(*fields)], compared_at)
+
+    compared_at = store.client.put("untouched", "1").revision
+    store.put({"written": "2", "edited": "3", "later": ""})
+    store.client.compact(store.revision)
+    assert find(b"untouched", b"2", b"1", compared_at) == 0
+    assert find(b"written", b"2") == compared_at + 1
+    for key in b"edited", b"absent":
+        with pytest.raises(pipeline.PipelineError, match=r"the history after .* compacted"):
+            find(key, b"2")
+
+
+@on_one_store
+def test_no_batch_is_written_after_the_report(store: StoreUnderTest) -> None:
+    """A signal can interrupt the wait for the writer's threads."""
+    comparison = pipeline.plan(store.client, {"a": "1"}, prefix="/p/")._comparison
+    finished, running = (ChangeWriter(store.client, Mock(), Mock(), "") for _ in range(2))
+    finished.finish(b"/p/", comparison, unchanged=0)
+    for writer, stored in (finished, {}), (running, {"/p/a": "1"}):
+        writer.write_in_batches(comparison, max_rate=None)
+        assert store.contents() == stored

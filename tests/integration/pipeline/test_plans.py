@@ -10,14 +10,19 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode import Client, UnavailableError, UncertainError, pipeline
+from kvnode.base import limits
+from kvnode.base.codes import Code
+from kvnode.base.errors import CompactedError, RequestError
 from kvnode.base.limits import MIB, PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
 from kvnode.client.reads import pages
 from kvnode.pipeline import ConflictError, PipelineError, spool
 from kvnode.pipeline.planning import comparison
+from kvnode.pipeline.planning.past_deletions import deletions_after
 from tests.integration.pipeline.store import StoreUnderTest, on_kvnode, on_one_store
 
 STORED = {"/p/edited": "1", "/p/pruned": "1", "/p/same": "1"}
@@ -331,3 +336,71 @@ def test_the_largest_publication(store: StoreUnderTest) -> None:
     assert pipeline.history(client, prefix="/p/", limit=1).revisions[0].changed == count
     back = pipeline.plan_rollback(client, prefix="/p/", to=first.revision).apply()
     assert back.changed == pipeline.plan_revert(client, back.revisions).apply().changed == count
+
+
+@on_one_store
+def test_a_missing_revision_is_refused(store: StoreUnderTest) -> None:
+    with pytest.raises(PipelineError, match="if_revision must be a revision"):
+        plan_prune(store).apply(if_revision=0)
+    result = plan_prune(store).apply(if_revision=store.revision)
+    with pytest.raises(PipelineError, match="a revert needs a revision"):
+        pipeline.plan_revert(store.client, [])
+    assert pipeline.plan_revert(store.client, result.revisions)
+
+
+@on_one_store
+def test_only_a_plan_for_the_present_can_be_saved(store: StoreUnderTest) -> None:
+    store.put(STORED)
+    revert = pipeline.plan_revert(store.client, store.revision)
+    for plan in revert, plan_prune(store, revision=store.revision - 1):
+        with pytest.raises(PipelineError, match="can't be saved as a plan"):
+            plan.save("plan", **ANY)
+    plan_prune(store).save("plan", **ANY)
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("limit", "needed"), [("PUBLISH_CHANGES_MAX", 3), ("PUBLISH_BYTES_MAX", 28)]
+)
+def test_a_check_finds_a_change_that_is_too_large(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch, limit: str, needed: int
+) -> None:
+    store.put(STORED)
+    plan = plan_prune(store)
+    monkeypatch.setattr(limits, limit, needed)
+    plan.check(**ANY)
+    monkeypatch.setattr(limits, limit, needed - 1)
+    with pytest.raises(PipelineError, match="too large to be atomic"):
+        plan.check(**ANY)
+
+
+@on_one_store
+def test_an_unreadable_history_is_not_an_empty_one(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = store.client
+    revision = client.put("a").revision
+    monkeypatch.setattr(Client, "past_events", Mock(side_effect=CompactedError(revision + 1)))
+    with pytest.raises(PipelineError, match="has just been compacted"):
+        pipeline.plan_revert(client, revision)
+    client.past_events.side_effect = RequestError(Code.PERMISSION_DENIED)
+    with pytest.raises(RequestError, match="permission denied"):
+        list(deletions_after(client, revision, [pipeline.Change(b"b", b"1")]))
+
+
+@on_one_store
+def test_an_atomic_change_is_not_split_for_a_server_with_lower_limits(
+    store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def publish_one(client: Client, puts: dict[bytes, bytes], *args: Any, **options: Any) -> Any:
+        if len(puts) > 1:
+            raise RequestError(Code.REQUEST_TOO_LARGE)
+        return publish(client, puts, *args, **options)
+
+    publish = Client.publish
+    monkeypatch.setattr(Client, "publish", publish_one)
+    with pytest.raises(PipelineError, match="too large to be atomic on this server"):
+        plan_prune(store).apply()
+    assert not store.contents()
+    plan_prune(store).apply(atomic=False)
+    assert store.contents() == PUBLISHED
