@@ -19,7 +19,10 @@ WAIT_SECONDS = 60
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Node]]:
-    """All have the key "a" at revision 2. "older" has the first one's ID, and "other" is ahead."""
+    """All have the key "a" at revision 2.
+
+    "older" has the first one's ID, and is behind it by only one revision. "other" is ahead.
+    """
     folder = tmp_path_factory.mktemp("stores")
     with (
         Node(folder / "first") as first,
@@ -28,7 +31,7 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Node]]
     ):
         made = {"first": first, "older": older, "other": other}
         ids = []
-        for (name, node), more in zip(made.items(), (3, 0, 9), strict=True):
+        for (name, node), more in zip(made.items(), (3, 2, 9), strict=True):
             with Client(node.endpoint, WAIT_SECONDS) as client:
                 ids.append(client.put("a", name).header.cluster_id)
                 for _ in range(more):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -82,3 +83,39 @@ def test_only_an_abandoned_temporary_file_is_removed(tmp_path: Path) -> None:
         with atomic_file(path, shared=True):
             remove_leftovers(path)
     assert os.listdir(tmp_path) == ["file"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("create", "reason"), [(os.mkdir, "Is a directory"), (os.mkfifo, "not a regular file")]
+)
+def test_only_a_regular_file_is_replaced(
+    tmp_path: Path, create: Callable[[Path], None], reason: str
+) -> None:
+    create(tmp_path / "file")
+    with pytest.raises(OSError, match=reason), atomic_file(tmp_path / "file", shared=True):
+        pass
+
+
+@pytest.mark.full
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+@pytest.mark.parametrize(
+    ("call", "code", "reason"),
+    [("fchown", errno.EPERM, "only root can keep its owner"), ("listxattr", errno.EIO, "failed")],
+)
+def test_a_file_stays_if_its_access_cannot_be_kept(
+    tmp_path: Path, call: str, code: int, reason: str
+) -> None:
+    def write() -> None:
+        with atomic_file(path, keep_access=True) as file:
+            file.write(b"new")
+
+    path = tmp_path / "file"
+    path.write_bytes(b"old")
+    os.chown(path, 4242, 4242)
+    failure = OSError(code, "failed")
+    with patch.object(os, call, side_effect=failure), pytest.raises(OSError, match=reason):
+        write()
+    assert path.read_bytes() == b"old"
+    write()
+    assert (path.read_bytes(), path.stat().st_uid) == (b"new", 4242)

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode.backup.files.storage import Folder
+from kvnode.base.files import safe_paths
 from kvnode.base.files.atomic_file import atomic_file
 from kvnode.base.files.safe_paths import Location, open_file, real_path
 from kvnode.client.reads.snapshot_download import save
@@ -139,3 +140,41 @@ def test_access_is_kept(victim: Path) -> None:
     with atomic_file(victim / "file", shared=True, keep_access=True):
         pass
     assert (victim / "file").stat().st_mode & 0o777 == 0o640
+
+
+@pytest.mark.full
+def test_links_are_checked_on_a_mac_too(victim: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """There, the owner and the target of a link are read one after the other."""
+
+    def exchange_and_read(name: str, dir_fd: int) -> str:
+        os.rename("planted", name)
+        return "elsewhere"
+
+    monkeypatch.setattr(safe_paths, "sys", SimpleNamespace(platform="darwin"))
+    os.symlink(victim, "link")
+    os.symlink("elsewhere", "planted")
+    assert real_path("link") == victim
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="has just changed"):
+        patch.setattr(os, "readlink", exchange_and_read)
+        real_path("link")
+    disown("link", monkeypatch)
+    with pytest.raises(PermissionError, match="belongs to another user"):
+        real_path("link")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_empty", [False, True])
+def test_a_restore_notices_that_its_work_folder_was_exchanged(
+    victim: Path, monkeypatch: pytest.MonkeyPatch, is_empty: bool
+) -> None:
+    os.mkdir("planted")
+    if not is_empty:
+        os.symlink("elsewhere", "planted/link")
+    elif os.geteuid() == 0:
+        os.chown("planted", 4242, 4242)
+    else:
+        pytest.skip("only root can give a folder away")
+    with monkeypatch.context() as patch, pytest.raises(PermissionError, match="has replaced"):
+        patch.setattr(os, "mkdir", lambda name, *_, **__: os.rename("planted", victim / name))
+        restore(victim)
+    restore(victim)
