@@ -10,6 +10,7 @@ Invariants:
   3. Leaving the `with` block removes the keys and leases, or raises an error that says how to.
      With `keep`, the keys without leases stay.
   4. No two runs use one prefix at the same time.
+  5. Keys are written only through endpoints that were seen to belong to one cluster.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from kvnode.loadgen.measurement import LoadDriver, Observer
 from kvnode.loadgen.quota import COMMIT_SECONDS, QUOTA_PART, QuotaError, QuotaShare
 from kvnode.loadgen.results import ALL, Measurement
 from kvnode.loadgen.servers import ServerMetrics, describe_cluster, list_members
-from kvnode.loadgen.target import Target
+from kvnode.loadgen.target import Target, check_endpoints
 from kvnode.loadgen.workload import KeyShape, Workload, WorkloadOperation
 
 PARENT_PREFIX = "/kvnode-bench/"
@@ -73,6 +74,8 @@ class PrefixSandbox:
     server_metrics: read the members' /metrics before and after each measurement.
     """
 
+    about = ""
+    """From the `with` block on: the endpoints in use, the product and the members."""
     leftover = ""
     """After the `with` block: how much space stays in use, and near the quota how to free it."""
 
@@ -90,7 +93,6 @@ class PrefixSandbox:
         self.target = target
         self.observer = observer or Observer()
         self.prefix = f"{parent}{os.urandom(4).hex()}/"
-        self.about = ",".join(target.urls)
         self._parent = parent
         self._verify = verify
         self._compact = compact
@@ -102,10 +104,11 @@ class PrefixSandbox:
         self._history: History | None = None
 
     def __enter__(self) -> Self:
-        """Checks that the target responds, and allows the prefix. Errors: CallerError."""
+        """Checks that the target is one cluster, and allows the prefix. Errors: CallerError."""
         needed = f"read and write {self.prefix}: choose another `prefix`"
         with ExitStack() as stack:
             try:
+                self.target, self._endpoint_notes = check_endpoints(self.target)
                 self._client = stack.enter_context(self.target.client())
                 self._quota = stack.enter_context(closing(QuotaShare(self.target, self._client)))
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
@@ -124,7 +127,7 @@ class PrefixSandbox:
                     why = f"the user may not {needed}"
                 raise SettingError(f"target {self.target.name} can't be used: {why}") from error
             members = list_members(self._client)
-            self.about += f" ({describe_cluster(self._client, members)})"
+            self.about = f"{','.join(self.target.urls)} ({describe_cluster(self._client, members)})"
             self._servers = ServerMetrics(self.target, members) if self._wants_metrics else None
             self._cleanup = stack.pop_all()
         return self
@@ -295,6 +298,7 @@ class PrefixSandbox:
         self.observer.on_start(self.target.name, sent, preloading=False)
         load = self._new_driver(sent)
         measurement = load.run(self.observer, servers=self._servers)
+        measurement.notes += self._endpoint_notes
         if allowed != workload.operations:
             measurement.notes.append("Compactions were left out. --compact allows them.")
         if any(

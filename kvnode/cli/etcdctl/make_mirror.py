@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import secrets
 import threading
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,11 +19,11 @@ from kvnode.client.conditions import delete, put
 from kvnode.client.messages import Operation, prefix_range
 from kvnode.client.reads.pages import Pager
 from kvnode.client.results import Event
+from kvnode.client.same_cluster import is_same_cluster
 
 _PART_BYTES = 512 << 10
 """The maximum size of one transaction during the initial copy."""
 _REPORT_SECONDS = 30.0
-_PROBE_LEASE_SECONDS = 60
 
 
 @client_command(
@@ -57,7 +56,7 @@ def make_mirror(args: Args) -> None:
     old = os.fsencode(args.prefix)
     new = b"" if args.no_dest_prefix else os.fsencode(args.dest_prefix or args.prefix)
     with connect(args) as source, connect(_destination_args(args, destination)) as target:
-        if new.startswith(old) and _is_one_cluster(source, target):
+        if new.startswith(old) and is_same_cluster(source, target):
             raise Fault(
                 "the destination is the same cluster, so each copy would be copied again",
                 EXIT_ARGS,
@@ -91,22 +90,6 @@ def _destination_args(args: Args, destination: str) -> Args:
     if not destination.startswith("tcp://"):  # otherwise both sides use the same CURVE keys
         dest.update(curve_key="", curve_server_key="")
     return Args(**vars(args) | dest)
-
-
-def _is_one_cluster(source: Client, target: Client) -> bool:
-    """Returns whether both clients reach the same cluster.
-
-    Equal IDs don't prove that, because two clusters that were bootstrapped with the same flags have
-    the same ID. So this grants a random lease in one, and looks for it in the other. Unlike a key,
-    a lease makes no revision, and expires if this process is killed.
-    """
-    if source.member_list().header.cluster_id != target.member_list().header.cluster_id:
-        return False
-    lease = target.grant(_PROBE_LEASE_SECONDS, secrets.randbits(62) + 1)
-    try:
-        return source.time_to_live(lease.id).ttl != -1
-    finally:
-        target.revoke(lease.id)
 
 
 @dataclass

@@ -58,7 +58,7 @@ def test_the_totals_match_the_servers_counters(node: Node, client: Client, tmp_p
                 "--spawn-rate=2",
                 "--run-time=10s",
                 "--json",
-                f"--host=http://{node.address}",
+                f"--host=http://{node.address},http://localhost:{node.port}",
             ],
             cwd=tmp_path,
             stdout=subprocess.PIPE,

@@ -15,11 +15,11 @@ import pytest
 from kvnode import Client
 from kvnode.base.limits import MIB
 from kvnode.cli.main import run
-from kvnode.loadgen.prefix_sandbox import PARENT_PREFIX, PRELOAD_TXN_BYTES, PrefixSandbox
+from kvnode.loadgen.prefix_sandbox import PRELOAD_TXN_BYTES, PrefixSandbox
 from kvnode.loadgen.quota import UNSEEN_RUNS, QuotaError, QuotaShare
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import read_workload
-from tests.integration.loadgen.loads import ETCD, errors, load, needs_etcd, url
+from tests.integration.loadgen.loads import ETCD, errors, limited_user, load, needs_etcd, url
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.node import Node
 
@@ -74,18 +74,6 @@ def test_runs_that_claim_at_once_never_get_more_than_the_room(node: Node, client
             assert sum(held) + len(quotas) * kept <= room
         assert quotas[0].begin(kept) > room / 100
     assert not client.leases().leases
-
-
-def limited_user(server: Node | Etcd, root: Client) -> Target:
-    """Returns a target whose user may not list the leases."""
-    root.put("secret", "", lease=root.grant(600).id)
-    for name in ("root", "bob"):
-        root.user_add(name, "pw")
-        root.role_add(name)
-        root.user_grant_role(name, name)
-    root.role_grant_permission("bob", "READWRITE", PARENT_PREFIX, prefix=True)
-    root.auth_enable()
-    return Target("test", [url(server)], 60, user="bob", password="pw")
 
 
 def test_a_user_who_may_not_list_leases_takes_a_small_share(tmp_path: Path) -> None:
