@@ -148,7 +148,7 @@ class WorkloadUser(User):
                 compact=self.compact,
             ) as sandbox:
                 measurement = sandbox.run(workload)
-            for text in (*measurement.notes, sandbox.leftover):
+            for text in filter(None, (*measurement.notes, sandbox.leftover)):
                 log.info(text)
             for text in measurement.findings:
                 self._reporter.fire("verify", error=text)

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count, islice
-from math import ceil
+from math import ceil, inf
 from typing import Self
 
 from msgspec.structs import replace
@@ -77,7 +77,7 @@ class PrefixSandbox:
     about = ""
     """From the `with` block on: the endpoints in use, the product and the members."""
     leftover = ""
-    """After the `with` block: how much space stays in use, and near the quota how to free it."""
+    """After the `with` block: the keys that stay, and near the quota the space that stays."""
 
     def __init__(
         self,
@@ -159,23 +159,26 @@ class PrefixSandbox:
     def _describe_leftover(self) -> str:
         used, quota = self._quota.fullest()
         grown = max(used - self._size_before.used, 0)
-        part = f", or {used / quota:.0%} of its quota" if quota > 0 else ""
-        text = (
-            f"The run has left {grown / MIB:,.1f} MiB more in use in {self.target.name}, which "
-            f"now uses {used / MIB:,.1f} MiB{part}."
-        )
         kvnode = f"kvnode --endpoints {','.join(self.target.urls)}"
-        is_near_quota = quota > 0 and used >= NEAR_QUOTA_PART * quota
+        near_quota = NEAR_QUOTA_PART * quota if quota > 0 else inf
+        space = ""
+        if used + grown >= near_quota:  # now, or after one more such run
+            space = (
+                f"The run has left {grown / MIB:,.1f} MiB more in use in {self.target.name}, which "
+                f"now uses {used / MIB:,.1f} MiB, or {used / quota:.0%} of its quota. "
+            )
         if self._keep:
-            compaction = ", and then compact the store" if is_near_quota else ""
+            compaction = ", and then compact the store" if used >= near_quota else ""
             return (
-                f"{text} The next run with --keep-keys uses the keys again. To remove them, run "
+                f"{space}The next run with --keep-keys uses the keys again. To remove them, run "
                 f"`{kvnode} del --prefix {self.prefix}`{compaction}."
             )
+        if not space:
+            return ""
         if self._compact:
-            return f"{text} The history was compacted. `{kvnode} defrag` shrinks the file."
-        text += " The keys are deleted, but their history stays."
-        if not is_near_quota:
+            return f"{space}The history was compacted. `{kvnode} defrag` shrinks the file."
+        text = f"{space}The keys are deleted, but their history stays."
+        if used < near_quota:
             return text
         return (
             f"{text} `{kvnode} compaction "

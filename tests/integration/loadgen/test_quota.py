@@ -134,7 +134,7 @@ def test_many_runs_together_stay_below_the_quota(tmp_path: Path, way: str, how: 
             assert not client.alarms().alarms
 
 
-def test_a_run_says_what_it_leaves_and_advises_a_compaction_near_the_quota(
+def test_a_run_says_what_it_leaves_only_near_the_quota(
     bench: Callable[..., str], tmp_path: Path
 ) -> None:
     with (
@@ -142,13 +142,12 @@ def test_a_run_says_what_it_leaves_and_advises_a_compaction_near_the_quota(
         Client(url(node), timeout=60) as client,
     ):
         load = f"put --key-space-size 9 --val-size 100KiB --endpoints {node.address}"
-        said = bench(f"{load} --total 91")
+        for _ in range(37):
+            client.put("filler", bytes(MIB))
+        assert "MiB" not in bench(f"{load} --total 91")
+        said = bench(f"{load} --total 91")  # one more such run would pass 60%
         left = float(re.findall(r"has left ([\d.]+) MiB more in use", said)[0]) * MIB
-        assert left == pytest.approx(100 * 100 * 1024, rel=0.2)
-        for mib, is_near in (45, False), (10, True):
-            for _ in range(mib):
-                client.put("filler", bytes(MIB))
-            said = bench(f"{load} --total 1")
-            assert ("compact" in said) == is_near
+        assert left == pytest.approx(100 * 100 * 1024, rel=0.2) and "compact" not in said
+        said = bench(f"{load} --total 91")
         assert run([*re.findall(r"`kvnode ([^`]*)` frees it", said)[0].split(), "--physical"]) == 0
         assert client.status().db_size_in_use < left / 2
