@@ -108,7 +108,7 @@ def publish(results: Path, root: Path) -> None:
                 "--no-sandbox",
                 "--disable-gpu",
                 "--hide-scrollbars",
-                "--window-size=1300,780",
+                "--window-size=1300,820",
                 f"--screenshot={root / 'docs/images/report.png'}",
                 report.as_uri(),
             ],

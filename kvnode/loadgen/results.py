@@ -3,6 +3,7 @@
 A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
 on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
 *objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
+With several numbers of clients, a workload has a case for each of these *concurrency levels*.
 """
 
 from __future__ import annotations
@@ -30,6 +31,8 @@ ALL = "all"
 """The name for all operations together, except for watches and compactions."""
 LATENCY_US_MAX = 24 * 3600 * 1_000_000
 PERCENTILES = {"p50": 50, "p90": 90, "p95": 95, "p99": 99, "p99.9": 99.9, "max": 100}
+GENERATOR_LIMIT = "the generator was the limit"
+QUOTA_LIMIT = "the quota was the limit"
 
 
 def new_histogram() -> HdrHistogram:
@@ -182,6 +185,11 @@ class Capacity(Struct):
     unit: str
     limit: str
 
+    @property
+    def is_lower_bound(self) -> bool:
+        """Whether the generator or the quota ended the search, and not the store's speed."""
+        return GENERATOR_LIMIT in self.limit or QUOTA_LIMIT in self.limit
+
 
 def describe_machine() -> str:
     """Describes this machine in one line."""
@@ -202,7 +210,32 @@ class Run(Struct, kw_only=True):
     objectives: str = ""
     verified: bool = False
     leftovers: list[str] = field(default_factory=list)
-    """For each target, the space that stays in use and how to free it."""
+    """What stays in the targets, and how to remove it."""
+
+    def varies_clients(self, workload: str) -> bool:
+        """Returns whether the workload with this name has several concurrency levels."""
+        cases = [case for case in self.cases if case.workload.name == workload and not case.load]
+        return len({case.workload.clients for case in cases}) > 1
+
+    def level(self, case: Case) -> int:
+        """Returns a case's number of clients if it is one of several levels, and otherwise 0."""
+        is_level = not case.load and self.varies_clients(case.workload.name)
+        return case.workload.clients if is_level else 0
+
+    def series(self) -> list[list[Case]]:
+        """Groups the measured cases: the steps of a sweep, a workload's levels, or a single case.
+
+        The load or the concurrency rises within each group.
+        """
+        groups: dict[object, list[Case]] = {}
+        for number, case in enumerate(self.cases):
+            key = (case.workload.name, bool(case.load)) if case.load or self.level(case) else number
+            if case.measurements:
+                groups.setdefault(key, []).append(case)
+        return [
+            sorted(cases, key=lambda case: case.load or self.level(case))
+            for cases in groups.values()
+        ]
 
     def encode(self) -> bytes:
         """Returns the run as JSON."""
@@ -224,19 +257,23 @@ def read_run(path: Path) -> Run:
 
 
 def merge_runs(runs: dict[str, Run]) -> Run:
-    """Puts runs side by side. Their labels become part of the targets' names."""
+    """Puts runs side by side. Their labels become part of the targets' names.
+
+    If a run has several concurrency levels of a workload, only equal levels are compared.
+    """
     merged = Run(targets={}, cases=[], verified=all(run.verified for run in runs.values()))
     for name in ("version", "started", "machine"):
         setattr(merged, name, "; ".join(dict.fromkeys(getattr(run, name) for run in runs.values())))
-    cases: dict[tuple[str, int], Case] = {}
+    cases: dict[tuple[str, int, int], Case] = {}
     for label, run in runs.items():
         names = {name: f"{label}/{name}" if len(run.targets) > 1 else label for name in run.targets}
         merged.targets |= {names[name]: about for name, about in run.targets.items()}
         merged.capacities |= {names[name]: capacity for name, capacity in run.capacities.items()}
         for case in run.cases:
-            first = cases.setdefault(
-                (case.workload.name, case.load), Case(case.workload, load=case.load, paired=False)
-            )
+            has_levels = any(other.varies_clients(case.workload.name) for other in runs.values())
+            level = case.workload.clients if has_levels and not case.load else 0
+            key = case.workload.name, case.load, level
+            first = cases.setdefault(key, Case(case.workload, load=case.load, paired=False))
             for name, measurements in case.measurements.items():
                 first.measurements[names[name]] = measurements
                 workload = case.workload_of(name)
@@ -251,4 +288,5 @@ def merge_runs(runs: dict[str, Run]) -> Run:
                         f"Its workload differs in: {', '.join(different)}."
                     )
     merged.cases = list(cases.values())
+    merged.cases = [case for series in merged.series() for case in series]
     return merged

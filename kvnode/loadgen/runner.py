@@ -19,7 +19,7 @@ from kvnode.base.limits import MIB
 from kvnode.loadgen.objectives import Objective, misses
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import QuotaError
-from kvnode.loadgen.results import Capacity, Case, Run
+from kvnode.loadgen.results import GENERATOR_LIMIT, QUOTA_LIMIT, Capacity, Case, Run
 from kvnode.loadgen.workload import Workload, read_workload
 
 SWEEP_PRECISION = 1.1
@@ -30,17 +30,21 @@ OVERVIEW_KEYS = 10_000
 OVERVIEW_SECONDS = 3.0
 
 
-def overview(targets: int, rounds: int, **changes: Any) -> list[Workload]:
-    """Returns short versions of the basic workloads. They share the time and the bytes."""
-    measurements = targets * rounds
+def overview(targets: int, rounds: int, levels: Sequence[dict[str, Any]]) -> list[Workload]:
+    """Returns short versions of the basic workloads. They share the time and the bytes.
+
+    levels: the changes to the workloads' fields, for each concurrency level.
+    """
+    measurements = targets * rounds * len(levels)
     seconds = max(OVERVIEW_SECONDS / measurements, 0.5)
     workloads = []
     for name, mib in OVERVIEW_MIB.items():
         short = {"count": OVERVIEW_KEYS // targets, "max_written": mib * MIB // measurements}
         if name != "lease":  # the reads need the keys, and equal sets are written only once
             short["preload"] = True
-        timing = {} if "total" in changes else {"duration": seconds, "warm_up": seconds / 6}
-        workloads.append(read_workload(name, **{**short, **timing, **changes}))
+        for changes in levels:
+            timing = {} if "total" in changes else {"duration": seconds, "warm_up": seconds / 6}
+            workloads.append(read_workload(name, **{**short, **timing, **changes}))
     return workloads
 
 
@@ -121,7 +125,7 @@ def _try_load(
     sandbox: PrefixSandbox, case: Case, objectives: Sequence[Objective], rounds: int
 ) -> str:
     """Returns why the target can't sustain this load, or "" if it does."""
-    no_room = "the quota was the limit, so it may carry more"
+    no_room = f"{QUOTA_LIMIT}, so it may carry more"
     try:
         run_rounds([sandbox], case, rounds)
     except QuotaError:
@@ -133,5 +137,5 @@ def _try_load(
     if not missed:
         return ""
     limited = any(measurement.generator_limited for measurement in measurements)
-    doubt = ", but the generator was the limit" if limited else ""
+    doubt = f", but {GENERATOR_LIMIT}" if limited else ""
     return f"it missed {', '.join(missed)}{doubt}"

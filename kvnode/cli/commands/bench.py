@@ -52,8 +52,16 @@ def _duration(names: str, help: str) -> Flag:
     return seconds(names, help, default=None, allow_zero=True)
 
 
+_CLIENTS = number(
+    "clients",
+    "Maximum requests in flight; except in a sweep, it can be a list: 1,10,100",
+    default=None,
+    least=1,
+)
+_CLIENT_LEVELS = _CLIENTS._replace(
+    parse=lambda text: sorted({_CLIENTS.parse(level) for level in text.split(",")})
+)
 _FIELDS = {
-    "clients": number("clients", "Maximum number of requests in flight", default=None, least=1),
     "conns": number(
         "conns", "Connections, which are spread over the endpoints", default=None, least=1
     ),
@@ -109,6 +117,7 @@ _LOAD = (
         "The run creates its own key prefix below this one  [/kvnode-bench/]",
         metavar="PREFIX",
     ),
+    _CLIENT_LEVELS,
     *_FIELDS.values(),
     switch("sequential-keys", "Use each key in turn"),
     switch("count-only", "Count all keys instead of reading one"),
@@ -130,9 +139,13 @@ def run_command(args: Args) -> int:
     kvnode bench ycsb-a --target old=http://a:2379 --target new=http://b:2379 \\
         --report ab.html
 
+    # Chart throughput and latency by concurrency
+    kvnode bench put --clients 1,10,100,1000 --report clients.html
+
     A WORKLOAD is a YAML file, or put, range, txn, list, watch, lease, bulk, ycsb-a to ycsb-f or
-    kubernetes. Flags override its settings. The run writes only under a prefix of its own, removes
-    it afterwards, and stops before it and other runs together reach 80% of the quota.
+    kubernetes. Flags override its settings. With a list in --clients, it runs with each number on
+    each target. The run writes only under a prefix of its own, removes it afterwards, and stops
+    before it and other runs together reach 80% of the quota.
     """
     from kvnode.loadgen.objectives import parse_objectives
     from kvnode.loadgen.results import Case
@@ -141,11 +154,12 @@ def run_command(args: Args) -> int:
 
     targets = _targets(args)
     rounds = args.rounds or (ROUNDS_TO_COMPARE if len(targets) > 1 else 1)
+    levels = _overrides_by_level(args)
     with _checking_arguments(args):
         workloads = [
-            read_workload(source, **_workload_overrides(args)) for source in args.positional
+            read_workload(source, **changes) for source in args.positional for changes in levels
         ]
-        workloads = workloads or overview(len(targets), rounds, **_workload_overrides(args))
+        workloads = workloads or overview(len(targets), rounds, levels)
         parse_objectives(args.slo, workloads, args.compact)
 
     def measure(sandboxes: Sequence[PrefixSandbox], run: Run) -> None:
@@ -175,13 +189,20 @@ def sweep(args: Args) -> int:
 
     example = "kvnode bench sweep put --slo 'p99<10ms'"
     (source,) = positional(args, 1, "a sweep needs exactly one workload", example)
+    changes, *other_levels = _overrides_by_level(args)
+    if other_levels:
+        raise Fault(
+            "a sweep takes only one number of --clients",
+            EXIT_ARGS,
+            "to measure each number, leave out `sweep`",
+        )
 
     def workload_at(load: int) -> Workload:
         varied_field = "nodes" if given.nodes else "rate"
-        return read_workload(source, **_workload_overrides(args) | {varied_field: load})
+        return read_workload(source, **changes | {varied_field: load})
 
     with _checking_arguments(args):
-        given = read_workload(source, **_workload_overrides(args))
+        given = read_workload(source, **changes)
         first = given.nodes or int(given.rate) or SWEEP_FIRST_RATE
         objectives = parse_objectives(args.slo, [workload_at(first)], args.compact)
     if not objectives:
@@ -261,13 +282,15 @@ def _check_output_file(flag: str, path: Path, *extensions: str) -> None:
         )
 
 
-def _workload_overrides(args: Args) -> dict[str, Any]:
+def _overrides_by_level(args: Args) -> list[dict[str, Any]]:
+    """Returns the workload fields that the flags set, once for each number of --clients."""
     changes = {field: getattr(args, flag.name) for field, flag in _FIELDS.items()} | {
         "distribution": "sequential" if args.sequential_keys else None,
         "count_only": args.count_only or None,
         "serializable": args.consistency and args.consistency == "s",
     }
-    return {field: value for field, value in changes.items() if value is not None}
+    given = {field: value for field, value in changes.items() if value is not None}
+    return [given | {"clients": level} for level in args.clients] if args.clients else [given]
 
 
 def _targets(args: Args) -> list[Target]:

@@ -3,12 +3,13 @@
 A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
 on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
 *objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
+With several numbers of clients, a workload has a case for each of these *concurrency levels*.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from html import escape
 from pathlib import Path
 from typing import Any
@@ -24,7 +25,8 @@ from plotly.offline import get_plotlyjs
 from kvnode.loadgen.output import summary
 from kvnode.loadgen.results import ALL, Case, Point, Run, over_rounds
 
-_LATENCY_AXIS = {"title": "ms", "type": "log", "dtick": "D2", "tickformat": ",~r"}
+_LATENCY_AXIS = {"title": "ms", "rangemode": "tozero", "tickformat": ",~r"}
+_RATE_AXIS = {"title": "requests/s", "rangemode": "tozero", "tickformat": ",~r"}
 _PERCENTILE_AXIS = {
     "title": "percentile",
     "tickvals": [0.30103, 1, 2, 3, 4, 5],
@@ -40,11 +42,16 @@ def render(run: Run) -> str:
         case for case in run.cases if case.measurements and (not case.load or case.load in best)
     ]
     sections = [
-        (summary.title(case), [_by_percentile(case, colours), *_over_time(case, colours)])
+        (summary.title(run, case), [_by_percentile(case, colours), *_over_time(case, colours)])
         for case in cases
     ]
-    if run.capacities:
-        sections.insert(0, ("Sweep", [_by_load(run, colours)]))
+    main_sections = [
+        (series[0].workload.name, _by_load(run, series, colours))
+        for series in run.series()
+        if series[0].load or run.level(series[0])
+    ]
+    if not main_sections and len(cases) > 1:
+        main_sections = [("All workloads", _by_workload(cases, colours))]
     template: jinja2.Template = jinja2.Template(
         Path(__file__).with_name("report.html").read_text(encoding="utf-8"), autoescape=True
     )
@@ -52,7 +59,10 @@ def render(run: Run) -> str:
         run=run,
         colours=colours,
         plotly=get_plotlyjs(),
-        sections=sections,
+        main_sections=main_sections or sections,
+        other_sections=sections if main_sections else [],
+        headlines=summary.headlines(run),
+        settings=summary.shared_settings(run),
         tables=summary.tables(run),
         notes=summary.notes(run),
         failures=summary.failures(run),
@@ -98,11 +108,24 @@ def _chart(title: str, x_axis: Mapping[str, Any], y_axis: Mapping[str, Any]) -> 
     )
 
 
+def _scale_y_axis(chart: go.Figure) -> go.Figure:
+    """Makes the axis logarithmic if the values span a factor of ten.
+
+    Such an axis has numbers only at 1, 2, 5, 10 and so on, so a narrow range might get none.
+    """
+    values = [value for trace in chart.data for value in trace.y if value and value > 0]
+    span = max(values) / min(values) if values else 1
+    if span >= 10:
+        chart.update_yaxes(type="log", dtick="D2" if span < 1000 else 1)
+    return chart
+
+
 def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
     chart = _chart("Latency by percentile", _PERCENTILE_AXIS, _LATENCY_AXIS)
     for target, measurements in case.measurements.items():
         total = over_rounds(measurements, ALL)
-        nines = np.linspace(0.01, min(np.log10(total.count + total.failed + 1), 5), 100)
+        # Even with few requests the line passes p90, so that the axis has two numbers.
+        nines = np.linspace(0.01, np.log10(np.clip(total.count + total.failed + 1, 11, 1e5)), 100)
         percentiles = (100 - 100 / 10**nines).tolist()
         chart.add_scatter(
             x=nines.tolist(),
@@ -113,15 +136,13 @@ def _by_percentile(case: Case, colours: Mapping[str, str]) -> go.Figure:
             line_color=colours[target],
             mode="lines",
         )
-    return chart
+    return _scale_y_axis(chart)
 
 
 def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
     """Returns the charts of throughput and p99. Rounds follow each other, and targets overlap."""
     time_axis = {"title": "seconds", "rangemode": "tozero"}
-    rates = _chart(
-        "Throughput over time", time_axis, {"title": "requests/s", "rangemode": "tozero"}
-    )
+    rates = _chart("Throughput over time", time_axis, _RATE_AXIS)
     tails = _chart("p99 latency over time", time_axis, _LATENCY_AXIS)
     length = max(
         measurement.operations[ALL].seconds
@@ -154,10 +175,14 @@ def _over_time(case: Case, colours: Mapping[str, str]) -> list[go.Figure]:
             chart.add_vline(
                 number * length,
                 line={"color": "gray", "dash": "dot", "width": 1},
-                annotation={"text": f"round {number + 1}", "font_color": "gray"},
-                annotation_position="bottom right",
+                annotation={
+                    "text": f"round {number + 1}",
+                    "font_color": "gray",
+                    "yanchor": "bottom",
+                },
+                annotation_position="top right",
             )
-    return [rates, tails]
+    return [rates, _scale_y_axis(tails)]
 
 
 def _mark_errors(
@@ -189,21 +214,88 @@ def _shade_gap(chart: go.Figure, start: float, seconds: float, colour: str) -> N
     )
 
 
-def _by_load(run: Run, colours: Mapping[str, str]) -> go.Figure:
-    unit = next(iter(run.capacities.values())).unit
-    chart = _chart("p99 latency by load", {"title": unit, "rangemode": "tozero"}, _LATENCY_AXIS)
-    for target, capacity in run.capacities.items():
-        steps = sorted(
-            (case.load, over_rounds(case.measurements[target], ALL).latency(99) * 1000)
-            for case in run.cases
-            if target in case.measurements
-        )
+def _by_load(run: Run, cases: Sequence[Case], colours: Mapping[str, str]) -> list[go.Figure]:
+    """Returns the charts of throughput and p99 over a sweep's steps or the concurrency levels."""
+    is_sweep = bool(cases[0].load)
+    steps = {case.load or run.level(case): case for case in cases}
+    axis: dict[str, Any]
+    if is_sweep:
+        varied = "load"
+        unit = "nodes" if cases[0].workload.nodes else "planned requests/s"
+        axis = {"title": unit, "rangemode": "tozero", "tickformat": ",~r"}
+    else:
+        varied = "concurrency"
+        axis = {"title": "clients", "type": "log", "tickvals": list(steps), "tickformat": ",d"}
+    rates = _chart(f"Throughput by {varied}", axis, _RATE_AXIS)
+    tails = _chart(f"p99 latency by {varied}", axis, _LATENCY_AXIS)
+    for target, colour in colours.items():
+        rounds = {
+            x: case.measurements[target] for x, case in steps.items() if target in case.measurements
+        }
+        totals = [over_rounds(measurements, ALL) for measurements in rounds.values()]
+        line = {
+            "x": list(rounds),
+            "name": escape(target),
+            "line_color": colour,
+            "mode": "lines+markers",
+        }
+        throughputs = [total.rate for total in totals]
+        latencies = [total.latency(99) * 1000 for total in totals]
+        is_limited = [
+            any(own.generator_limited or own.reached_quota for own in measurements)
+            for measurements in rounds.values()
+        ]
+        capacity = run.capacities.get(target)
+        for chart, values in (rates, throughputs), (tails, latencies):
+            chart.add_scatter(y=values, **line)
+            _mark_limited(
+                chart, dict(itertools.compress(zip(rounds, values, strict=True), is_limited))
+            )
+            if is_sweep and capacity and capacity.load in rounds:
+                chart.add_vline(capacity.load, line={"color": colour, "dash": "dot"})
+    if is_sweep:
+        return [_scale_y_axis(tails), rates]
+    return [_scale_y_axis(rates), _scale_y_axis(tails)]
+
+
+def _mark_limited(chart: go.Figure, points: Mapping[int, float]) -> None:
+    name = "limited by the generator or the quota"
+    if points:
         chart.add_scatter(
-            x=[load for load, _ in steps],
-            y=[p99 for _, p99 in steps],
-            name=escape(target),
-            line_color=colours[target],
-            mode="lines+markers",
+            x=list(points),
+            y=list(points.values()),
+            name=name,
+            mode="markers",
+            marker={"symbol": "circle-open", "color": "black", "size": 14},
+            hoverinfo="skip",
+            legendgroup=name,
+            legendrank=2000,  # after the targets, whose rank is 1000
+            showlegend=all(trace.name != name for trace in chart.data),
         )
-        chart.add_vline(capacity.load, line={"color": colours[target], "dash": "dot"})
-    return chart
+
+
+def _by_workload(cases: Sequence[Case], colours: Mapping[str, str]) -> list[go.Figure]:
+    """Returns the bar charts of throughput and p99."""
+    names = [escape(case.workload.name) for case in cases]
+    axis = {"tickvals": list(range(len(cases))), "ticktext": names}
+    rates = _chart("Throughput by workload", axis, _RATE_AXIS)
+    tails = _chart("p99 latency by workload", axis, _LATENCY_AXIS)
+    for target, colour in colours.items():
+        totals = {
+            number: over_rounds(case.measurements[target], ALL)
+            for number, case in enumerate(cases)
+            if target in case.measurements
+        }
+        throughputs = [total.rate for total in totals.values()]
+        latencies = [total.latency(99) * 1000 for total in totals.values()]
+        for chart, values in (rates, throughputs), (tails, latencies):
+            chart.add_bar(
+                x=list(totals),
+                y=values,
+                name=escape(target),
+                marker_color=colour,
+                text=[summary.figure(value) for value in values],
+                textposition="outside",
+                cliponaxis=False,
+            )
+    return [rates, tails]

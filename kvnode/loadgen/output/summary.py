@@ -3,6 +3,7 @@
 A *run* of `kvnode bench` has a *case* for each workload. A case is measured in one or more *rounds*
 on each *target*, which is a cluster. A *sweep* searches for the highest load that meets the
 *objectives*, such as p99<10ms. Each of its steps is a case, and only those have a `load`.
+With several numbers of clients, a workload has a case for each of these *concurrency levels*.
 """
 
 from __future__ import annotations
@@ -17,8 +18,18 @@ import numpy as np
 
 from kvnode.client.reads.metrics_page import percentile
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
-from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, ServerFigures, over_rounds
-from kvnode.loadgen.workload import PROGRESS, WATCH, Workload
+from kvnode.loadgen.results import (
+    ALL,
+    GENERATOR_LIMIT,
+    QUOTA_LIMIT,
+    Case,
+    Figures,
+    Measurement,
+    Run,
+    ServerFigures,
+    over_rounds,
+)
+from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
 PRODUCT_COLOURS = {"etcd": "#1f77b4", "kvnode": "#ff7f0e"}
@@ -45,6 +56,13 @@ class TextTable(NamedTuple):
     labels: int
 
 
+class Statement(NamedTuple):
+    """A result in words. It is a warning if the figures may not show what the store can do."""
+
+    text: str
+    is_warning: bool
+
+
 def figure(value: float) -> str:
     """Formats a number with at least three significant digits."""
     if not isfinite(value):
@@ -66,11 +84,20 @@ def ratios(values: Iterable[float], baseline: Iterable[float], paired: bool = Tr
     return [value / base for value, base in pairs if base > 0 and isfinite(value)]
 
 
-def title(case: Case) -> str:
+def describe_clients(count: int) -> str:
+    """Names a concurrency level."""
+    return "1 client" if count == 1 else f"{count:,} clients"
+
+
+def title(run: Run, case: Case) -> str:
     """Names a case."""
+    text = case.workload.name
     if case.workload.nodes:
-        return f"{case.workload.name}, {case.workload.nodes:,} nodes"
-    return f"{case.workload.name} at {case.load:,}/s" if case.load else case.workload.name
+        text += f", {case.workload.nodes:,} nodes"
+    elif case.load:
+        text += f" at {case.load:,}/s"
+    level = run.level(case)
+    return f"{text}, {describe_clients(level)}" if level else text
 
 
 def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
@@ -81,23 +108,24 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
             dict.fromkeys(name for measurement in first_rounds for name in measurement.operations)
         )
         if case.load:
-            yield case, ALL, title(case)
+            yield case, ALL, title(run, case)
             continue
         if len(set(names) - {ALL, WATCH, PROGRESS}) == 1:
             names.remove(ALL)
         for name in names:
             label = "events" if name == WATCH else name
             if len(run.cases) > 1:
-                label = f"{case.workload.name}: {label}" if len(names) > 1 else case.workload.name
+                label = f"{title(run, case)}: {label}" if len(names) > 1 else title(run, case)
             yield case, name, label
 
 
 def tables(run: Run) -> list[TextTable]:
-    """Returns the figures, the ratios, the errors, the servers' figures and the settings."""
+    """Returns the figures, the ratios, the errors, the servers' figures and varying settings."""
     figures = []
     key_rates = []
     compared = []
     errors = []
+    shows_clients = not _shared_clients(run)
     for case, name, label in _operations(run):
         present = {
             target: measurements
@@ -106,7 +134,7 @@ def tables(run: Run) -> list[TextTable]:
         }
         for target, measurements in present.items():
             total = over_rounds(measurements, name)
-            clients = _clients_cell(case.workload_of(target), name)
+            clients = _clients_cell(run, case, target, name) if shows_clients else ""
             figures.append([label, target, clients, *_figure_cells(total)])
             if total.keys > total.count:
                 key_rates.append([label, target, figure(total.key_rate)])
@@ -141,51 +169,90 @@ def tables(run: Run) -> list[TextTable]:
     return [_without_empty_columns(table) for table in all_tables if table.rows]
 
 
-def _clients_cell(workload: Workload, name: str) -> str:
+def _clients_cell(run: Run, case: Case, target: str, name: str) -> str:
+    """Returns an operation's limit on requests in flight, unless the case's title has it."""
+    workload = case.workload_of(target)
     requests = [
         name for name, operation in workload.operations.items() if operation.kind != "compact"
     ]
     clients = workload.clients_of(requests if name == ALL else [name])
-    return f"{clients:,}" if clients else ""
+    return "" if clients in (0, run.level(case)) else f"{clients:,}"
+
+
+def _shared_clients(run: Run) -> str:
+    cells = {
+        _clients_cell(run, case, target, name)
+        for case, name, _ in _operations(run)
+        for target in case.measurements
+        if name not in (WATCH, PROGRESS)
+    }
+    return cells.pop() if len(cells) == 1 else ""
+
+
+def _settings(case: Case, target: str) -> dict[str, str]:
+    workload = case.workload_of(target)
+    measurements = case.measurements[target]
+    # A measurement can end early. But the wait for its last responses is not a setting.
+    seconds = float(np.mean([measured.operations[ALL].seconds for measured in measurements]))
+    seconds = min(seconds, workload.duration or inf)
+    shapes = workload.keys.values()
+    watches = sum(group.streams * group.per_stream for group in workload.watchers)
+    is_rate_in_title = case.load and not workload.nodes
+    return {
+        "conns": f"{workload.all_conns:,}",
+        "watches": f"{watches:,}" if watches else "",
+        "rate": f"{figure(workload.rate)}/s" if workload.rate and not is_rate_in_title else "",
+        "rounds": str(len(measurements)) if len(measurements) > 1 else "",
+        "duration": f"{figure(seconds)} s",
+        "keys": f"{sum(shape.count for shape in shapes):,}",
+        "key size": _sizes_cell([shape.key_size for shape in shapes if shape.key_size]),
+        "value size": _sizes_cell([size for shape in shapes for size in shape.value_sizes]),
+    }
+
+
+def _values_by_setting(run: Run) -> dict[str, set[str]]:
+    values: dict[str, set[str]] = {}
+    for case in run.cases:
+        for target in case.measurements:
+            for name, value in _settings(case, target).items():
+                values.setdefault(name, set()).add(value)
+    return values
+
+
+def shared_settings(run: Run) -> str:
+    """Lists the settings that all measurements share. `tables` has the others."""
+    shared = {"clients": _shared_clients(run)} | {
+        name: values.pop() for name, values in _values_by_setting(run).items() if len(values) == 1
+    }
+    return ", ".join(f"{name} {value}" for name, value in shared.items() if value)
 
 
 def _settings_table(run: Run) -> TextTable:
+    """A case whose targets have the same settings gets one row."""
+    names = [name for name, values in _values_by_setting(run).items() if len(values) > 1]
     rows = []
-    for case in run.cases:
-        for target, measurements in case.measurements.items():
-            workload = case.workload_of(target)
-            seconds = np.mean([measured.operations[ALL].seconds for measured in measurements])
-            shapes = workload.keys.values()
-            watches = sum(group.streams * group.per_stream for group in workload.watchers)
-            rows.append(
-                [
-                    title(case),
-                    target if len(run.targets) > 1 else "",
-                    f"{workload.all_conns:,}",
-                    f"{watches:,}" if watches else "",
-                    f"{figure(workload.rate)}/s" if workload.rate else "",
-                    str(len(measurements)) if len(measurements) > 1 else "",
-                    f"{figure(float(seconds))} s",
-                    f"{sum(shape.count for shape in shapes):,}",
-                    _sizes_cell([shape.key_size for shape in shapes if shape.key_size]),
-                    _sizes_cell([size for shape in shapes for size in shape.value_sizes]),
-                ]
-            )
-    head = ["", "target", "conns", "watches", "rate", "rounds", "duration", "keys"]
-    return TextTable(
-        "Settings, with sizes in bytes", [*head, "key size", "value size"], rows, labels=2
-    )
+    for case in run.cases if names else []:
+        cells = {
+            target: tuple(_settings(case, target)[name] for name in names)
+            for target in case.measurements
+        }
+        if len(set(cells.values())) == 1:
+            cells = {"": cells.popitem()[1]}
+        rows += [[title(run, case), target, *own] for target, own in cells.items()]
+    return TextTable("Settings that differ", ["", "target", *names], rows, labels=2)
 
 
 def _sizes_cell(sizes: Sequence[int]) -> str:
-    return "-".join(f"{size:,}" for size in sorted({min(sizes), max(sizes)})) if sizes else ""
+    if not sizes:
+        return ""
+    return "-".join(f"{size:,}" for size in sorted({min(sizes), max(sizes)})) + " B"
 
 
 def _servers_table(run: Run) -> TextTable:
     rows = []
     for case in run.cases:
         for target, measurements in case.measurements.items():
-            place = [title(case), target if len(run.targets) > 1 else ""]
+            place = [title(run, case), target if len(run.targets) > 1 else ""]
             members = {name for measurement in measurements for name in measurement.servers}
             for member in sorted(members):
                 rounds = [
@@ -235,7 +302,7 @@ def notes(run: Run) -> list[str]:
     places: dict[str, dict[str, None]] = {}
     for case in run.cases:
         for target, measurements in case.measurements.items():
-            place = f"{title(case)} on {target}" if len(run.targets) > 1 else title(case)
+            place = f"{title(run, case)} on {target}" if len(run.targets) > 1 else title(run, case)
             for text in _notes_of(measurements):
                 places.setdefault(text, {})[place] = None
         if len(case.measurements) > 1 and not case.load and _has_single_round(case):
@@ -243,11 +310,8 @@ def notes(run: Run) -> list[str]:
                 "A single round shows no spread, so a difference may be chance. "
                 "Measure with --rounds 3 or more."
             )
-            places.setdefault(text, {})[title(case)] = None
-    sentences = [f"{text} ({'; '.join(where)})" for text, where in places.items()]
-    if unsent := _many_unsent(run):
-        sentences += unsent + _all_conclusions(run)
-    return sentences
+            places.setdefault(text, {})[title(run, case)] = None
+    return [f"{text} ({'; '.join(where)})" for text, where in places.items()] + _many_unsent(run)
 
 
 def _many_unsent(run: Run) -> list[str]:
@@ -261,7 +325,7 @@ def _many_unsent(run: Run) -> list[str]:
             if unsent > UNSENT_PART_MAX * planned and not case.load:
                 sentences.append(
                     f"{unsent:,} of {planned:,} requests were never sent, so this is not "
-                    f"the planned load. ({title(case)} on {target})"
+                    f"the planned load. ({title(run, case)} on {target})"
                 )
     return sentences
 
@@ -292,7 +356,7 @@ def failures(run: Run) -> list[str]:
     ]
     for case in run.cases:
         for target, measurements in case.measurements.items():
-            place = f"{title(case)} on {target}"
+            place = f"{title(run, case)} on {target}"
             if any(measurement.is_wrong for measurement in measurements):
                 sentences.append(f"{place} got wrong responses.")
             sentences += [
@@ -335,30 +399,102 @@ def _mostly_failed(measurements: Sequence[Measurement], objectives: Sequence[Obj
     return ""
 
 
-def conclusions(run: Run) -> list[str]:
-    """Returns what the run has shown. If many requests were not sent, `notes` says it instead."""
-    return [] if _many_unsent(run) else _all_conclusions(run)
+def headlines(run: Run) -> list[Statement]:
+    """Returns the main figures of each workload. Those of a sweep are in `conclusions`."""
+    statements = []
+    for cases in run.series():
+        if cases[0].load:
+            continue
+        targets = [name for name in run.targets if any(name in case.measurements for case in cases)]
+        lines = [_describe_ratios(run, cases, target, targets[0]) for target in targets[1:]]
+        lines.append(" ".join(_describe_peak(run, cases, target) for target in targets))
+        text = f"{cases[0].workload.name}: " + "\n".join(filter(None, lines))
+        measurements = _measurements_of(cases)
+        failed = sum(measurement.operations[ALL].failed for measurement in measurements)
+        if failed:
+            text += f" Failed requests: {failed:,}."
+        statements.append(_with_limits(text, measurements, is_warning=failed > 0))
+    return statements
 
 
-def _all_conclusions(run: Run) -> list[str]:
-    sentences = [
-        f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
-        for target, capacity in run.capacities.items()
-        if capacity.load
-    ]
-    if any(case.measurements for case in run.cases) and not failures(run):
+def _describe_peak(run: Run, cases: Sequence[Case], target: str) -> str:
+    totals = {
+        run.level(case): over_rounds(case.measurements[target], ALL)
+        for case in cases
+        if target in case.measurements
+    }
+    level, total = max(totals.items(), key=lambda item: item[1].rate)
+    name = target if len(run.targets) > 1 else "the store"
+    if not total.count:
+        return f"{name} served no request."
+    rate = f"{figure(total.rate)} requests/s"
+    served = f"peaked at {rate} with {describe_clients(level)}" if level else f"served {rate}"
+    return f"{name} {served}, at a p99 of {figure(total.latency(99) * 1000)} ms."
+
+
+def _describe_ratios(run: Run, cases: Sequence[Case], target: str, baseline: str) -> str:
+    parts: list[str] = []
+    for case in cases:
+        rates, _ = _measures(case.measurements.get(target, []), ALL)
+        base_rates, _ = _measures(case.measurements.get(baseline, []), ALL)
+        if values := ratios(rates, base_rates, case.paired):
+            level = run.level(case)
+            where = f" with {describe_clients(level)}" if level else ""
+            what = "" if parts else f" the throughput of {baseline}"
+            parts.append(f"{figure(float(np.median(values)))} ×{what}{where}")
+    basis = "" if all(map(_has_single_round, cases)) else " (the median over the rounds)"
+    return f"{target} had {', '.join(parts)}{basis}." if parts else ""
+
+
+def conclusions(run: Run) -> list[Statement]:
+    """Returns what a sweep, the objectives and verification have shown."""
+    statements = []
+    for target, capacity in run.capacities.items():
+        if capacity.load:
+            text = f"{target} carries {capacity.load:,} {capacity.unit}. {capacity.limit}"
+            carried = [
+                measurement
+                for case in run.cases
+                if case.load == capacity.load
+                for measurement in case.measurements.get(target, [])
+            ]
+            statements.append(_with_limits(text, carried, capacity.is_lower_bound))
+    measurements = _measurements_of(run.cases)
+    if measurements and not failures(run):
+        has_unsent = bool(_many_unsent(run))
         if run.objectives and not any(case.load for case in run.cases):
-            sentences.append(f"The objectives were met: {run.objectives}")
+            text = f"The objectives were met: {run.objectives}."
+            statements.append(_with_limits(text, measurements, has_unsent))
         if run.verified:
-            sentences.append(_describe_checks(run))
-    return sentences
+            statements.append(Statement(_describe_checks(measurements), has_unsent))
+    return statements
 
 
-def _describe_checks(run: Run) -> str:
+def _with_limits(text: str, measurements: Sequence[Measurement], is_warning: bool) -> Statement:
+    """Turns a result into a warning if something other than the store has limited it."""
+    counts = {
+        GENERATOR_LIMIT: sum(measurement.generator_limited for measurement in measurements),
+        QUOTA_LIMIT: sum(measurement.reached_quota for measurement in measurements),
+    }
+    for limit, count in counts.items():
+        if count and limit not in text:
+            where = f" in {count} of {len(measurements)} measurements"
+            text += f" {limit.capitalize()}{where if len(measurements) > 1 else ''}."
+    return Statement(text, is_warning or any(counts.values()))
+
+
+def _measurements_of(cases: Iterable[Case]) -> list[Measurement]:
+    return [
+        measurement
+        for case in cases
+        for measurement in itertools.chain(*case.measurements.values())
+    ]
+
+
+def _describe_checks(measurements: Iterable[Measurement]) -> str:
     counts = Counter[str]()
-    for case in run.cases:
-        for measurement in itertools.chain(*case.measurements.values()):
-            counts.update(measurement.checked)
+    for measurement in measurements:
+        counts.update(measurement.checked)
     done = [
         f"{counts[name]:,} {what} ({how})" for name, (what, how) in CHECKS.items() if counts[name]
     ]

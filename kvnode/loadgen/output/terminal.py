@@ -67,6 +67,8 @@ class LiveView(Observer):
             self._title += f", {workload.nodes:,} nodes"
         elif workload.rate:
             self._title += f" at {figure(workload.rate)}/s"
+        if not preloading:
+            self._title += f", {summary.describe_clients(workload.clients)}"
         self.say(self._title)
 
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
@@ -112,13 +114,15 @@ def print_run(run: Run) -> None:
     for table in summary.tables(run):
         console.print(f"\n{table.title}", style="bold")
         _print_table(console, table)
-    for lines, style in (
-        (summary.notes(run), "yellow"),
-        (summary.conclusions(run), "green"),
-        (run.leftovers, ""),
-    ):
+    if settings := summary.shared_settings(run):
+        console.print(f"\nSettings: {settings}")
+    conclusions = [
+        Text(text, "yellow" if is_warning else "green")
+        for text, is_warning in summary.conclusions(run)
+    ]
+    for lines in [Text(text, "yellow") for text in summary.notes(run)], conclusions, run.leftovers:
         if lines:
-            console.print("", *lines, sep="\n", style=style, soft_wrap=True)
+            console.print("", *lines, sep="\n", soft_wrap=True)
 
 
 def _print_table(console: Console, table: summary.TextTable) -> None:

@@ -51,6 +51,9 @@ def both(node: Node) -> str:
         ("put --endpoints al:secret@a:1", 128, "can't contain a user or a password"),
         ("put --save x.CSV --endpoints 127.0.0.1:1", 128, "name the file x.json"),
         ("put --report x.pdf --endpoints 127.0.0.1:1", 128, "name the file x.html"),
+        ("put --clients 1,0", 128, "give at least 1"),
+        ("put --clients 1,,2", 128, "whole number"),
+        ("sweep put --clients 1,2 --slo p99<1s", 128, "only one number of --clients"),
         ("sweep put", 128, "needs --slo"),
         pytest.param(f"compare {shlex.quote(__file__)}", 128, "was not written by", id="compare"),
     ],
@@ -82,8 +85,8 @@ def test_the_actual_settings_are_printed_and_saved(
     [actual] = {len(event.kv.key) for batch in events for event in batch}
     [shape] = json.loads(path.read_text())["cases"][0]["workload"]["keys"].values()
     assert shape["key_size"] == actual
-    assert re.search(r"clients +throughput .*\n.*\nput +7 ", said)
-    assert re.search(rf"(?m)^put +4 +[\d.]+ s +50 +{actual} +256$", said)
+    assert "Settings: clients 7, conns 4, duration " in said
+    assert f" s, keys 50, key size {actual} B, value size 256 B" in said
     assert ("longer than --key-size" in said) == (key_size < actual)
 
 
@@ -130,7 +133,7 @@ def test_targets_alternate_and_runs_can_be_compared(
 ) -> None:
     old, new = tmp_path / "old.json", tmp_path / "new.json"
     said = bench(f"put {SMALL} {both(node)} --slo p99<1h --save {old}")
-    assert re.findall(r"(?m)^(.): put$", said) == list("abbaab")
+    assert re.findall(r"(?m)^(.): put, 100 clients$", said) == list("abbaab")
     assert re.search(r"b / a +[\d.]+ × \[[\d.]+-[\d.]+\]", said)
     said = bench(
         f"put {SMALL} --val-size 9 --endpoints {node.address} --slo p50<1us --save {new}", 1
@@ -138,11 +141,26 @@ def test_targets_alternate_and_runs_can_be_compared(
     assert "missed p50<1us" in said
     said = bench(f"compare {old} {new} --report {tmp_path / 'report.html'}")
     assert "new / old/a" in said and "differs in: keys" in said
-    assert re.search(r"(?m)^put +old/a .* 256$", said) and re.search(r"(?m)^put +new .* 9$", said)
+    assert re.search(r"(?m)^put +old/a .* 256 B$", said) and re.search(
+        r"(?m)^put +new .* 9 B$", said
+    )
     page = (tmp_path / "report.html").read_text()
-    assert page.index("new / old/a") < page.index("sync p99") < page.index('class="chart"')
+    assert page.index("new had") < page.index('class="chart"') < page.index("new / old/a")
     assert f"kvnode {__version__}, 1 member: " in page
     assert json.loads(bench(f"compare {old} -w json")) == json.loads(old.read_text())
+
+
+@pytest.mark.slow(seconds=5)
+def test_each_concurrency_level_runs_on_each_target(
+    bench: Bench, node: Node, tmp_path: Path
+) -> None:
+    path = tmp_path / "run.json"
+    said = bench(f"put {SMALL} {both(node)} --clients 20,1,20 --rounds 1 --save {path}")
+    started = re.findall(r"(?m)^(.): put, (\d+) client", said)
+    assert started == [("a", "1"), ("b", "1"), ("a", "20"), ("b", "20")]
+    assert re.findall(r"put, (\d+) clients? +b / a +[\d.]+ ×", said) == ["1", "20"]
+    assert bench(f"compare {path}") in said
+    assert "put, 20 clients on b missed" in bench(f"compare {path} --slo p50<1us", 1)
 
 
 def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> None:
@@ -309,4 +327,6 @@ def test_a_browser_draws_the_report_offline(bench: Bench, node: Node, tmp_path: 
         "p99 latency over time",
     ]
     assert body.count('class="trace scatter') == 3 * 2
-    assert "rate: 200" in body
+    assert "rate: 200" in body.partition("<details>")[2]
+    for chart in body.split("data-figure=")[1:]:
+        assert chart.count('class="xtick"') >= 2 and chart.count('class="ytick"') >= 2

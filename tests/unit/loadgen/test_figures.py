@@ -11,20 +11,31 @@ from msgspec.structs import replace
 from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.objectives import misses, parse_objectives
-from kvnode.loadgen.output.report import _colours, _over_time, render
+from kvnode.loadgen.output.report import _by_load, _colours, _over_time, render
 from kvnode.loadgen.output.summary import (
     PRODUCT_COLOURS,
     conclusions,
     failures,
+    headlines,
     notes,
     ratios,
+    shared_settings,
     spread,
     tables,
 )
 from kvnode.loadgen.output.terminal import print_run
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
-from kvnode.loadgen.results import ALL, Case, Measurement, Point, Run, new_histogram
-from kvnode.loadgen.runner import CapacitySearch
+from kvnode.loadgen.results import (
+    ALL,
+    Capacity,
+    Case,
+    Measurement,
+    Point,
+    Run,
+    merge_runs,
+    new_histogram,
+)
+from kvnode.loadgen.runner import CapacitySearch, overview
 from kvnode.loadgen.workload import read_workload
 
 PUT = read_workload("put")
@@ -97,7 +108,7 @@ def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
 def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
     unchecked = measurement([100])
     unchecked.checked = {"writes": 1200, "reads": 0}
-    said = conclusions(run_of(unchecked))[-1]
+    said = conclusions(run_of(unchecked))[-1].text
     assert "1,200 writes" in said and "Not checked: reads" in said and "correct" not in said
     unchecked.findings.append("the keys could not be read back")
     assert failures(run_of(unchecked)) and not conclusions(run_of(unchecked))
@@ -126,7 +137,7 @@ def test_a_run_with_many_unsent_requests_is_not_green(unsent: int) -> None:
     run = run_of(behind := measurement([100] * 100))
     run.objectives = ""
     behind.operations[ALL].errors["not sent: no connection"] = unsent
-    assert bool(conclusions(run)) == (unsent == 1)
+    assert conclusions(run)[0].is_warning == (unsent == 30)
     assert ("30 of 130 requests were never sent" in "".join(notes(run))) == (unsent == 30)
 
 
@@ -179,7 +190,7 @@ def test_the_default_table_fits_into_80_columns(
     cases = [Case(workload, {"a": [measured]}) for workload in (PUT, longest)]
     print_run(Run(targets={"a": ""}, cases=cases))
     said = capsys.readouterr().out
-    assert ["put", "100", "1", *["0.123"] * 4, "1,000"] in map(str.split, said.splitlines())
+    assert ["put", "1", *["0.123"] * 4, "1,000"] in map(str.split, said.splitlines())
     assert "1,234,567" in said
 
 
@@ -241,3 +252,111 @@ def test_etcd_has_one_colour(order: str) -> None:
     colours = _colours(Run(targets=targets, cases=[]))
     assert colours["a"] == PRODUCT_COLOURS["etcd"]
     assert len({colour.lower() for colour in colours.values()}) == 3
+
+
+def levels_of(rates: dict[int, int]) -> Run:
+    """Returns a run with this throughput for each number of clients."""
+    cases = [
+        Case(replace(PUT, clients=clients), {"a": [measurement([100] * rate)]})
+        for clients, rate in rates.items()
+    ]
+    return Run(targets={"a": ""}, cases=cases)
+
+
+def sweep_of(limit: str = "") -> Run:
+    cases = [
+        Case(replace(PUT, rate=load, duration=0.5), {"a": [measurement([100])]}, load)
+        for load in (10, 20, 40)
+    ]
+    cases[-1].measurements["a"][0].operations[ALL].seconds += 0.1  # slow last responses
+    return Run(targets={"a": ""}, cases=cases, capacities={"a": Capacity(20, "requests/s", limit)})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (
+            {5: 10, 9: 20},
+            {1: 7, 5: 30, 9: 10},
+            {"put, 5 clients": "3 ×", "put, 9 clients": "0.5 ×"},
+        ),
+        ({9: 20}, {5: 30, 9: 10}, {"put, 9 clients": "0.5 ×"}),
+        ({9: 20}, {5: 30}, {"put": "1.5 ×"}),
+    ],
+)
+def test_saved_runs_are_compared_at_each_level(
+    old: dict[int, int], new: dict[int, int], expected: dict[str, str]
+) -> None:
+    run = merge_runs({"old": levels_of(old), "new": levels_of(new)})
+    assert {row[0]: row[2] for row in tables(run)[1].rows} == expected
+    assert all(ratio in headlines(run)[0].text for ratio in expected.values())
+
+
+def test_the_levels_of_an_overview_share_its_bytes() -> None:
+    def written(*levels: int) -> int:
+        workloads = overview(1, 1, [{"clients": level} for level in levels])
+        return sum(workload.max_written for workload in workloads)
+
+    assert written(1, 10) == written(1)
+
+
+def test_a_shared_setting_is_printed_once(capsys: pytest.CaptureFixture[str]) -> None:
+    print_run(run := sweep_of())
+    said = capsys.readouterr().out
+    assert [said.count(text) for text in ("clients", "256 B", "0.5 s")] == [1] * 3
+    assert "Settings that differ" not in said
+    run.cases[0].workload.conns = 9
+    assert "conns" not in shared_settings(run) and tables(run)[-1].head == ["", "conns"]
+
+
+@pytest.mark.parametrize("cause", ["generator_limited", "reached_quota"])
+def test_a_limited_capacity_is_a_warning(cause: str) -> None:
+    run = sweep_of()
+    for step, is_warning in (0, False), (1, True):
+        setattr(run.cases[step].measurements["a"][0], cause, True)
+        assert conclusions(run)[0].is_warning == is_warning
+    assert conclusions(sweep_of("At 40, it missed, but the generator was the limit."))[0].is_warning
+
+
+@pytest.mark.parametrize(("limited", "colour"), [(False, "\x1b[32m"), (True, "\x1b[33m")])
+def test_a_result_that_the_generator_limited_is_not_green(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], limited: bool, colour: str
+) -> None:
+    monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    run = run_of(measurement([100]), replace(measurement([100]), generator_limited=limited))
+    print_run(run)
+    assert f"{colour}The objectives were met" in capsys.readouterr().out
+    assert headlines(run)[0].is_warning == limited
+
+
+@pytest.mark.slow(seconds=5)
+def test_a_report_leads_with_its_result_and_its_main_chart() -> None:
+    two_workloads = levels_of({1: 5, 2: 6})
+    two_workloads.cases[0].workload.name = "other"
+    for run, result, chart in (
+        (sweep_of("At 40, the generator was the limit."), 'note">a carries 20', "by load"),
+        (sweep_of(), 'conclusion">a carries 20', "by load"),
+        (levels_of({1: 5, 8: 9, 64: 7}), "9 requests/s with 8 clients", "by concurrency"),
+        (two_workloads, "other: the store served 5 requests/s", "by workload"),
+    ):
+        body = render(run).rpartition("<body>")[2]
+        assert body.index(result) < body.index(chart) < body.index("<table>")
+
+
+@pytest.mark.slow(seconds=5)
+def test_the_concurrency_chart_marks_the_levels_that_the_generator_limited() -> None:
+    run = levels_of({64: 7, 1: 5, 8: 9})
+    run.cases[0].measurements["a"][0].generator_limited = True
+    rates, _ = _by_load(run, run.series()[0], {"a": "red"})
+    assert [(line.x, line.y) for line in rates.data] == [((1, 8, 64), (5, 9, 7)), ((64,), (7,))]
+
+
+@pytest.mark.slow(seconds=5)
+@pytest.mark.parametrize(("highest_ms", "scale"), [(9, None), (59, None), (61, "log")])
+def test_a_narrow_range_of_latencies_gets_a_linear_axis(highest_ms: int, scale: str | None) -> None:
+    measured = measurement([100])
+    measured.series = [Point(1, 10, p99, 0) for p99 in (0.006, None, highest_ms / 1000)]
+    _, tails = _over_time(Case(PUT, {"a": [measured]}), {"a": "red"})
+    assert tails.layout.yaxis.type == scale
