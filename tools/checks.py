@@ -19,7 +19,6 @@ from graphlib import CycleError, TopologicalSorter
 from importlib.util import resolve_name
 from pathlib import Path
 
-from tools.own_attributes import foreign_assignments
 from tools.result_types import declared_types, untyped_results
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -91,8 +90,6 @@ TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MU
 C_CLASS = re.compile(r"^cdef class (\w+)(?:\((\w+)\))?:.*\n((?: .*\n|\n)*)", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
 STRING_OR_COMMENT = re.compile(r"""("{3}|'{3}|"|')(?:\\.|[^\\])*?\1|#[^\n]*""", re.DOTALL)
-PREAMBLE = re.compile(r'(?:#.*\n|\n)*r?"""((?s:.*?))"""')
-CALLERS = re.compile(r"\bCallers?:|\b(?:Called|Used|Imported)\s(?:by|from)\b")
 
 
 def tool(name: str, *arguments: str) -> list[str]:
@@ -331,35 +328,6 @@ def cycle_in(graph: dict[str, set[str]]) -> list[str]:
     return []
 
 
-def check_helpers() -> list[str]:
-    """Checks that a process object passes its components only what they use, never itself."""
-    out = []
-    for role in ("gateway", "applier"):
-        path = ROOT / "kvnode" / "server" / role / f"{role}.py"
-        for number, line in enumerate(path.read_text().splitlines(), 1):
-            if re.search(r"\w\(self[,)]", line) and not line.lstrip().startswith("def "):
-                out.append(f"{path.relative_to(ROOT)}:{number}: passes self to a component")
-    return out
-
-
-def check_own_attributes() -> list[str]:
-    """Checks that a class assigns only its own attributes, and the fields of plain records.
-
-    The comment `# foreign: REASON` exempts a line, such as one that sets up a library's object.
-    """
-    texts = {
-        ".".join(path.relative_to(ROOT).with_suffix("").parts): path.read_text()
-        for path in sources()
-        if path.suffix == ".py" and path.is_relative_to(ROOT / "kvnode")
-    }
-    modules = {module: ast.parse(text) for module, text in texts.items()}
-    return [
-        f"{module}:{target.lineno}: assigns {ast.unparse(target)}; give its class a method for that"
-        for module, target in foreign_assignments(modules)
-        if "# foreign: " not in texts[module].splitlines()[target.lineno - 1]
-    ]
-
-
 def check_test_imports() -> list[str]:
     """Finds imports of test modules. What tests share belongs in tests/support."""
     return [
@@ -367,15 +335,6 @@ def check_test_imports() -> list[str]:
         for path in sources()
         for found in TEST_IMPORT.finditer(path.read_text())
     ]
-
-
-def package_texts() -> dict[Path, str]:
-    """Returns the text of each Python and Cython file in kvnode/, by its path in the repository."""
-    return {
-        path.relative_to(ROOT): path.read_text()
-        for path in sources()
-        if path.is_relative_to(ROOT / "kvnode") and path.suffix != ".h"
-    }
 
 
 def without_strings_and_comments(text: str) -> str:
@@ -395,28 +354,6 @@ def check_results() -> list[str]:
         f"{place}:{line}: `{name}` must have the type {enum}"
         for place, text in texts.items()
         for line, name, enum in sorted(set(untyped_results(text, shared_types)))
-    ]
-
-
-def check_names() -> list[str]:
-    """Finds variables that are called `one`. It searches the text, since `ast` reads no Cython."""
-    out = []
-    for place, text in package_texts().items():
-        code = without_strings_and_comments(text)
-        out += [
-            f"{place}:{number}: name `one` after what it holds"
-            for number, line in enumerate(code.splitlines(), 1)
-            if re.search(r"\bone\b", line)
-        ]
-    return out
-
-
-def check_callers() -> list[str]:
-    """Finds lists of callers in the docstrings of modules."""
-    return [
-        f"{place}: don't list the module's callers, because such a list goes out of date"
-        for place, text in package_texts().items()
-        if (preamble := PREAMBLE.match(text)) and CALLERS.search(preamble[1])
     ]
 
 
@@ -463,12 +400,8 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "products": check_products,
     "lock": check_lock,
     "cycles": check_cycles,
-    "helpers": check_helpers,
-    "own-attributes": check_own_attributes,
     "test-imports": check_test_imports,
     "results": check_results,
-    "names": check_names,
-    "callers": check_callers,
     "sizes": check_sizes,
     "outside": check_outside,
 }

@@ -261,7 +261,7 @@ def public(target: T) -> T:
         return target
     function: Any = target
     text = complete_help(function.__doc__ or "", function.__annotations__)
-    function.__doc__ = text  # foreign: a function
+    function.__doc__ = text
     check = argument_checker(function)
 
     def call(*args: Any, **kwargs: Any) -> Any:

@@ -152,7 +152,7 @@ class Client:
 
     @timeout.setter
     def timeout(self, timeout: float | None) -> None:
-        self._async.timeout = timeout  # foreign: a property, whose setter checks the value
+        self._async.timeout = timeout
 
     @same_help(AsyncClient.close)
     def close(self) -> None:

@@ -61,7 +61,7 @@ def same_help(model: object) -> Callable[[T], T]:
     """Gives a blocking class or method the docstring of its asynchronous counterpart."""
 
     def copy(target: T) -> T:
-        target.__doc__ = model.__doc__  # foreign: a function or a class
+        target.__doc__ = model.__doc__
         return target
 
     return copy

@@ -22,7 +22,7 @@ def lookup(service: str, domain: str) -> list[tuple[str, int]]:
     name = f"_{service}._tcp.{domain}"
     try:
         resolver = copy.copy(get_default_resolver())  # the application may use it too
-        resolver.timeout = QUERY_SECONDS  # foreign: a setting of dnspython
+        resolver.timeout = QUERY_SECONDS
         records = resolver.resolve(name, "SRV", lifetime=LOOKUP_SECONDS)
     except (NXDOMAIN, NoAnswer):
         return []

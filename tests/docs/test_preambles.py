@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import ROOT
-from tools.checks import PREAMBLE
 
 SUFFIXES = (".py", ".pyx", ".pxd")
+PREAMBLE = re.compile(r'(?:#.*\n|\n)*r?"""((?s:.*?))"""')
 TEXT = re.compile(r'"""(?s:.*?)"""|#.*')
 PATH = re.compile(r"(?<![\w/.])(?:\w+/)+\w+(?:\.p(?:yx|xd|y)\b)?|(?<![\w/.])\w+\.p(?:yx|xd|y)\b")
 QUOTED = re.compile(r"`([a-z][a-z_0-9]*)(?:\.\w+)*`")

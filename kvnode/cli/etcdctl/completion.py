@@ -64,7 +64,7 @@ def _add(parser: argparse.ArgumentParser, command: Command | dict[str, Command])
         else:
             action = parser.add_argument(*flag.spellings, help=text, action="store_true")
         if flag.metavar == "FILE":
-            action.complete = FILE  # type: ignore[attr-defined]  # foreign: shtab reads it
+            action.complete = FILE  # type: ignore[attr-defined]  # shtab reads it
 
 
 def _escape(text: str) -> str:

@@ -170,7 +170,7 @@ async def _report_progress(trial: Trial, created: OneTimeFault, revision: int) -
     )
     progress = watch_response(item)
     progress.ClearField("created")
-    progress.header.revision = revision  # foreign: a protobuf message
+    progress.header.revision = revision
     responses = [replace(item, body=progress.SerializeToString())]
     message.connection.deliver(Frame(Opcode.RESPONSES, responses=responses))
     # This response follows the progress response, so the binding has read it.

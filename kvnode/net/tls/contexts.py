@@ -45,7 +45,7 @@ class ServerContext(ssl.SSLContext):
         return self._adopt(self._tls13_creator.wrap_bio(incoming, outgoing, server_side=True))
 
     def _adopt(self, tls: ssl.SSLObject) -> ssl.SSLObject:
-        tls.context = self  # foreign: ssl takes the certificate, CAs, suites and ALPN from it
+        tls.context = self  # ssl takes the certificate, CAs, suites and ALPN from it
         return tls
 
     @cached_property
@@ -59,7 +59,7 @@ class ServerContext(ssl.SSLContext):
         creator.maximum_version = self.maximum_version
         creator.verify_mode = self.verify_mode
         creator.verify_flags = self.verify_flags
-        creator.options = self.options | ssl.OP_NO_TICKET  # foreign: ssl's object
+        creator.options = self.options | ssl.OP_NO_TICKET
         creator.num_tickets = 0
         return creator
 
@@ -76,7 +76,7 @@ def new_context(cert: str = "", key: str = "", is_server: bool = False) -> ssl.S
     context.verify_mode = ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(CIPHERS)
-    context.options |= OPTIONS  # foreign: ssl's object
+    context.options |= OPTIONS
     if cert or key:
         context.load_cert_chain(cert, key, _refuse_password)
     return context
