@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import os
 import re
+import subprocess
 from collections.abc import Callable
 from dataclasses import MISSING, fields
 from functools import cache
@@ -38,6 +39,7 @@ PAGES = sorted(
     for pattern in ("*.md", "docs/**/*.md", "bindings/*/README.md")
     for page in ROOT.glob(pattern)
 )
+MAKE_TARGETS = set(re.findall(r"^([a-z0-9-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 DURATIONS = (("h", 3600), ("m", 60), ("s", 1))
 
 
@@ -269,14 +271,18 @@ def test_commands(page: Path) -> None:
     """Every `kvnode COMMAND` in a shell block and every `make TARGET` exists."""
     text = page.read_text()
     known = set(COMMANDS)
-    targets = set(re.findall(r"^([a-z0-9-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
     blocks = "\n".join(re.findall(r"```(?:console|sh)\n(.*?)```", text, re.DOTALL))
     used = re.findall(r"(?:^|\| |/)(?:\$ )?(?:\.venv/bin/)?kvnode (?:-w json )?([a-z]\S*)", blocks,
                       re.MULTILINE)  # fmt: skip
     wrong = [name for name in used if name not in known and not name.startswith("0.")]
     wrong += [name for name in re.findall(r"(?:^|[`$] ?)make ([a-z0-9-]+)", text, re.MULTILINE)
-              if name not in targets]  # fmt: skip
+              if name not in MAKE_TARGETS]  # fmt: skip
     assert wrong == []
+
+
+def test_make_help_describes_every_target() -> None:
+    printed = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    assert set(re.findall(r"^  (\S+) +\S", printed, re.MULTILINE)) == MAKE_TARGETS
 
 
 def test_each_security_promise_names_a_test_that_exists() -> None:
