@@ -1,4 +1,4 @@
-"""kvnode's tests. CONTRIBUTING.md describes the folders."""
+"""kvnode's tests. docs/internals/testing.md describes the folders."""
 
 from tests.support import compiled
 

@@ -1,5 +1,5 @@
 # Uploads a release's wheels and source package to PyPI when a maintainer publishes its draft.
-# It uses trusted publishing, so there is no token. CONTRIBUTING.md has the one-time setup.
+# It uses trusted publishing, so there is no token. docs/internals/releasing.md has the one-time setup.
 # This workflow has never run.
 name: Publish
 

@@ -5,7 +5,7 @@ make bench-instructions ARGS="--against main~5 --build main"
 make bench-instructions ARGS="put read --functions 20"
 
 The run fails if a workload takes over 2% more instructions. The counts repeat on a busy machine.
-They include no work of the kernel, no flush and no large database: see CONTRIBUTING.md.
+They include no work of the kernel, no flush and no large database: see docs/internals/measuring.md.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ API_VERSION = "3.7"
 """The API version as etcdctl prints it."""
 
 FORMAT = 3
-"""The newest format that this kvnode reads and writes. CONTRIBUTING.md says how to add one."""
+"""The newest format that this kvnode reads and writes. See docs/internals/common-changes.md."""
 
 FORMAT_FIRST = 2
 """The format of the first release. A member writes it until it knows the format in force."""

@@ -45,7 +45,7 @@ FROZEN = {
     "0.4": "0ecee8827cb794c1975f753344778416f4a7c343d912540e34effe1db43f6546",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
-RECIPE = 'Released formats are frozen: follow "Changing a format" in CONTRIBUTING.md.'
+RECIPE = "Released formats are frozen: follow docs/internals/common-changes.md#changing-a-format."
 RENAMED = {
     "SURVEY": "LOAD_QUERY",
     "SURVEY_ANSWER": "LOAD_ANSWER",

@@ -24,7 +24,7 @@ class GuardedModule(ModuleType):
         if is_declared or is_own_class or isinstance(old, GuardedModule):
             raise TypeError(
                 f"compiled code would ignore a patch of {self.__name__}.{name}: see "
-                '"Typed modules" in CONTRIBUTING.md'
+                "docs/internals/building.md#typed-modules"
             )
         super().__setattr__(name, value)
 
