@@ -42,7 +42,7 @@ USER root
 RUN sed -i 's/^FORMAT = .*/FORMAT = {FORMAT + 1}/' /opt/kvnode/lib/*/*/kvnode/base/versions.py
 USER 65532:65532
 """
-"""Only the format's number is new. test_last_release.py changes the bytes too."""
+"""Only the format's number is new."""
 
 WRITER = """
 import contextlib, itertools, time

@@ -172,6 +172,23 @@ def test_the_upgrade_brings_lease_owners(release: Release) -> None:
     node.fsck()
 
 
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("release", ["0.1"], indirect=True)
+def test_after_the_upgrade_a_grant_replaces_the_permission(
+    release: Release, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with node_on(release.files / "data") as node:
+        login = f"--endpoints=http://{node.address}", f"--user=root:{PASSWORD}"
+        lower = ["role", "grant-permission", "app", "read", "g", "--prefix", *login]
+        with connect(node.endpoint, user="root", password=PASSWORD) as client:
+            client.role_add("app")
+            client.role_grant_permission("app", "READ", "g")
+            client.role_grant_permission("app", "READWRITE", "g", prefix=True)
+        assert run(lower) == 0 and "still has readwrite" in capsys.readouterr().err
+        assert run(["upgrade", "finish", *login]) == 0
+        assert run(lower) == 0 and "Warning" not in capsys.readouterr().err
+
+
 def test_the_saved_plan_is_published(release: Release) -> None:
     with node_on(release.files / "data") as node:
         url = f"http://{node.address}"

@@ -10,7 +10,6 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 
-import grpc
 import pytest
 
 from kvnode import Client, put, version
@@ -21,10 +20,10 @@ from kvnode.storage.layout import DATA, PREVIOUS
 from kvnode.storage.store import open_for_write
 from kvnode.storage.verification import is_verified
 from tests.cluster.recovery.runbook import BLOCKS
-from tests.cluster.versions.builds import NEW, build_release
+from tests.cluster.versions.builds import NEW
 from tests.faults.disk.disk_faults import fill, small_disk, why_not
 from tests.oracle import key_index
-from tests.support.faults.corruption import REFUSAL, database_file, disarm, member_id, page, refusal
+from tests.support.faults.corruption import REFUSAL, database_file, member_id, page, refusal
 from tests.support.faults.flipped_bits import flip
 from tests.support.files.live_database import read_database, wait_flushed
 from tests.support.servers.catch_up import (
@@ -246,31 +245,20 @@ def test_a_copy_takes_the_space_of_the_previous_database(tmp_path: Path, copy: s
         node.wait_line("deleted the previous database")
 
 
-# --- beside release 0.3 ---------------------------------------------------------------------------
-
-
-def start_0_3(cluster: Cluster) -> list[Node]:
-    old = build_release("0.3.0")
+def test_a_corrupt_snapshot_is_rejected_and_not_fetched_for_ever(cluster: Cluster) -> None:
+    """The leader's scrubber is too slow to find the flaw, as in a large database."""
     for node in cluster.nodes:
-        old.adopt(node).env["KVNODE_SCRUB_PERIOD"] = "0"  # as between two of its passes
-    return start(cluster)
-
-
-def upgrade(node: Node) -> None:
-    node.stop()
-    del node.env["KVNODE_SCRUB_PERIOD"]
-    NEW.adopt(node).begin()
-
-
-@pytest.mark.slow(seconds=280)  # the first test builds the release
-def test_a_corrupt_snapshot_of_0_3_is_rejected_and_not_fetched_for_ever(cluster: Cluster) -> None:
-    leader, healthy, lagging = start_0_3(cluster)
+        node.env[PAUSE] = f"{node.data_dir}.pause"
+    leader, healthy, lagging = start(cluster)
+    for node in cluster.nodes:
+        wait_until(lambda node=node: is_verified(database_file(node).parent))
+    Path(leader.env[PAUSE]).touch()
     lagging.stop()
     original = database_file(lagging).stat()
     with Client(leader.endpoint, timeout=60) as client:
         cut_logs(cluster, [leader], client)
     corrupt_index(leader)
-    upgrade(lagging)
+    lagging.begin()
     lagging.wait_line("the leader's snapshots are corrupt")
     kept = previous_file(lagging).stat()
     assert kept.st_ino == original.st_ino and kept.st_size >= original.st_size
@@ -278,30 +266,3 @@ def test_a_corrupt_snapshot_of_0_3_is_rejected_and_not_fetched_for_ever(cluster:
     with Client(leader.endpoint, timeout=60) as client:
         client.move_leader(member_id(cluster, healthy))
     wait_until(lambda: value_on(lagging) == b"old", retry_on=KvnodeError)
-
-
-@pytest.mark.slow(seconds=280)
-@pytest.mark.parametrize("healthy_first", [True, False])
-def test_a_rolling_upgrade_with_the_same_flaw_on_two_members(
-    cluster: Cluster, healthy_first: bool
-) -> None:
-    leader, follower, healthy = start_0_3(cluster)
-    corrupt_index(leader)
-    corrupt_index(follower)
-    if healthy_first:
-        upgrade(healthy)
-        healthy.wait_line("gateway is ready")
-        swap(healthy)
-        healthy.wait_line("it differs from an unverified majority")
-    upgrade(follower)
-    follower.wait_line("the leader's snapshots are corrupt")
-    if not healthy_first:
-        swap(healthy)
-    upgrade(leader)
-    leader.wait_line("this member's state is repaired")
-    if not healthy_first:
-        wait_until(lambda: is_verified(database_file(follower).parent))
-        upgrade(healthy)
-    wait_until(lambda: disarm(healthy) is None, retry_on=grpc.RpcError)
-    check_repaired(cluster, b"new")
-    assert generation(healthy) == 1

@@ -1,4 +1,4 @@
-"""Runs the nodes and the commands of this checkout, or of an earlier release."""
+"""Runs the nodes and the commands of this checkout, or of the previous version."""
 
 from __future__ import annotations
 
@@ -19,12 +19,9 @@ from tests.support.plugins.skips import need_programs
 from tests.support.servers.node import CLI
 from tests.support.servers.process import Server
 
-RELEASES = {
-    "0.1.0": ("b6fca7f8", "tests.support.patched_node"),
-    "0.2.0": ("d483f715", "tests.support.servers.patched_node"),
-    "0.3.0": ("07a24513", "tests.support.servers.patched_node"),
-}
-"""The commit of each release, and the module of its launcher."""
+PREVIOUS_VERSION = "0.4.0"
+"""The only version from which a rolling upgrade is supported."""
+PREVIOUS_COMMIT = "846b512f"
 SomeServer = TypeVar("SomeServer", bound=Server)
 
 
@@ -65,11 +62,11 @@ class Build:
 NEW = Build(__version__, ROOT, CLI)
 
 
-def build_release(version: str) -> Build:
-    """Builds a release, which takes minutes the first time. Without its commit, it skips."""
-    commit, launcher = RELEASES[version]
+def build_previous() -> Build:
+    """Builds the previous version, which takes minutes at first. Without its commit, it skips."""
     need_programs("git")
-    if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT).returncode:
+    if subprocess.run(["git", "cat-file", "-e", PREVIOUS_COMMIT], cwd=ROOT).returncode:
         pytest.skip("needs Git's whole history")
-    folder = checkout(commit)
-    return Build(version, folder, [str(folder / PYTHON), "-m", launcher])
+    folder = checkout(PREVIOUS_COMMIT)
+    launcher = [str(folder / PYTHON), "-m", "tests.support.servers.patched_node"]
+    return Build(PREVIOUS_VERSION, folder, launcher)

@@ -1,11 +1,12 @@
-"""This version beside real builds of earlier releases: their members, archivers and commands.
+"""This version beside a real build of the previous one: its members, archiver and commands.
 
-Releases 0.2 and 0.3 have today's format, so a cluster can always downgrade to them. Release 0.1 has
-format 2, so only its tests show what `upgrade finish` changes.
+Both have the same format, so a cluster can always downgrade. test_upgrade.py and tests/releases
+show what `upgrade finish` changes.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import random
@@ -13,24 +14,26 @@ import re
 import subprocess
 from collections import deque
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
+from kvnode import Client
 from kvnode._core.state.machine import Machine
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import Folder
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.base.codes import Kind
+from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import REQUEST_WORK_MAX
-from kvnode.cli.fault import EXIT_FEATURE
+from kvnode.client.load import fetch_load
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial, under_load
 from tests.cluster.versions import apply_entries
-from tests.cluster.versions.builds import NEW, Build, build_release
+from tests.cluster.versions.builds import NEW, Build, build_previous
 from tests.cluster.versions.secure_cluster import PASSWORD, SecureCluster
-from tests.cluster.versions.upgrades import refused_untouched
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, Poison
 from tests.support.checkers.pages import shell_blocks
@@ -42,34 +45,33 @@ from tests.support.servers.node import CLI, Node
 from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow(seconds=280)  # a release's first test builds it
-from_0_1 = pytest.mark.parametrize("old", ["0.1.0"], indirect=True)
-from_same_format = pytest.mark.parametrize("old", ["0.2.0", "0.3.0"], indirect=True)
+pytestmark = pytest.mark.slow(seconds=280)  # the first test builds the previous version
 
 GUIDE = shell_blocks((ROOT / "docs/guides/upgrade.md").read_text())
 PREPARE = GUIDE["1. Save a snapshot, and check that all members are healthy"][0]
 STATUS = GUIDE["3. Test the new version, or downgrade"][0]
 FINISH = GUIDE["4. Finish"][0]
-TOO_NEW = "has format 3, this kvnode reads formats up to 2"
-LOWER_A_GRANT = "kvnode role grant-permission app read g --prefix"
-PURGE = "kvnode lease purge user root"
 
 
-@pytest.fixture
-def old(request: pytest.FixtureRequest) -> Build:
-    return build_release(request.param)
+@pytest.fixture(scope="module")
+def old() -> Build:
+    return build_previous()
 
 
 # --- the guide ------------------------------------------------------------------------------------
 
 
 class Upgrade:
-    """A cluster under checked load, with an archiver of each version on one archive."""
+    """A cluster under checked load, with an archiver of each version on one archive.
 
-    def __init__(self, cluster: SecureCluster, trial: Trial, old: Build) -> None:
+    An upgraded member has `gateways` gateways. The others have one, which was their default.
+    """
+
+    def __init__(self, cluster: SecureCluster, trial: Trial, old: Build, gateways: int) -> None:
         self.cluster = cluster
         self.trial = trial
         self.old = old
+        self.gateways = gateways
         with cluster.root_client(cluster.leader()) as root:
             self.store_id = root.store_identity().store_id
         self.old_archiver = old.adopt(ArchiverProcess("archive", cluster.urls()))
@@ -85,13 +87,16 @@ class Upgrade:
             others = [other for other in self.cluster.nodes if other is not node]
             with self.cluster.root_client(others[0]) as root:
                 cut_logs(self.cluster, others, root)
+        gateways = self.gateways if build is NEW else 1
+        node.env["KVNODE_GATEWAYS"] = str(gateways)
         build.adopt(node).start()
+        wait_until(lambda: len(node.gateway_pids()) == gateways, "all gateways run")
         if lagging:
             wait_until(lambda: generation(node) > before, "the snapshot is installed")
         self.trial.wait_ops(30)
 
     def check_under_leader(self, leader: Node) -> None:
-        """Sends what format 3 executes differently through each member, and compares them."""
+        """Changes leases and roles through each member, and compares the members."""
         with self.cluster.root_client(self.cluster.leader()) as root:
             root.move_leader(self.cluster.status(leader).header.member_id)
         self.trial.wait_ops(30)
@@ -102,6 +107,10 @@ class Upgrade:
                 root.role_grant_permission("app", "READ", "g")
                 root.role_grant_permission("app", "READWRITE", "g", prefix=True)
                 assert root.store_identity().store_id == self.store_id
+                wait_until(
+                    lambda root=root: not any(row.problem for row in fetch_load(root).members),
+                    "all members report their load",
+                )
             revision = min(root.range("r/").header.revision for root in roots)
             assert len({root.hash_kv(revision).hash for root in roots}) == 1
             assert len({len(root.role_get("app").permissions) for root in roots}) == 1
@@ -119,6 +128,23 @@ class Upgrade:
         assert len(lineage.recovery_windows) == 1
         for build in builds:
             build.output("kvnode backup verify --archive archive --against $KVNODE_ENDPOINTS")
+
+    def go_forward(self) -> None:
+        """Each version leads once in the minority, and once in the majority."""
+        assert self.store_id
+        a, b, c = self.cluster.nodes
+        self.replace(a, NEW, lagging=True)
+        self.check_under_leader(a)
+        self.check_under_leader(b)
+        self.new_archiver.start()
+        b.kill()  # the new version must replay the old one's WAL
+        self.replace(b, NEW)
+        self.check_versions(NEW, NEW, self.old)
+        self.check_under_leader(c)
+        self.check_under_leader(a)
+        self.replace(c, NEW)
+        self.check_versions(NEW, NEW, NEW)
+        self.old_archiver.stop()
 
     def go_back(self) -> None:
         a, b, c = self.cluster.nodes
@@ -150,75 +176,13 @@ class Upgrade:
         self.old.output("kvnode snapshot restore trying.db --data-dir trying")
 
 
-class SameFormatUpgrade(Upgrade):
-    """The steps from releases 0.2 and 0.3."""
-
-    def go_forward(self) -> None:
-        """Each version leads once in the minority, and once in the majority."""
-        assert self.store_id
-        a, b, c = self.cluster.nodes
-        self.replace(a, NEW, lagging=True)
-        self.check_under_leader(a)
-        self.check_under_leader(b)
-        self.new_archiver.start()
-        b.kill()  # the new version must replay the old one's WAL
-        self.replace(b, NEW)
-        self.check_versions(NEW, NEW, self.old)
-        self.check_under_leader(c)
-        self.check_under_leader(a)
-        self.replace(c, NEW)
-        self.check_versions(NEW, NEW, NEW)
-        self.old_archiver.stop()
-
-
-class NewFormatUpgrade(Upgrade):
-    """The steps from release 0.1."""
-
-    def go_forward(self) -> None:
-        assert not self.store_id
-        a, b, c = self.cluster.nodes
-        self.replace(a, NEW, lagging=True)
-        self.check_under_leader(a)
-        self.check_under_leader(b)
-        assert "member n2 " in NEW.run(FINISH).err
-        assert NEW.output("kvnode top").count("it runs kvnode 0.1") == 2
-        self.new_archiver.start()
-        self.replace(b, NEW)
-        self.check_versions(NEW, NEW, self.old)
-        self.check_under_leader(c)
-        self.check_under_leader(a)
-        assert "reads formats up to 2, not 3" in self.old.run(FINISH).err
-        self.replace(c, NEW)
-        self.old_archiver.stop()
-
-    def try_new_features(self) -> None:
-        refused = NEW.run(PURGE)
-        assert refused.status == EXIT_FEATURE and "kvnode upgrade finish" in refused.err
-        assert "kvnode upgrade finish" in NEW.output(LOWER_A_GRANT)
-        self.check_snapshot()
-        self.check_archive(self.old, NEW)
-
-    def finish(self) -> None:
-        """Forgets the old archiver until after the finish."""
-        for node in self.cluster.nodes:
-            self.replace(node, NEW)
-        assert "Format 3 is in force" in self.old.output(FINISH)
-        assert "Warning" not in NEW.output(LOWER_A_GRANT)
-        self.old_archiver.wait_line(TOO_NEW)  # it takes a snapshot when a role changes
-        self.old_archiver.stop()
-        self.new_archiver.start()
-        self.old.output("kvnode lease grant 3600")
-        self.replace(self.cluster.nodes[0], NEW, lagging=True)
-        assert "Leases revoked: 1\n" in NEW.output(PURGE)
-        self.check_archive(NEW)
-
-
 @pytest.fixture
 def cluster(tmp_path: Path, old: Build, monkeypatch: pytest.MonkeyPatch) -> Iterator[SecureCluster]:
     """A running cluster of the release. Commands run in its folder, and reach it as root."""
     made = SecureCluster(tmp_path)
     for node in made.nodes:
         node.tail = deque()  # keeps the whole log
+        node.env["KVNODE_GATEWAYS"] = "1"
     try:
         made.start([old.adopt(node) for node in made.nodes])
         made.add_users()
@@ -230,15 +194,11 @@ def cluster(tmp_path: Path, old: Build, monkeypatch: pytest.MonkeyPatch) -> Iter
         made.kill()
 
 
-def under_app_load(cluster: SecureCluster) -> AbstractContextManager[Trial]:
+@pytest.mark.parametrize("gateways", [1, 4])
+def test_upgrade_finish_and_downgrade(cluster: SecureCluster, old: Build, gateways: int) -> None:
     app = {"tls": cluster.app_credentials, "user": "app", "password": PASSWORD}
-    return under_load("release", cluster, timeout=60, **app)
-
-
-@from_same_format
-def test_upgrade_finish_and_downgrade(cluster: SecureCluster, old: Build) -> None:
-    with under_app_load(cluster) as trial:
-        upgrade = SameFormatUpgrade(cluster, trial, old)
+    with under_load("release", cluster, timeout=60, **app) as trial:
+        upgrade = Upgrade(cluster, trial, old, gateways)
         with upgrade.old_tools():
             old.output(PREPARE)
             upgrade.go_forward()
@@ -250,22 +210,6 @@ def test_upgrade_finish_and_downgrade(cluster: SecureCluster, old: Build) -> Non
     cluster.stop()
     cluster.fsck()
     NEW.output("kvnode snapshot restore before.db --data-dir restored")
-
-
-@from_0_1
-def test_upgrade_downgrade_upgrade_and_finish(cluster: SecureCluster, old: Build) -> None:
-    with under_app_load(cluster) as trial:
-        upgrade = NewFormatUpgrade(cluster, trial, old)
-        with upgrade.old_tools():
-            old.output(PREPARE)
-            upgrade.go_forward()
-            upgrade.try_new_features()
-            upgrade.go_back()
-            upgrade.finish()
-    cluster.stop()
-    cluster.fsck()
-    refused_untouched(old.adopt(cluster.nodes[0]), TOO_NEW)
-    old.output("kvnode snapshot restore before.db --data-dir back")
 
 
 # --- commands -------------------------------------------------------------------------------------
@@ -292,7 +236,6 @@ def publish(build: Build, prefix: str) -> str:
     return re.findall("To undo: (.*)", printed)[0]
 
 
-@from_same_format
 def test_each_version_accepts_the_plans_undos_and_backups_of_the_other(
     node: Node, old: Build
 ) -> None:
@@ -305,24 +248,37 @@ def test_each_version_accepts_the_plans_undos_and_backups_of_the_other(
         reader.output(f"kvnode backup restore --archive backups --data-dir {name}")
 
 
-@from_0_1
-def test_the_commands_of_both_versions(node: Node, old: Build) -> None:
-    with node:
-        old.output(publish(NEW, "a/"))
-        NEW.output("kvnode put t v --ttl 600; kvnode ls; kvnode backup --archive backups")
-        assert NEW.run("kvnode top").status == NEW.run(PURGE).status == EXIT_FEATURE
-        undo = publish(old, "b/")
-        old.run("kvnode diff source.json --prefix c/ --save old.plan")
-        old.output("kvnode backup --archive backups")
-    with NEW.adopt(node):
-        NEW.output(f"{FINISH}{undo}; kvnode import --plan old.plan")
-        NEW.output(publish(old, "d/"))
-        assert "digest" in old.run(publish(NEW, "e/")).err
-        assert TOO_NEW in old.run("kvnode backup --archive backups").err
-        NEW.output("kvnode backup --archive backups")
-    restore = "kvnode backup restore --archive backups --data-dir restored"
-    assert TOO_NEW in old.run(restore).err
-    NEW.output(restore)
+# --- the WAL --------------------------------------------------------------------------------------
+
+
+def test_each_version_continues_the_wal_of_the_other_after_kill_9(
+    tmp_path: Path, old: Build
+) -> None:
+    node = Node(tmp_path, "--wal-segment-bytes=64KiB", "--flush-interval=1h")
+    acknowledged: dict[bytes, bytes] = {}
+    numbers = itertools.count()
+
+    def write_until_killed() -> None:
+        with suppress(KvnodeError), Client(node.endpoint, timeout=2) as client:
+            for number in numbers:
+                key, value = b"k%d" % number, random.Random(number).randbytes(number * 97 % 3000)
+                client.put(key, value)
+                acknowledged[key] = value
+
+    try:
+        for build in [old, NEW] * 4:
+            build.adopt(node).start()
+            with Client(node.endpoint, timeout=60) as client:
+                stored = {kv.key: kv.value for kv in client.range("k", prefix=True).kvs}
+            assert acknowledged.items() <= stored.items()
+            enough = len(acknowledged) + 100
+            with ThreadPoolExecutor(4) as pool:
+                for _ in range(4):
+                    pool.submit(write_until_killed)
+                wait_until(lambda enough=enough: len(acknowledged) > enough)
+                node.kill()
+    finally:
+        node.kill()
 
 
 # --- entries --------------------------------------------------------------------------------------
@@ -351,9 +307,7 @@ def random_log(seed: int, work_max: int, format: int) -> Iterator[str]:
         groups = [Group([random_grant(maker.random)])] if maker.flip(0.05) else maker.entry()
 
 
-@pytest.mark.parametrize(
-    "old, format", [("0.1.0", 2), ("0.2.0", 3), ("0.3.0", 3)], indirect=["old"]
-)
+@pytest.mark.parametrize("format", [2, 3])
 def test_random_entries_store_the_same_bytes(old: Build, format: int) -> None:
     """The small budgets make the result depend on each operation's cost."""
     budgets = [*range(50, 4000, 100), *[REQUEST_WORK_MAX] * 10]

@@ -79,6 +79,24 @@ def test_a_start_restores_a_missing_copy_of_the_mark() -> None:
     check_every_block(reopen(disk.crash(), segment_bytes=SEGMENT)._disk, 3)
 
 
+@pytest.mark.from_source
+@pytest.mark.full
+def test_a_segment_without_space_for_the_copy_is_continued() -> None:
+    """Release 0.3 fills the last block of a segment with records."""
+    disk = MemDisk()
+    log = make(disk, segment_bytes=SEGMENT)
+    log._limit = SEGMENT
+    save(log, entries(1, 7, size=2000))
+    (segment,) = log.segments
+    assert SEGMENT - BLOCK < log.encoder.offset < SEGMENT
+    disk = disk.crash()
+    del disk.names[segment.path].data[SEGMENT:]
+    log = reopen(disk, segment_bytes=SEGMENT)
+    check_every_block(disk, 7)
+    save(log, entries(8, 1))
+    check_every_block(disk, 8)
+
+
 @pytest.mark.parametrize("synced", [True, False])
 def test_a_start_warns_once_of_a_missing_mark(
     synced: bool, caplog: pytest.LogCaptureFixture
