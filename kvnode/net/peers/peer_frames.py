@@ -30,7 +30,7 @@ Payloads:
     FORMAT_RECORDED  the same RecordFormat, in response
     REHEARSE         reserved. Releases 0.1 and 0.2 understand it, but never send it.
     REHEARSED        reserved, likewise
-    LOAD_QUERY       LoadQuery (net/frames). It is not sent to release 0.1, which would ignore it.
+    LOAD_QUERY       LoadQuery (net/frames)
     LOAD_ANSWER      LoadAnswer
 """
 

@@ -32,7 +32,6 @@ from kvnode.base.errors import PeerError
 from kvnode.base.limits import RATE_LIMITS_MAX
 from kvnode.base.system.clock import random_u64
 from kvnode.base.text.log_text import log_text
-from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.frames import Frame, LoadAnswer, LoadQuery
 from kvnode.net.members import Member
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -58,21 +57,12 @@ class _AskedMember:
     loads: dict[int, kvnodepb.GatewayLoad] = field(default_factory=dict)
 
     @property
-    def is_too_old(self) -> bool:
-        """Whether it runs release 0.1, which lacks queries. It is neither asked nor awaited."""
-        return self.row.format == FORMAT_FIRST and not self.loads
-
-    @property
     def is_complete(self) -> bool:
-        if self.gateway_count is None:
-            return self.is_too_old
-        return len(self.loads) >= self.gateway_count
+        return self.gateway_count is not None and len(self.loads) >= self.gateway_count
 
     def result(self) -> kvnodepb.MemberLoad:
         problem = ""
-        if self.is_too_old:
-            problem = "it runs kvnode 0.1, which has neither reports nor limits"
-        elif self.gateway_count is None:
+        if self.gateway_count is None:
             problem = f"it did not answer within {ANSWER_SECONDS} s"
         elif self.gateway_count == 0:
             problem = "it can't be reached"
@@ -142,9 +132,8 @@ class LoadQueries:
         self.open[token] = _OpenQuery(self.waiting.pop(question), members)
         self.turns.loop.call_later(ANSWER_SECONDS, self._finish, token)
         query_of = partial(LoadQuery, token, own_id, self.gateway, kind=kind, request=request)
-        for member, asked in members.items():
-            if member == own_id or not asked.is_too_old:
-                self.send(Frame.LOAD_QUERY, query_of(member).encode())
+        for member in members:
+            self.send(Frame.LOAD_QUERY, query_of(member).encode())
         # This gateway answers itself directly, so that it reports even if consensus hangs.
         self._on_answer(self._answer(query_of(own_id)))
 

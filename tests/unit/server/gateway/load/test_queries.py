@@ -21,11 +21,11 @@ from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember
 
 
 class Asker(MeteredMember):
-    """The only gateway of member 1. `formats` has the newest format of each member."""
+    """The only gateway of member 1."""
 
-    def __init__(self, *formats: int) -> None:
+    def __init__(self, members: int) -> None:
         super().__init__()
-        rows = [Member(n, f"n{n}", (), format=format) for n, format in enumerate(formats, 1)]
+        rows = [Member(n, f"n{n}", ()) for n in range(1, members + 1)]
         node = Mock(member_id=1, members=lambda: rows, header=lambda: None)
         self.sent: list[bytes] = []
         self.done = Mock()
@@ -50,7 +50,7 @@ class Asker(MeteredMember):
 
 
 def test_gateways_are_added_up_as_soon_as_all_have_answered() -> None:
-    asker = Asker(3, 3)
+    asker = Asker(members=2)
     asker.load_queries.ask(kvnodepb.LoadRequest(), Mock(), asker.done)
     row = {"user": "ann", "address": HOST, "name": "app", "reads": 50, "watches": 1, "watch_lag": 4}
     asker.answer(2, 0, 2, period_ms=5000, clients=[row])
@@ -61,7 +61,7 @@ def test_gateways_are_added_up_as_soon_as_all_have_answered() -> None:
 
 
 def test_it_names_the_members_without_an_answer_or_a_limit() -> None:
-    asker = Asker(3, 3, 3, 3, 2)
+    asker = Asker(members=4)
     limit = kvnodepb.LimitRequest(user="ann", rate=5, duration_ms=60_000)
     asker.load_queries.ask(limit, Mock(), asker.done)
     assert [LoadQuery.decode(data).member for data in asker.sent] == [1, 2, 3, 4]
@@ -74,14 +74,13 @@ def test_it_names_the_members_without_an_answer_or_a_limit() -> None:
         "only 1 of its 2 gateways answered",
         "it can't be reached",
         "it did not answer within 1.5 s",
-        "it runs kvnode 0.1, which has neither reports nor limits",
     ]
-    assert "on n1, n2 (partly), but is not known to be on n3, n4, n5." in limit_line(load.limits[0])
+    assert "on n1, n2 (partly), but is not known to be on n3, n4." in limit_line(load.limits[0])
     assert load.clients[0].limited
 
 
 def test_a_flood_of_questions_is_shared_and_bounded() -> None:
-    asker = Asker(3)
+    asker = Asker(members=1)
     for depth in [0] * 20 + list(range(WAITING_MAX + 1)):
         asker.load_queries.ask(kvnodepb.LoadRequest(depth=depth), Mock(), asker.done)
     assert [call.args[0] for call in asker.done.call_args_list] == [0, Code.TOO_MANY_REQUESTS]
@@ -101,7 +100,7 @@ def test_a_flood_of_questions_is_shared_and_bounded() -> None:
     ],
 )
 def test_an_invalid_limit_is_not_taken_from_another_member(fields: dict[str, Any]) -> None:
-    asker = Asker(3, 3)
+    asker = Asker(members=2)
     request = kvnodepb.LimitRequest(**fields)
     assert limit_problem(request)
     for body in (request.SerializeToString(), b"\xff"):
