@@ -45,6 +45,8 @@ FROZEN = {
     "0.4": "0ecee8827cb794c1975f753344778416f4a7c343d912540e34effe1db43f6546",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
+RESERVED = re.compile(r"PeerFrame\.\w+ = (38|39)")
+"""Matches the recorded numbers that are no longer used, and must not get a new meaning."""
 RECIPE = "Released formats are frozen: follow docs/internals/common-changes.md#changing-a-format."
 RENAMED = {
     "SURVEY": "LOAD_QUERY",
@@ -115,7 +117,12 @@ def test_the_same_format_number_means_the_same_bytes(release: Release) -> None:
 
 
 def test_no_number_has_changed(release: Release) -> None:
-    assert set(release.lines) - set(numbers()) == set(), RECIPE
+    in_use = {line for line in release.lines if not RESERVED.fullmatch(line)}
+    assert in_use - set(numbers()) == set(), RECIPE
+
+
+def test_no_reserved_number_is_used() -> None:
+    assert [line for line in numbers() if RESERVED.fullmatch(line)] == []
 
 
 def test_the_log_leads_to_the_same_state_hash_and_trees(release: Release) -> None:

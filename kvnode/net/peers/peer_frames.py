@@ -19,7 +19,7 @@ Payloads:
     REMOVED          text. The receiver was removed from the cluster.
     OLD_COPY         text. The receiver runs on a stale copy of its data directory.
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/bootstrap/auto_join)
-    REPORT           HashReport, to all members. Release 0.1 sends it only to the leader.
+    REPORT           HashReport, to all members.
     HASH_MISMATCH    HashMismatch, from the leader
     DISK_FULL        DiskFull. It is repeated for as long as the sender's disk is full.
     STARTED          Started, until the receiver has recorded it
@@ -28,8 +28,6 @@ Payloads:
     OLD_VERSION      text. The receiver can't read the format in force.
     RECORD_FORMAT    RecordFormat, from the leader (server/consensus/upgrade)
     FORMAT_RECORDED  the same RecordFormat, in response
-    REHEARSE         reserved. Releases 0.1 and 0.2 understand it, but never send it.
-    REHEARSED        reserved, likewise
     LOAD_QUERY       LoadQuery (net/frames)
     LOAD_ANSWER      LoadAnswer
 """
@@ -79,8 +77,7 @@ class PeerFrame(IntEnum):
     OLD_VERSION = 35
     RECORD_FORMAT = 36
     FORMAT_RECORDED = 37
-    REHEARSE = 38
-    REHEARSED = 39
+    # 38 and 39 are reserved.
     LOAD_QUERY = 40
     LOAD_ANSWER = 41
 
