@@ -247,8 +247,11 @@ class MigrationDirectory:
             require_format(str(path), values.pop("version"), VERSION)
             if values.pop("checksum") != short_hash(json.dumps(values)):
                 raise ValueError("wrong checksum")
-            if values.get("stage") == "started":  # the last stage in release 0.2
-                values["stage"] = Stage.SWITCHED
+            if kind is StageRecord and values["stage"] not in list(Stage):
+                raise CallerError(
+                    f"{path} has the unknown stage {values['stage']!r}: use the version of kvnode "
+                    "that began this migration"
+                )
             return kind(**values)
         except FileNotFoundError:
             return None

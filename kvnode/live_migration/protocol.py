@@ -204,6 +204,7 @@ class Stage(StrEnum):
     GO = auto()  # it knows of the decision to go, but its etcd may still run
     REFUSED = auto()  # its WAL forbids a cutover, or too many others have refused; this is final
     SWITCHED = auto()  # the waiting node may serve
+    # "started" is reserved: older data directories contain it.
 
 
 @dataclass(frozen=True)

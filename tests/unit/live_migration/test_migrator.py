@@ -158,9 +158,15 @@ def test_a_go_no_longer_counts_once_etcds_wal_has_a_gap(rig: Rig) -> None:
     assert "newer data" in rig.node.reason_to_wait()
 
 
-def test_the_last_stage_of_release_0_2_is_understood(rig: Rig) -> None:
+def test_an_unknown_stage_is_refused_before_anything_changes(rig: Rig) -> None:
+    """Release 0.2 ended in this stage. Its directories have no folder that makes a node wait."""
     rig.directory.write(StageRecord("started", rig.vote().fence))
-    assert read_status(rig.directory).stage is Stage.SWITCHED
+    shutil.rmtree(rig.directory.waiting)
+    with pytest.raises(CallerError, match="unknown stage 'started'"):
+        migrator.follow(rig.options, Mock(), print)
+    with pytest.raises(CallerError, match="unknown stage 'started'"):
+        read_status(rig.directory)
+    assert not rig.directory.waiting.exists()
 
 
 @pytest.mark.parametrize("is_lifted", [False, True])
