@@ -28,7 +28,7 @@ FORMAT = 3
 """The newest format that this kvnode reads and writes. See docs/internals/common-changes.md."""
 
 FORMAT_FIRST = 2
-"""The format of the first release. A member writes it until it knows the format in force."""
+"""The oldest format. A member writes it until it knows the format in force."""
 
 FORMAT_FREE_PASSES = 3
 """From this format on, a request's first passes over its keys are free (_core/txn/passes)."""

@@ -168,7 +168,7 @@ def lease_notes(clients: Iterable[ClientLoad]) -> list[str]:
 def fetch_load(client: Client, depth: int = 2) -> ClusterLoad:
     """Asks a member for the load of all members. A prefix has at most `depth` folders.
 
-    Errors: those of any call. etcd and kvnode 0.1 refuse with UNKNOWN_KIND.
+    Errors: those of any call. etcd refuses with UNKNOWN_KIND.
     """
     return decode_load(client.call(Kind.LOAD_REPORT, protos.LoadRequest.encode(depth=depth)))
 

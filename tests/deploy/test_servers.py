@@ -13,7 +13,7 @@ import pytest
 
 from kvnode import __version__
 from tests.deploy.guests import NUMBERS, SECONDS_MAX, Guests, new_guests
-from tests.deploy.release import release_tarball, unpack
+from tests.deploy.release import release_tarball
 from tests.support.checkers.pages import shell_blocks
 from tests.support.paths import ROOT
 from tests.support.waiting import wait_until
@@ -31,8 +31,7 @@ _, INSTALL = guide("install")["Install it on a server"]
 CREATE, COPY, START, USERS, PUT = (
     blocks[0] for title, blocks in guide("start-a-cluster").items() if title[0].isdigit()
 )
-UNPACK, SWITCH = guide("upgrade")["With systemd"]
-[LEAVE_PIP] = guide("upgrade")["From an installation with pip"]
+_, SWITCH = guide("upgrade")["With systemd"]
 
 SHELL = f"""
 export PATH="$PATH:{Path(sys.executable).parent}"
@@ -54,18 +53,6 @@ rm __pycache__/__init__.*
 sync
 """
 """Another version, which differs only in its number."""
-INSTALL_LIKE_PIP = f"""
-rm /srv/python/bin/python3._pth
-for venv in /opt/kvnode /opt/kvnode-old; do
-  /srv/python/bin/python3 -m venv --without-pip $venv
-  cp --archive --link /srv/python/{SITE_PACKAGES}/. $venv/{SITE_PACKAGES}
-  printf '%s\\n' "#!$venv/bin/python3" 'from kvnode.cli.main import main; main()' |
-    install /dev/stdin $venv/bin/kvnode
-done
-{ADD_UNIT.replace("/opt/kvnode", "/srv/python")}
-printf '%s\\n' [Service] ExecStart= "ExecStart=$venv/bin/kvnode serve" >{DROP_INS}/version.conf
-"""
-"""The layout after the guides of release 0.2 and one upgrade, but with this version's code."""
 
 
 @contextmanager
@@ -133,22 +120,3 @@ def test_a_secure_cluster_survives_an_upgrade_a_reboot_and_a_power_cut(tmp_path:
         guests.cut_power()
         guests.boot(*NUMBERS)
         check_each_member_has(guests, "last")
-
-
-def test_an_installation_with_pip_changes_to_the_tarball_and_back(tmp_path: Path) -> None:
-    with servers(tmp_path, {"/srv/python": unpack(tmp_path)}, 1) as guests:
-        guests.run(1, INSTALL_LIKE_PIP + "systemctl enable --now kvnode")
-        guests.run(1, "/opt/kvnode/bin/kvnode put a kept --command-timeout=60s")
-        assert folders_in_use(guests, 1) == {"kvnode-old"}
-
-        guests.run(1, UNPACK.replace("NEW-VERSION", __version__))
-        # Neither a forgotten step nor a wrong version may change the link.
-        with pytest.raises(AssertionError, match="cannot overwrite directory"):
-            guests.run(1, f"V={__version__}; {SWITCH}")
-        guests.run(1, f"V={__version__}; {LEAVE_PIP}")
-        guests.run(1, f"V=typo; {SWITCH} test ! -L /opt/kvnode")
-
-        for version in (__version__, "old", "pip"):
-            guests.run(1, f"V={version}; {SWITCH}")
-            assert folders_in_use(guests, 1) == {f"kvnode-{version}"}
-            assert guests.run(1, "kvnode get a --command-timeout=60s") == "a\nkept\n"

@@ -118,7 +118,7 @@ def test_table(name: str) -> None:
 EXAMPLES = {
     "HELLO": native.encode_hello(Hello(1, 1, token="kvtok5", want_session=True)),
     "HELLO_OK": node.encode_hello_ok(
-        HelloOk(1, "0.1.0", 7, 8, 9, 4096, 1572864, 67108864, 128, 1000)
+        HelloOk(1, "1.2.3", 7, 8, 9, 4096, 1572864, 67108864, 128, 1000)
     ),
     "put": native.encode_requests(9, 1, [Request(1, Kind.PUT, 1, PUT)]),
     "its response": node.encode_responses(

@@ -20,10 +20,8 @@ INSTALLING, UPGRADING = (
 )
 _, INSTALL = INSTALLING["Install it on a server"]
 UNPACK, SWITCH = UPGRADING["With systemd"]
-[LEAVE_PIP] = UPGRADING["From an installation with pip"]
 
 NEW = f"kvnode-{__version__}"
-DROP_INS = "etc/systemd/system/kvnode.service.d"
 SHELL = """
 umask 077
 systemctl() { echo "$1" >>calls; }
@@ -34,7 +32,6 @@ programs() {  # FOLDER EXIT-STATUS
 """
 FULL_DISK = "ulimit -c 0 -f 8\n"
 WITH_ARCHIVE = "programs opt/kvnode-old 0; ln -s kvnode-old opt/kvnode\n"
-WITH_PIP = f"programs opt/kvnode 0; touch {DROP_INS}/version.conf\n"
 
 
 def paste(root: Path, lines: str) -> list[str]:
@@ -49,8 +46,8 @@ def paste(root: Path, lines: str) -> list[str]:
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
     pack = f"""
-        mkdir -p opt usr/local/bin {DROP_INS}
-        programs {NEW} 0; touch {NEW}/SHA256SUMS; seq 9999 >{NEW}/lib
+        mkdir -p opt usr/local/bin
+        programs {NEW} 0; seq 9999 >{NEW}/lib
         ARCHIVE={NEW}-linux-$(uname -m).tar.gz
         tar --sort=name -czf $ARCHIVE {NEW}; sha256sum $ARCHIVE >$ARCHIVE.sha256
     """
@@ -63,9 +60,8 @@ def root(tmp_path: Path) -> Path:
     [
         ("", INSTALL, []),
         (WITH_ARCHIVE, UNPACK + SWITCH, ["restart"]),
-        (WITH_PIP, UNPACK + LEAVE_PIP + SWITCH, ["stop", "daemon-reload", "restart"]),
     ],
-    ids=["install", "upgrade", "from pip"],
+    ids=["install", "upgrade"],
 )
 def test_a_full_disk_stops_no_node_and_a_second_try_works(
     root: Path, before: str, steps: str, calls: list[str]
@@ -74,15 +70,8 @@ def test_a_full_disk_stops_no_node_and_a_second_try_works(
     assert paste(root, steps) == calls
     assert (root / "opt/kvnode/lib").read_text().endswith("9999\n")
     assert (root / "opt/kvnode").stat().st_mode & 0o777 == 0o755
-    assert not (root / DROP_INS / "version.conf").exists()
-
-
-def test_a_virtual_environment_is_not_taken_for_the_tarball(root: Path) -> None:
-    """The guide of release 0.2 gave their folders the same names."""
-    assert paste(root, f"{WITH_PIP}programs opt/{NEW} 0\n{UNPACK}{LEAVE_PIP}{SWITCH}") == []
-    assert not (root / "opt" / NEW / "lib").exists()
 
 
 @pytest.mark.parametrize(("status", "calls"), [(0, ["restart"]), (1, [])])
 def test_a_downgrade_needs_a_version_that_runs(root: Path, status: int, calls: list[str]) -> None:
-    assert paste(root, f"{WITH_ARCHIVE}programs opt/kvnode-pip {status}; V=pip\n{SWITCH}") == calls
+    assert paste(root, f"{WITH_ARCHIVE}programs opt/kvnode-1.0 {status}; V=1.0\n{SWITCH}") == calls

@@ -206,7 +206,7 @@ def _connect(args: Args) -> Iterator[Client]:
         if error.code != Code.UNKNOWN_KIND:
             raise
         raise Fault(
-            "this server can't report or limit its load, because it is etcd or kvnode 0.1",
+            "this server can't report or limit its load",
             EXIT_FEATURE,
-            "during an upgrade, pass an upgraded member in --endpoints",
+            "etcd lacks this feature: pass a kvnode member in --endpoints",
         ) from None

@@ -304,7 +304,7 @@ def _warn_of_kept_permission(
         report(
             f"Warning: role {role} still has {' and '.join(sorted(kept)).lower()} on these keys",
             "revoke the permission, and grant it again. That is needed on etcd, and on a cluster "
-            "from 0.1 until `kvnode upgrade finish`",
+            "in format 2 until `kvnode upgrade finish`",
         )
 
 

@@ -153,7 +153,7 @@ def purge(args: Args) -> None:
 
     A lease that gets a key before its revoke is applied stays. But a healthy program's idle lease
     has no keys either, so prefer the address if a user is shared. Leases from etcd or from
-    kvnode 0.1 have no owner. With authentication, only root may do this.
+    data format 2 have no owner. With authentication, only root may do this.
     """
     user, address = named_client(args)
     out = output(args, unsupported=["table", "fields", "protobuf"])
@@ -180,7 +180,7 @@ async def _run_purge(args: Args, job: LeasePurge) -> None:
             hint = f"at least {job.revoked:,} leases were revoked: run the command again"
             raise Fault(f"the purge stopped partway ({error})", EXIT_ERROR, hint) from None
         if isinstance(error, RequestError) and error.code in _WITHOUT_OWNERS:
-            hint = "etcd stores none, and a cluster from 0.1 needs `kvnode upgrade finish` first"
+            hint = "etcd stores none, and a cluster in format 2 needs `kvnode upgrade finish` first"
             raise Fault("this cluster's leases have no owners", EXIT_FEATURE, hint) from None
         raise
 

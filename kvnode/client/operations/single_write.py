@@ -175,7 +175,7 @@ class SingleWrite:
         self, key: bytes, range_end: bytes, prev_kv: bool, message: str
     ) -> DeleteResult:
         """A leased key that is created between the read and the write stays: guards ignore it."""
-        # With keys_only, etcd 3.7 and kvnode 0.1 would hide the leases.
+        # With keys_only, etcd 3.7 would hide the leases.
         current = await self._read(key, range_end)
         size = sum(len(stored.key) + len(stored.value) for stored in current)
         if current.more or size > PUBLISH_BYTES_MAX:

@@ -37,7 +37,7 @@ export function Clients({ by = "client", sort, depth }) {
       ${load.limits.length > 0 && html`<${Limits} limits=${load.limits} />`}
       <${Load} query=${query} ...${load} />` : html`
       <${Empty} icon="User" title="This store does not report its clients">
-        That needs a version of kvnode after 0.1. etcd does not count by client.<//>`)}<//>`;
+        That needs kvnode. etcd does not count by client.<//>`)}<//>`;
 }
 
 const Limits = ({ limits }) => html`
