@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from bench.harness.other_build import clone
-from kvnode.server.supervisor.banner import READY
+from kvnode.base.text.phrases import READY
 
 
 def time_make_run(folder: Path, env: dict[str, str]) -> float:

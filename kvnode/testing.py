@@ -17,7 +17,8 @@ import time
 import uuid
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from os import getpid
+from errno import EADDRINUSE
+from os import getpid, strerror
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
@@ -25,6 +26,7 @@ from typing import NamedTuple
 import pytest
 
 import kvnode
+from kvnode.base.text.phrases import READY
 
 START_SECONDS = 60.0
 STOP_SECONDS = 20.0
@@ -124,7 +126,7 @@ def temporary_node(*flags: str) -> Iterator[Node]:
                     yield node
                     return
             text = log.read_text(errors="replace")
-        if "in use" not in text:
+        if strerror(EADDRINUSE) not in text:
             break
     raise RuntimeError(f"the kvnode node did not start:\n{text}")
 
@@ -159,7 +161,7 @@ def _wait_ready(process: subprocess.Popen[bytes], log: Path) -> bool:
     """Reads the server log, because a response could come from another program on that port."""
     deadline = time.monotonic() + START_SECONDS
     while process.poll() is None and time.monotonic() < deadline:
-        if b"ready to serve client requests" in log.read_bytes():
+        if READY.encode() in log.read_bytes():
             return True
         time.sleep(0.01)
     return False

@@ -27,10 +27,11 @@ from itertools import accumulate
 from kvnode import __version__
 from kvnode._core.shared import metrics
 from kvnode._core.shared.meters import CONSENSUS, GATEWAY, Histogram, Meter, Metric, Region
-from kvnode.api.node import CORRUPTION_WARNING, MemberStatus
+from kvnode.api.node import MemberStatus
 from kvnode.api.rpc_table import RPCS, Rpc
 from kvnode.base import versions
 from kvnode.base.system.process_usage import ProcessUsage
+from kvnode.base.text.phrases import CORRUPTION_WARNING
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_VERSION
 
 RPC_METERS = (

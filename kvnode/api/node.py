@@ -15,6 +15,7 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode.base.codes import Code
 from kvnode.base.connections.authors import NO_CLIENT
 from kvnode.base.connections.source_address import SocketAddress
+from kvnode.base.text.phrases import NO_PROGRESS
 from kvnode.base.versions import FORMAT_FIRST
 from kvnode.net.members import Member, MemberOp
 from kvnode.proto import auth_pb2 as authpb
@@ -27,9 +28,6 @@ Done = Callable[[int, bytes], None]
 
 ChangeDone = Callable[[int, Any], None]
 """done(code, result) after a membership change: the member's id, or the detail of an error."""
-
-CORRUPTION_WARNING = "damaged data was found"
-"""The start of the warning about corruption. The console of release 0.3 matches this wording."""
 
 
 class HashOfKeys(NamedTuple):
@@ -106,7 +104,7 @@ class MemberStatus:
 def describe_stalls(silences: Mapping[str, float], seconds_max: float) -> str:
     """Return a text that names the processes that have been silent for too long, or ""."""
     return "; ".join(
-        f"the process {title} has made no progress for {seconds:.0f} s"
+        f"the process {title} has made {NO_PROGRESS} for {seconds:.0f} s"
         for title, seconds in silences.items()
         if seconds > seconds_max
     )

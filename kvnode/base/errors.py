@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from kvnode.base.codes import STATUS, Code, Grpc, code_of
+from kvnode.base.text.phrases import NOTHING_CHANGED
 
 SALVAGE = (
     "restore a backup, or save what is intact with `kvnode snapshot save FILE --data-dir DIR "
@@ -199,4 +200,4 @@ def command_line_text(error: BaseException) -> str:
 
 def reason_of(error: BaseException) -> str:
     """Returns why a request failed, for a message about a job whose other requests did write."""
-    return command_line_text(error).replace("; nothing was changed", "")
+    return command_line_text(error).replace(f"; {NOTHING_CHANGED}", "")

@@ -6,8 +6,9 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kvnode.base.codes import Code
+from kvnode.base.codes import STATUS, Code
 from kvnode.base.errors import AppliedError, RequestError, UnavailableError, UncertainError
+from kvnode.base.text import phrases
 
 EXIT_ERROR = 1
 EXIT_CONNECTION = 2
@@ -65,6 +66,10 @@ class UsageFault(Fault):
     """
 
 
+class DiscoveryError(UnavailableError):
+    """The lookup for --discovery-srv has found no member."""
+
+
 @contextmanager
 def partly_done(what: str) -> Iterator[None]:
     """Wraps a series of writes, so that a timeout says `what` instead of "nothing was changed".
@@ -75,7 +80,7 @@ def partly_done(what: str) -> Iterator[None]:
     try:
         yield
     except UnavailableError as error:
-        text = str(error).replace("nothing was changed", what)
+        text = str(error).replace(phrases.NOTHING_CHANGED, what)
         raise Fault(text, hint=hint_for(error)) from None
 
 
@@ -97,19 +102,20 @@ def hint_for(error: Exception) -> str:
         return "check whether the change was made before you repeat the command"
     if isinstance(error.__cause__, UnavailableError):
         error = error.__cause__
+    if isinstance(error, DiscoveryError):
+        return "check the domain and the name servers, or give --endpoints instead"
     if isinstance(error, UnavailableError):
         return _hint_for_outage(str(error))
     return ""
 
 
 def _hint_for_outage(text: str) -> str:
-    if text.startswith("--discovery-srv"):
-        return "check the domain and the name servers, or give --endpoints instead"
-    if re.search(r"HTTP status 50[234]", text):
+    """The literal texts here are those of OpenSSL and the C library."""
+    if re.search(rf"{phrases.HTTP_STATUS} 50[234]", text):
         return (
             "a proxy has answered, but it can't reach a node: check the proxy's log and the nodes"
         )
-    if "without CURVE keys" in text:
+    if phrases.PLAIN_HANDSHAKE_FAILED in text:
         return _hint_for_last_endpoint(text) or (
             "if the node has --zmq-key-file, pass --curve-key and --curve-server-key; "
             "otherwise check that this is its native port"
@@ -118,16 +124,16 @@ def _hint_for_outage(text: str) -> str:
         return "--cacert must name the CA that has signed the node's certificate"
     if "certificate" in text:
         return "check --cacert, --cert and the node's certificate, including their expiry dates"
-    if "no leader" in text:
+    if STATUS[Code.NO_LEADER][1] in text or phrases.SEES_NO_LEADER in text:
         return (
             "a majority of the members must be up; "
             "`kvnode get --consistency s` reads this member's local data"
         )
-    if re.search(r"not known|name resolution|nodename|DNS", text):
+    if phrases.DNS_TIMEOUT in text or re.search("not known|name resolution|nodename", text):
         return "check the host name in --endpoints"
     if hint := _hint_for_last_endpoint(text):
         return hint
-    if re.search(r"no response from \S+, ", text):  # several endpoints
+    if re.search(rf"{phrases.NO_RESPONSE_FROM} \S+, ", text):  # several endpoints
         return (
             "a majority of the members must be up and reachable: see docs/guides/troubleshooting.md"
         )
@@ -139,5 +145,5 @@ def _hint_for_last_endpoint(text: str) -> str:
     from kvnode.client.endpoints import parse_endpoints
 
     urls = re.findall(r"(?:tcp|https?)://[^\s,@]+:\d+", text)
-    is_from_cluster = urls and "no response from" in text  # and not from an object store
+    is_from_cluster = urls and phrases.NO_RESPONSE_FROM in text  # and not from an object store
     return hint_for_port(parse_endpoints(urls)[-1]) if is_from_cluster else ""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvnode.base.errors import CallerError, RequestError, UnavailableError, command_line_text
 from kvnode.base.text.durations import parse_duration
-from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
+from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, parse_switch, switch
 from kvnode.cli.output.responses import FORMATS, Output, SimpleOutput
 from kvnode.cli.output.stdio import report
@@ -200,7 +200,7 @@ def endpoints(args: Args) -> list[str]:
         try:
             return discover(domain, setting(args, "discovery_srv_name", ""), insecure=insecure)
         except CallerError as error:  # Kubernetes and Consul drop the records of dead members
-            raise UnavailableError(f"--discovery-srv found no member: {error}") from None
+            raise DiscoveryError(f"--discovery-srv found no member: {error}") from None
     text = setting(args, "endpoints", DEFAULT_ENDPOINT)
     try:
         refuse_logins([text])

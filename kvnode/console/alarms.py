@@ -10,7 +10,9 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from kvnode.base.codes import STATUS, Code
 from kvnode.base.fence import is_fence
+from kvnode.base.text import phrases
 from kvnode.console.access import Json
 
 
@@ -63,14 +65,13 @@ _PROCESS_HANGS = _Explanation(
 _EXPLANATIONS = {
     "alarm:NOSPACE": _QUOTA_FULL,
     "alarm:CORRUPT": _CORRUPT,
-    "in quarantine": _CORRUPT,
-    "almost full": _DISK_FULL,
-    "damaged data": _CORRUPTION_FOUND,  # see CORRUPTION_WARNING in api/node
-    "no progress": _PROCESS_HANGS,
+    phrases.IN_QUARANTINE: _CORRUPT,
+    phrases.ALMOST_FULL: _DISK_FULL,
+    phrases.CORRUPTION_WARNING: _CORRUPTION_FOUND,
+    phrases.NO_PROGRESS: _PROCESS_HANGS,
 }
 """The first text that an error contains chooses its explanation."""
-_NO_LEADER = "etcdserver: no leader"  # the page has its own banner for a lost quorum
-_OTHER_DISKS = "the disks of too many members"
+_NO_LEADER = STATUS[Code.NO_LEADER][1]  # the page has its own banner for a lost quorum
 _ALARM = re.compile(r"(?:memberID:\s*(?P<member>\d+)\s+)?alarm:\s*(?P<kind>\w+)\s*")
 _NO_MEMBER = 0
 
@@ -94,7 +95,7 @@ def explain_alarms(errors: Mapping[int, Sequence[str]], names: Mapping[int, str]
 
 def _explain(text: str, reporter: int) -> tuple[_Explanation, int]:
     """Also returns the member that the error is about, which need not be the one to report it."""
-    member = _NO_MEMBER if text.startswith(_OTHER_DISKS) else reporter
+    member = _NO_MEMBER if text.startswith(phrases.TOO_MANY_DISKS) else reporter
     if alarm := _ALARM.fullmatch(text):
         member = int(alarm["member"] or _NO_MEMBER)
         if alarm["kind"] == "CORRUPT" and is_fence(member):

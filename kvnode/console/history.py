@@ -97,7 +97,7 @@ class HistoryRoutes:
             plan = pipeline.plan_revert(self._client, revision, prefix=path, progress=progress)
             return _preview(plan)
         except pipeline.ConflictError as error:
-            return {"conflicts": error.flag_text.splitlines()[1:]}  # the first line names flags
+            return {"conflicts": list(error.details)}
 
     def revert(self, path: Key, revision: int, previewed_at: int, message: str = "") -> Json:
         """Like `rollback`, but it undoes only what one revision did to the folder."""

@@ -36,6 +36,10 @@ class OptionError(PipelineError, ArgumentError):
 class ConflictError(PipelineError):
     """Someone else changed the compared keys."""
 
+    def __init__(self, heading: str, *details: str) -> None:
+        super().__init__("\n".join([heading, *details]))
+        self.details = details  # the lines that name the keys
+
 
 class CompactedReadError(PipelineError):
     """The revision that was to be read has been compacted."""

@@ -27,6 +27,11 @@ EXIT_AGAIN = 80
 EXIT_REMOVED = 81
 """This member was removed from the cluster, so the whole node exits."""
 
+# What a child writes into its status pipe.
+REPORT_READY = b"ready\n"
+REPORT_USERS = b"users\n"
+REPORT_NO_LEADER = b"no leader\n"
+
 # In the data directory.
 LOCK_FILE = "lock"
 RUN_FOLDER = "run"
@@ -116,11 +121,11 @@ class ProcessContext:
 
         users: whether clients have to log in. The banner reports this.
         """
-        os.write(self.status_fd, b"ready, with users\n" if users else b"ready\n")
+        os.write(self.status_fd, REPORT_READY + REPORT_USERS if users else REPORT_READY)
 
     def report_no_leader(self) -> None:
         """Notifies the supervisor that this process can't become ready without a leader."""
-        os.write(self.status_fd, b"no leader\n")
+        os.write(self.status_fd, REPORT_NO_LEADER)
 
 
 def set_title(title: str) -> None:

@@ -127,7 +127,9 @@ class RenderedFiles:
             with suppress(FileNotFoundError), locate(path) as location:
                 data = _read(location)
             if data is None or not (data.strip() or allow_empty):
-                raise UnavailableError(f"{outage}; and {path} has no earlier contents to keep")
+                raise UnavailableError(
+                    f"{outage}; and {path} has no earlier contents to keep"
+                ) from outage
         _log.warning("Warning: keeping %s, which may be stale: %s", self, outage)
 
     async def follow(self, feed: KeyFeed, settle: float) -> None:

@@ -28,6 +28,7 @@ CONSTRUCTED = {"AsyncClient", "Client", "Credentials", "Files", "RangeGuard", "S
 INTERNAL = {
     "AppliedError": "maybe_of_text",
     "AsyncWatch": "created_at id",
+    "ConflictError": "details",
     "Credentials": "checked context curve_keys encrypts imply_tls require_effect unused",
     "Files": "paths shape",
     "RequestError": "of_grpc",

@@ -37,6 +37,8 @@ from kvnode._core.bytes.buf cimport (
 )
 from kvnode._core.http2.nghttp2 cimport *
 
+from kvnode.base.text.phrases import HTTP_STATUS
+
 cdef enum:
     STREAM_WINDOW = 8 << 20
     CONN_WINDOW = 1 << 30  # only streams are paused, never the connection
@@ -225,7 +227,7 @@ cdef class GrpcCall:
         elif status == STATUS_NONE:
             status = LOST
             if self.http_status != HTTP_OK and self.http_status:
-                payload = b"the server responded with HTTP status %d" % self.http_status
+                payload = f"{HTTP_STATUS} {self.http_status}".encode()
             elif self.has_other_type:
                 payload = b"the server responded with a web page or other content that is not gRPC"
             else:
@@ -442,7 +444,7 @@ cdef class GrpcCalls:
         """Parses received bytes and returns their events. Errors: ValueError if not HTTP/2."""
         if not self.got_settings and data.shape[0] >= 12 and memcmp(&data[0], b"HTTP/1.", 7) == 0:
             status = parse_status(&data[9], 3)  # as in "HTTP/1.1 502"
-            raise ValueError(f"the server responded with HTTP status {status}, and not in HTTP/2")
+            raise ValueError(f"{HTTP_STATUS} {status}, and not in HTTP/2")
         cdef ssize_t used = nghttp2_session_mem_recv(self.session, &data[0], data.shape[0])
         if self.error is not None:
             error = self.error

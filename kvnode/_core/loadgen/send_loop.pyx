@@ -36,6 +36,7 @@ from kvnode._core.loadgen.tally cimport Tally
 from collections import deque
 
 from kvnode._core.client.grpc_calls import MESSAGE
+from kvnode._core.loadgen.tally import IN_CONFLICT, NOT_SENT, TIMED_OUT
 from kvnode.base.codes import Kind
 from kvnode.base.errors import UnavailableError
 
@@ -75,7 +76,6 @@ cdef enum:
     DUE, OPERATION, KEY, RANDOM
 
 cdef dict PATHS = {int(kind): kind.request.rpc.encode() for kind in Kind}
-cdef str TIMED_OUT = "timed out"
 
 
 cpdef int64_t clock_ns() noexcept:
@@ -305,7 +305,7 @@ cdef class SendLoop:
                         number,
                         self.now,
                         until - first,
-                        "not sent: the load fell behind its rate",
+                        f"{NOT_SENT}: the load fell behind its rate",
                         count,
                     )
 
@@ -480,7 +480,7 @@ cdef class SendLoop:
                 client.template.number,
                 self.now,
                 self.now - client.planned,
-                "not sent: no connection",
+                f"{NOT_SENT}: no connection",
             )
             return self.release(client)
         self.written_bytes += client.stored_bytes
@@ -533,7 +533,7 @@ cdef class SendLoop:
                 self.conflicts += 1
             return self.send(client)
         elif not (self.stopped or self.full):
-            self.tally.give_up(number, self.now, latency, "still in conflict when the load ended")
+            self.tally.give_up(number, self.now, latency, f"{IN_CONFLICT} when the load ended")
         self.release(client)
         if self.in_flight == self.compactions:
             self.waiting_since = 0

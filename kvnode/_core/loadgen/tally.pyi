@@ -4,6 +4,9 @@ import numpy as np
 
 SAMPLE: np.dtype
 WRONG: str
+TIMED_OUT: str
+NOT_SENT: str
+IN_CONFLICT: str
 UNANSWERED: tuple[str, ...]
 
 class Tally:

@@ -30,7 +30,10 @@ SAMPLE = np.dtype(
     ]
 )
 WRONG = "wrong: "
-UNANSWERED = ("timed out", "not sent", "still in conflict")  # how such errors start
+TIMED_OUT = "timed out"
+NOT_SENT = "not sent"
+IN_CONFLICT = "still in conflict"
+UNANSWERED = (TIMED_OUT, NOT_SENT, IN_CONFLICT)  # how such errors start
 
 
 cdef class Tally:

@@ -54,6 +54,7 @@ from kvnode._core.loadgen.tally cimport UNKNOWN_LATENCY, Tally
 
 from kvnode._core.loadgen.history import WRONG_PREVIOUS
 from kvnode._core.loadgen.model import MISSING_EVENTS
+from kvnode._core.loadgen.tally import TIMED_OUT
 from kvnode.base.wire.protobuf_wire import encode_fields
 
 INCOMPLETE = "events did not arrive"
@@ -316,7 +317,7 @@ cdef class LoadWatchStream:
         running: whether the load is running. Otherwise it only repeats an unanswered request.
         """
         if self.asked_at and now > self.asked_at + timeout:
-            self.tally.give_up(self.progress_number, now, now - self.asked_at, "timed out")
+            self.tally.give_up(self.progress_number, now, now - self.asked_at, TIMED_OUT)
             self.plan_next_request()
         if not (self.ask_every and (running or self.asked_at)):
             return self.verifier is not None and self.probe_progress(now)

@@ -13,7 +13,8 @@ from kvnode import __version__
 from kvnode.api.calls import Reply, linearizable
 from kvnode.api.errors import Refused, refusal
 from kvnode.api.node import HashOfKeys, NodeInterface
-from kvnode.base.codes import Code, Grpc, Kind
+from kvnode.base.codes import STATUS, Code, Grpc, Kind
+from kvnode.base.text.phrases import IN_QUARANTINE
 from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION
 from kvnode.net.members import MemberOp
 from kvnode.proto import rpc_pb2 as rpcpb
@@ -34,10 +35,10 @@ def status(
     # The header comes first because it waits until acknowledged writes are in the database.
     header = node.header()
     own = node.status()
-    errors = [] if own.leader else ["etcdserver: no leader"]
+    errors = [] if own.leader else [STATUS[Code.NO_LEADER][1]]
     errors += [alarm_text(*alarm) for alarm in own.alarms]
     if own.quarantine:
-        errors.append(f"in quarantine: {own.quarantine}")
+        errors.append(f"{IN_QUARANTINE}: {own.quarantine}")
     errors += own.warnings
     oldest_revision, oldest_time_ms = node.history_start() if request.history else (0, 0)
     return rpcpb.StatusResponse(

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 
 from kvnode.base.errors import CallerError, UnavailableError
-from kvnode.cli.fault import EXIT_ARGS, Fault, hint_for
+from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, number, positional, seconds, switch
 from kvnode.cli.global_flags import (
     ask_for_missing_password,
@@ -281,7 +281,7 @@ def _discovered_urls(args: Args) -> str:
     try:
         return ",".join(asyncio.run(asyncio.wait_for(in_thread(lambda: urls(args)), timeout)))
     except TimeoutError:
-        raise UnavailableError(f"--discovery-srv got no answer within {timeout:g} s") from None
+        raise DiscoveryError(f"--discovery-srv got no answer within {timeout:g} s") from None
 
 
 def _maybe_cache(args: Args, prefixes: list[bytes]) -> MirrorCache | None:

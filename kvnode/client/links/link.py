@@ -26,6 +26,7 @@ from kvnode.base.errors import (
     UnavailableError,
     UncertainError,
 )
+from kvnode.base.text.phrases import DNS_TIMEOUT, NO_RESPONSE_FROM, NOTHING_CHANGED
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.credentials import TOKEN_REFUSED, Login
 from kvnode.client.endpoints import Endpoint, port_advice
@@ -274,7 +275,7 @@ class Link:
         self._connect_timeouts += 1
         endpoint = self._addresses.endpoint
         if not self._addresses.resolved:
-            reason = f"DNS has not answered for {endpoint.host}"
+            reason = f"{DNS_TIMEOUT} for {endpoint.host}"
         return ConnectionLost(f"{endpoint.url}: {reason}")
 
     def _silence_limit(self) -> int:
@@ -284,10 +285,10 @@ class Link:
     def timeout_error(self, in_doubt: bool) -> PeerError:
         """Returns the error for a call that timed out. in_doubt: a write may be executed."""
         urls = sorted(endpoint.url for endpoint in self._addresses.endpoints)
-        text = f"no response from {', '.join(urls)} in time; "
+        text = f"{NO_RESPONSE_FROM} {', '.join(urls)} in time; "
         reason = f": {self._last_error}" if self._last_error else ""
         if in_doubt:
             return UncertainError(f"{text}{IN_DOUBT}{reason}")
         if advice := port_advice(self._addresses.endpoints):
             reason += f" ({advice})"
-        return UnavailableError(f"{text}nothing was changed{reason}")
+        return UnavailableError(f"{text}{NOTHING_CHANGED}{reason}")

@@ -27,6 +27,7 @@ import zmq
 from zmq.utils.monitor import parse_monitor_message
 
 from kvnode.base.errors import DecodeError
+from kvnode.base.text.phrases import PLAIN_HANDSHAKE_FAILED
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.links.link import ConnectionLost
 from kvnode.net import native
@@ -165,7 +166,7 @@ class NativeConnection:
             elif event == zmq.EVENT_CONNECT_RETRIED or not may_lack_keys:
                 self._fail(_FAILURES[event])
             else:
-                self._fail("the handshake without CURVE keys failed")
+                self._fail(PLAIN_HANDSHAKE_FAILED)
 
     def _fail(self, reason: str) -> None:
         while self._state is not _SocketState.CLOSED and _readable(self._socket):

@@ -29,6 +29,7 @@ from kvnode.base.backoff import Backoff
 from kvnode.base.codes import RETRYABLE, STATUS, Code, Kind
 from kvnode.base.errors import CallerError, DecodeError, RequestError
 from kvnode.base.system.clock import random_fraction
+from kvnode.base.text.phrases import SEES_NO_LEADER
 from kvnode.base.wire import protos
 from kvnode.base.wire.protocol import VERSION, Limit, Opcode, State
 from kvnode.client.concurrency.futures import NEVER, EarliestTimer
@@ -358,7 +359,7 @@ class NativeLink(Link):
             )
         self._state.on_event(LinkEvent.HELLO_ACCEPTED)
         if self._left_slow_member and not hello.leader:
-            self._last_error = f"{self._addresses.endpoint.url}: this member sees no leader"
+            self._last_error = f"{self._addresses.endpoint.url}: {SEES_NO_LEADER}"
         self._left_slow_member = False
         self._requests.on_hello_ok(hello)
         self._heartbeat.on_hello_ok(hello)

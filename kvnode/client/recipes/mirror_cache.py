@@ -105,7 +105,7 @@ class MirrorCache:
         try:
             contents = self.load()
         except CallerError as error:
-            raise UnavailableError(f"{outage}; and {error}") from None
+            raise UnavailableError(f"{outage}; and {error}") from outage
         logging.getLogger("kvnode").warning(
             "the keys under %r are stale: the cache %s has revision %d, and is %s old (%s)",
             self._prefix,

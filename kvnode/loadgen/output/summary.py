@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from kvnode._core.loadgen.tally import NOT_SENT
 from kvnode.client.reads.metrics_page import percentile
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
 from kvnode.loadgen.results import (
@@ -320,7 +321,7 @@ def _many_unsent(run: Run) -> list[str]:
     for case in run.cases:
         for target, measurements in case.measurements.items():
             total = over_rounds(measurements, ALL)
-            unsent = sum(n for text, n in total.errors.items() if text.startswith("not sent"))
+            unsent = sum(n for text, n in total.errors.items() if text.startswith(NOT_SENT))
             planned = total.count + total.failed
             if unsent > UNSENT_PART_MAX * planned and not case.load:
                 sentences.append(

@@ -27,7 +27,7 @@ class Conflicts:
         """Returns an error with a line for each key, below the heading."""
         more = self.count - len(self._lines)
         ending = [f"... and {more:,} more"] if more else []
-        return ConflictError("\n".join([heading, *self._lines, *ending]))
+        return ConflictError(heading, *self._lines, *ending)
 
 
 def _last_change(stored: KeyValue | None) -> str:

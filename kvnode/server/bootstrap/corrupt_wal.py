@@ -19,6 +19,7 @@ import errno
 from contextlib import closing, suppress
 from pathlib import Path
 
+from kvnode._core.wal.wal_records import ADVICE
 from kvnode.base import failpoint
 from kvnode.base.errors import CorruptionError, DiskError, KvnodeError
 from kvnode.base.system.system_calls import memfd_create
@@ -53,8 +54,7 @@ def find_corruption(layout: NodeLayout, identity: Identity) -> str:
                 return ""
         scan_log(disk, layout.wal, _known_durable_index(disk, layout)).close(disk)
     except CorruptionError as error:
-        problem, _, _ = str(error).partition("; ")  # The rest is advice for a manual repair.
-        return problem
+        return str(error).removesuffix(f"; {ADVICE}")  # That advice is for a manual repair.
     except (DiskError, OSError) as error:
         cause = error.__cause__ or error
         if isinstance(cause, OSError) and cause.errno == errno.EIO:

@@ -27,7 +27,6 @@ from kvnode._core.shared.counters import (
 )
 from kvnode._core.state.sessions import session_key, user_of_session
 from kvnode.api.node import (
-    CORRUPTION_WARNING,
     Caller,
     ChangeDone,
     Done,
@@ -38,6 +37,7 @@ from kvnode.api.node import (
 from kvnode.base.codes import Code
 from kvnode.base.limits import LOAD_PERIOD_SECONDS, STALLED_SECONDS
 from kvnode.base.system.clock import random_u64
+from kvnode.base.text.phrases import CORRUPTION_WARNING
 from kvnode.base.trees import TREE_META, TREE_SESSIONS
 from kvnode.net import members as table
 from kvnode.proto import kvnodepb_pb2 as kvnodepb

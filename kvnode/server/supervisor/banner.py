@@ -16,11 +16,11 @@ from urllib.parse import urlsplit
 
 from kvnode import __version__
 from kvnode.base.connections.ports import DEFAULT_ENDPOINT, SCHEMES, has_tls, parse_url
+from kvnode.base.text.phrases import READY
 from kvnode.config.node_config import Config
 
 log = logging.getLogger("supervisor")
 
-READY = "ready to serve client requests"
 ANY_HOSTS = {"0.0.0.0": "127.0.0.1", "::": "[::1]", "*": "127.0.0.1"}
 
 

@@ -14,7 +14,7 @@ import signal
 from kvnode.base.backoff import Backoff
 from kvnode.base.system.clock import random_fraction
 from kvnode.server.forked import ForkedProcess
-from kvnode.server.process import EXIT_AGAIN, EXIT_NO_SPACE
+from kvnode.server.process import EXIT_AGAIN, EXIT_NO_SPACE, REPORT_READY
 from kvnode.server.supervisor.stack_log import REQUEST_SIGNAL
 
 RESTARTS_SECONDS = 10.0
@@ -59,7 +59,7 @@ class Child:
         """Returns what the process has reported. Closes the pipe at its end."""
         assert self.status_fd is not None
         report = os.read(self.status_fd, STATUS_BYTES_MAX)
-        if b"ready" in report:
+        if REPORT_READY in report:
             self.ready = True
         if not report:
             self._close_status(poll)

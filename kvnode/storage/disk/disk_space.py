@@ -18,6 +18,7 @@ from kvnode._core.mvcc import counts
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.limits import MIB
+from kvnode.base.text.phrases import ALMOST_FULL, TOO_MANY_DISKS
 from kvnode.base.text.sizes import format_size
 from kvnode.base.trees import TREE_KEYS, TREE_TAILS
 from kvnode.storage.disk.files import DiskFullError
@@ -26,8 +27,8 @@ RESERVE_BYTES = 64 * MIB
 _RESERVE_PART = 8  # a small disk reserves only an eighth of its size
 _COPY_PART = 8  # even the smallest copy leaves an eighth of the reserve free
 _REMEDY = "writes are refused until you delete keys and compact, or free up space"
-DATABASE_FULL_TEXT = f"the database's disk is almost full: {_REMEDY}"
-QUORUM_FULL_TEXT = f"the disks of too many members are almost full: {_REMEDY}"
+DATABASE_FULL_TEXT = f"the database's disk is {ALMOST_FULL}: {_REMEDY}"
+QUORUM_FULL_TEXT = f"{TOO_MANY_DISKS} are {ALMOST_FULL}: {_REMEDY}"
 
 # The disk space that a flush takes per byte of its table: new pages may be half empty, and each
 # change of about CHANGE_BYTES may copy a page.
@@ -84,7 +85,7 @@ class DiskSpace:
     def text(self) -> str:
         """Returns the message for a disk that is almost full."""
         free = self.free() // MIB
-        return f"the disk under {self.path} is almost full ({free} MiB free): {_REMEDY}"
+        return f"the disk under {self.path} is {ALMOST_FULL} ({free} MiB free): {_REMEDY}"
 
     def margin(self, copy_bytes: int) -> int:
         """Returns the bytes that a copy of the database must leave free.

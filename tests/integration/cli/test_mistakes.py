@@ -15,6 +15,7 @@ from threading import Thread
 import pytest
 
 from kvnode.base.errors import UnavailableError
+from kvnode.base.text import phrases
 from kvnode.cli import wrong_port
 from kvnode.cli.catalog import COMMANDS, load
 from kvnode.cli.command_lookup import split
@@ -180,3 +181,26 @@ def test_a_wrong_scheme(node: Node, tls_address: str, monkeypatch: pytest.Monkey
 def test_a_silent_cluster_gets_no_advice_to_start_a_new_node() -> None:
     error = UnavailableError("no response from http://127.0.0.1:1, http://127.0.0.1:2 in time")
     assert hint_for(error).startswith("a majority of the members must be up")
+
+
+@pytest.mark.parametrize(
+    ("reason", "advice"),
+    [
+        ("etcdserver: no leader", "a majority"),
+        ("this member sees no leader", "a majority"),  # as release 0.4 refuses a HELLO
+        (f"{phrases.HTTP_STATUS} 502", "a proxy"),
+        (phrases.DNS_TIMEOUT, "host name"),
+        (phrases.PLAIN_HANDSHAKE_FAILED, "--curve-key"),
+    ],
+)
+def test_each_kind_of_outage_has_its_hint(reason: str, advice: str) -> None:
+    assert advice in hint_for(UnavailableError(reason))
+
+
+def test_a_failed_discovery_keeps_its_hint_if_the_cache_fails_too(
+    bare: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.net.srv.lookup", lambda *_: [])
+    for cache in [], ["--cache", str(tmp_path / "missing")]:
+        done = bare("exec", "--prefix=/a/", "--discovery-srv=a.example", *cache, "--", "true")
+        assert "check the domain" in done.err

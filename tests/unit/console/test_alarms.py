@@ -31,6 +31,10 @@ BOTH_FULL = [alarm_text(NOSPACE, 1), alarm_text(NOSPACE, 2)]
             ["a", "b"],
         ),
         ({3: [describe_stalls({"applier": 20}, 10), "etcdserver: no leader"]}, "hangs", ["c"]),
+        # Members of release 0.4 send these texts.
+        ({1: ["damaged data was found 2 times: see the server log"]}, "was found", ["a"]),
+        ({1: ["the disks of too many members are almost full: writes are refused"]}, "disk", []),
+        ({1: ["the process applier has made no progress for 20 s"]}, "hangs", ["a"]),
         ({1: ["something new"], 2: ["something new"]}, "problem", ["a", "b"]),
     ],
 )

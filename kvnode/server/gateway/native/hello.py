@@ -26,6 +26,7 @@ from kvnode.base.codes import USER_INVALID, USER_NOBODY, USER_OLD, Code, Kind
 from kvnode.base.connections.source_address import SocketAddress
 from kvnode.base.limits import SESSION_WINDOW
 from kvnode.base.system.clock import random_u64
+from kvnode.base.text.phrases import SEES_NO_LEADER
 from kvnode.base.wire.protocol import VERSION, Limit
 from kvnode.net.native import ITEM_BYTES
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
@@ -152,7 +153,7 @@ class HelloExchange(Caller):
             self.accept(hello.session)
         elif member.cluster.has_peers and not member.cluster.reported_leader:
             # The next steps need a leader. The client can try another member.
-            self.reject(Code.NO_LEADER, "this member sees no leader")
+            self.reject(Code.NO_LEADER, SEES_NO_LEADER)
         elif hello.session:
             member.wait_read_index(self.guarded(self.find_session_again))  # this member may lag
         else:
