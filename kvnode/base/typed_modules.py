@@ -68,11 +68,16 @@ class SourceFinder:
         return None
 
 
+def compiled_sources() -> list[Path]:
+    """Returns the .py file of each typed module whose binary this process would import."""
+    if runs_from_source():
+        return [source for source in sources() if _module_name(source) in ALWAYS_COMPILED]
+    return sources()
+
+
 def build_problem() -> str:
     """Returns a message for the user if a binary is missing or out of date, and else ""."""
-    needed = sources()
-    if runs_from_source():
-        needed = [source for source in needed if _module_name(source) in ALWAYS_COMPILED]
+    needed = compiled_sources()
     names = [str(path.relative_to(PACKAGE)) for path in needed if not is_built(path, path.parent)]
     if not names:
         return ""

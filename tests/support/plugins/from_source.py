@@ -28,7 +28,7 @@ def pytest_sessionstart() -> None:
     if problem := typed_modules.build_problem():
         raise pytest.UsageError(problem)
     sources = [*ROOT.glob("kvnode/**/*.pyx"), *ROOT.glob("tests/ext/*.pyx")]
-    if outdated := BuildInputs(ROOT).outdated(sources + typed_modules.sources()):
+    if outdated := BuildInputs(ROOT).outdated(sources + typed_modules.compiled_sources()):
         names = ", ".join(sorted(source.name for source in outdated))
         raise pytest.UsageError(
             "these modules are not compiled, or they or their .pxd and .h files have changed "

@@ -64,6 +64,19 @@ def test_an_old_or_missing_binary_stops_the_node_and_the_tests(
         from_source.pytest_sessionstart()
 
 
+def test_a_module_that_runs_from_source_may_be_edited(
+    copy: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(from_source, "ROOT", copy.parent)
+    monkeypatch.setattr(typed_modules, "PACKAGE", copy)
+    monkeypatch.setenv(typed_modules.SOURCE_VARIABLE, "1")
+    (copy / "progress.py").write_text("# an edit\n")
+    from_source.pytest_sessionstart()
+    monkeypatch.setattr(typed_modules, "ALWAYS_COMPILED", {"kvnode.progress"})
+    with pytest.raises(pytest.UsageError, match=r"progress\.py"):
+        from_source.pytest_sessionstart()
+
+
 @pytest.mark.slow(seconds=20)
 @pytest.mark.parametrize(
     "edited", ["wal/wal_writer.pyx", "bytes/thread_start.pxd", "bytes/threads.h"]
