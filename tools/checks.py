@@ -357,6 +357,23 @@ def check_results() -> list[str]:
     ]
 
 
+def check_renames() -> list[str]:
+    """Finds Path.rename and Path.replace. ruff bans os.rename, but it can't ban a method.
+
+    They take a single argument, unlike str.replace and the `rename` of the WAL's disk.
+    """
+    return [
+        f"{path.relative_to(ROOT)}:{call.lineno}: a power cut can undo this; use rename_durably"
+        for path in sorted((ROOT / "kvnode").rglob("*.py"))
+        if re.search(r"\.(rename|replace)\(", text := path.read_text())
+        for call in ast.walk(ast.parse(text))
+        if isinstance(call, ast.Call)
+        and isinstance(call.func, ast.Attribute)
+        and call.func.attr in ("rename", "replace")
+        and (len(call.args), [word.arg for word in call.keywords]) in ((1, []), (0, ["target"]))
+    ]
+
+
 def check_sizes() -> list[str]:
     out = []
     for path in sources():
@@ -402,6 +419,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "cycles": check_cycles,
     "test-imports": check_test_imports,
     "results": check_results,
+    "renames": check_renames,
     "sizes": check_sizes,
     "outside": check_outside,
 }

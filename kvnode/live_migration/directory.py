@@ -38,7 +38,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from kvnode.base.errors import ArgumentError, CallerError, CorruptionError, require_format
-from kvnode.base.files.atomic_file import atomic_file, fsync_dir
+from kvnode.base.files.atomic_file import atomic_file, fsync_dir, rename_durably
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import closing_fd, open_file, real_path
 from kvnode.live_migration.protocol import MemberStage, Stage
@@ -286,7 +286,7 @@ class MigrationDirectory:
         if os.path.exists(self.replica.member):
             give_folder(owner, self.replica.wal)
             give_folder(owner, self.replica.member)
-            os.rename(self.replica.member, self.node.member)
+            rename_durably(self.replica.member, self.node.member)
         if not os.path.exists(self.node.member):
             raise CallerError(f"{self.node.member} is missing")
         if os.path.exists(self.replica.data):

@@ -37,7 +37,7 @@ from threading import Thread
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.failpoint import hit
-from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.base.files.atomic_file import fsync_dir, rename_durably
 from kvnode.base.system import malloc
 from kvnode.storage import layout
 from kvnode.storage.database_copy import DatabaseCopy
@@ -134,8 +134,7 @@ def adopt(root: Path, index: int, term: int, advice: str) -> int:
         raise CorruptionError(text, str(incoming))
     keep_previous(root)
     number = layout.next_generation(root)
-    os.rename(incoming, layout.folder_of(root, number))
-    fsync_dir(root)
+    rename_durably(incoming, layout.folder_of(root, number))
     return number
 
 

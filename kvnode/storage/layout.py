@@ -30,7 +30,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
-from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.base.files.atomic_file import rename_durably
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flush_position import FLUSHED, FlushPosition, read_flushed
 from kvnode.storage.snapshot.file_format import generation_name
@@ -156,5 +156,4 @@ def undo_install(folder: Path, current: int) -> None:
         used = read_flushed(folder_of(root, current))
         if saved is not None and used is not None and saved.index > used.index:
             remove_durably(folder / LOCK)
-            os.rename(folder, incoming_folder(root, saved.index, saved.term))
-            fsync_dir(root)
+            rename_durably(folder, incoming_folder(root, saved.index, saved.term))

@@ -69,7 +69,7 @@ def atomic_file(
                 if not file.closed:
                     file.flush()
                     os.fsync(file.fileno())
-                os.replace(name, target.name, src_dir_fd=target.folder, dst_dir_fd=target.folder)
+                os.replace(name, target.name, src_dir_fd=target.folder, dst_dir_fd=target.folder)  # noqa: TID251
         except BaseException as error:
             with suppress(OSError):
                 os.unlink(name, dir_fd=target.folder)
@@ -168,3 +168,14 @@ def fsync_dir(path: str | Path) -> None:
         os.fsync(fd)
     finally:
         os.close(fd)
+
+
+def rename_durably(source: str | Path, target: str | Path) -> None:
+    """Renames a file, link or folder, and fsyncs the folders of both names.
+
+    The contents of `source` must be durable already. Durability: on return. Errors: OSError.
+    """
+    os.rename(source, target)  # noqa: TID251
+    fsync_dir(Path(target).parent)
+    if Path(source).parent != Path(target).parent:
+        fsync_dir(Path(source).parent)

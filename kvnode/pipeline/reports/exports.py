@@ -213,4 +213,4 @@ def _write_folder(records: Iterable[Record], prefix: bytes, folder: PathName) ->
             with open(path, "xb", opener=partial(os.open, mode=0o600, dir_fd=work)) as file:
                 file.write(record.value)
         for name in os.listdir(work):
-            os.rename(name, name, src_dir_fd=work, dst_dir_fd=parent)
+            os.rename(name, name, src_dir_fd=work, dst_dir_fd=parent)  # noqa: TID251

@@ -27,6 +27,7 @@ from glob import glob
 from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError
+from kvnode.base.files.atomic_file import rename_durably
 from kvnode.base.files.folders import LOST_AND_FOUND
 from kvnode.base.versions import FORMAT_FIRST, require_readable
 from kvnode.config.node_config import AUTO_TLS_FOLDER
@@ -324,8 +325,7 @@ def link_log(path: str, target: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         os.unlink(temporary)
     os.symlink(target, temporary)
-    os.rename(temporary, path)
-    RealDisk().fsync_dir(os.path.dirname(path))
+    rename_durably(temporary, path)
 
 
 def lock_log(layout: NodeLayout) -> int:

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.failpoint import hit
-from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.base.files.atomic_file import fsync_dir, rename_durably
 from kvnode.base.system import malloc
 from kvnode.config.node_config import Config
 from kvnode.server.bootstrap.data_directory import (
@@ -65,7 +65,7 @@ def migrate_in_place(config: Config) -> None:
             _keep_original(data)
             hit("original_moved")
         if not member.exists() and (migrated / "member").exists():
-            _migrate_member(migrated, data)
+            rename_durably(migrated / "member", member)
             hit("member_moved")
         if member.exists():
             shutil.rmtree(unfinished)
@@ -104,11 +104,5 @@ def _keep_original(data: Path) -> None:
     original = next(folder for folder in folders if not os.path.lexists(folder))
     original.mkdir(0o700)
     fsync_dir(data)
-    _migrate_member(data, original)
+    rename_durably(data / "member", original / "member")
     log.warning(f"etcd's files are now in {original}: delete it when you no longer need them")
-
-
-def _migrate_member(source: Path, target: Path) -> None:
-    os.rename(source / "member", target / "member")
-    fsync_dir(target)
-    fsync_dir(source)

@@ -28,7 +28,7 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CallerError, DiskError
-from kvnode.base.files.atomic_file import fsync_dir
+from kvnode.base.files.atomic_file import fsync_dir, rename_durably
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import locate, work_folder
 from kvnode.base.integer_types import MemberID
@@ -145,12 +145,10 @@ def new_data_dir(path: str, wal_dir: str = "") -> Iterator[NodeLayout]:
         yield layout
         if is_separate:
             for file in list(new_log.iterdir()):
-                file.rename(log_folder / file.name)
-            fsync_dir(log_folder)
+                rename_durably(file, log_folder / file.name)
             link_log(layout.wal, os.readlink(log_folder))
         fsync_dir(layout.member)
-        os.rename(layout.member, data_folder / "member")
-        fsync_dir(data_folder)
+        rename_durably(layout.member, data_folder / "member")
 
 
 def create_member(

@@ -96,7 +96,7 @@ class RealDisk:
         os.fsync(handle)
 
     def rename(self, src: str, dst: str) -> None:
-        os.rename(src, dst)
+        os.rename(src, dst)  # noqa: TID251
 
     def unlink(self, path: str) -> None:
         with contextlib.suppress(FileNotFoundError):

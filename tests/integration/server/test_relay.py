@@ -283,7 +283,7 @@ def test_certificates_can_be_rotated_during_traffic(
     def replace(target: Path, data: bytes) -> None:
         context = links.certificates.context
         (tmp_path / "next").write_bytes(data)
-        shutil.move(tmp_path / "next", target)
+        (tmp_path / "next").replace(target)
         wait_until(lambda: links.certificates.context is not context)
         assert first.send(2, PeerFrame.MESSAGE, b"on"), "the connection must stay open"
         assert wait(second)[0].payload == b"on"

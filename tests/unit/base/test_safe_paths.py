@@ -94,7 +94,7 @@ def test_a_link_that_appears_after_the_check_has_no_effect(
     def open_and_exchange(self: Location, *args: int) -> int:
         fd = real_open(self, *args)
         if self.name == "folder":
-            os.rename("folder", "moved")
+            Path("folder").rename("moved")
             os.symlink(victim, "folder")
         return fd
 
@@ -147,7 +147,7 @@ def test_links_are_checked_on_a_mac_too(victim: Path, monkeypatch: pytest.Monkey
     """There, the owner and the target of a link are read one after the other."""
 
     def exchange_and_read(name: str, dir_fd: int) -> str:
-        os.rename("planted", name)
+        Path("planted").rename(name)
         return "elsewhere"
 
     monkeypatch.setattr(safe_paths, "sys", SimpleNamespace(platform="darwin"))
@@ -175,6 +175,6 @@ def test_a_restore_notices_that_its_work_folder_was_exchanged(
     else:
         pytest.skip("only root can give a folder away")
     with monkeypatch.context() as patch, pytest.raises(PermissionError, match="has replaced"):
-        patch.setattr(os, "mkdir", lambda name, *_, **__: os.rename("planted", victim / name))
+        patch.setattr(os, "mkdir", lambda name, *_, **__: Path("planted").rename(victim / name))
         restore(victim)
     restore(victim)

@@ -69,7 +69,7 @@ def test_a_newer_etcd_that_inherited_the_database_has_its_voters(
 def test_each_member_may_have_its_wal_elsewhere(folder: Path, tmp_path: Path) -> None:
     names = ("n1", "n2")
     paths = [str(shutil.copytree(folder / name, tmp_path / "data" / name)) for name in names]
-    logs = [str(shutil.move(f"{path}/member/wal", f"{path}-log")) for path in paths]
+    logs = [str(Path(path, "member/wal").rename(f"{path}-log")) for path in paths]
     with best_of(paths, logs) as best:
         assert len(best.members.voters()) == 3
     with pytest.raises(CallerError, match="for each --source-data-dir"), best_of(paths, logs[:1]):

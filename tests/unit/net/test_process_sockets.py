@@ -176,7 +176,7 @@ def test_death_is_learnt_from_the_process(
 ) -> None:
     """The socket has another process's name, and stays open when that process dies."""
     process = spawn("")
-    os.rename(f"{path}.{os.getpid()}", f"{path}.{process.pid}")
+    Path(f"{path}.{os.getpid()}").rename(f"{path}.{process.pid}")
     os.unlink(path)
     os.symlink(f"s.{process.pid}", path)
     dealer, peer = connect(path, stack)

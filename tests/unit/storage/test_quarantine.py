@@ -107,7 +107,7 @@ def test_a_crash_between_the_renames_puts_the_snapshot_back(root: Path) -> None:
     quarantine_file = read_quarantine(root)
     assert quarantine_file is not None
     folder = receive(root, 9, 2)
-    os.rename(folder, folder_of(root, 2))
+    folder.rename(folder_of(root, 2))
     folder_of(root, 3).mkdir()  # an unfinished build
     registry = MemtableRegistry()
     LayeredStore(MemStore(), registry, 2, 1 << 20)  # of an interrupted defragmentation

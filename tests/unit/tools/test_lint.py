@@ -102,3 +102,23 @@ def test_a_cycle_between_folders_of_the_server_is_found(core: Path) -> None:
     assert not checks.check_cycles()
     (server / "supervisor/nested/d.py").write_text("from kvnode.server.relay.b import B")
     assert checks.check_cycles()
+
+
+@pytest.mark.parametrize(
+    ("call", "findings"),
+    [
+        ("path.rename(new)", 1),
+        ("path.replace(Path(folder, name))", 1),
+        ("path.replace(target=new)", 1),
+        ("text.replace(old, new)", 0),
+        ("moment.replace(tzinfo=UTC)", 0),
+        ("dataclasses.replace(row, name=new)", 0),
+    ],
+)
+def test_a_rename_by_pathlib_is_found(
+    call: str, findings: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "ROOT", tmp_path)
+    (tmp_path / "kvnode").mkdir()
+    (tmp_path / "kvnode/a.py").write_text(call)
+    assert len(checks.check_renames()) == findings
