@@ -170,6 +170,16 @@ def fsync_dir(path: str | Path) -> None:
         os.close(fd)
 
 
+def fsync_parents(path: str | Path) -> None:
+    """Makes the name of `path` durable, and those of the folders above it, which may be new too.
+
+    It skips a folder that can't be fsynced, such as an unreadable or a read-only one.
+    """
+    for parent in Path(path).resolve().parents:
+        with suppress(OSError):
+            fsync_dir(parent)
+
+
 def rename_durably(source: str | Path, target: str | Path) -> None:
     """Renames a file, link or folder, and fsyncs the folders of both names.
 

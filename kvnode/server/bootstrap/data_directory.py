@@ -27,7 +27,7 @@ from glob import glob
 from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, ConfigError, DiskError
-from kvnode.base.files.atomic_file import rename_durably
+from kvnode.base.files.atomic_file import fsync_parents, rename_durably
 from kvnode.base.files.folders import LOST_AND_FOUND
 from kvnode.base.versions import FORMAT_FIRST, require_readable
 from kvnode.config.node_config import AUTO_TLS_FOLDER
@@ -314,6 +314,7 @@ def create_wal_directory(layout: NodeLayout, wal_dir: str, owner: tuple[int, int
             "--wal-dir"
         )
     claim_folder(wanted, "wal-dir")
+    fsync_parents(wanted)
     link_log(layout.wal, wanted)
 
 

@@ -28,7 +28,7 @@ from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CallerError, DiskError
-from kvnode.base.files.atomic_file import fsync_dir, rename_durably
+from kvnode.base.files.atomic_file import fsync_dir, fsync_parents, rename_durably
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import locate, work_folder
 from kvnode.base.integer_types import MemberID
@@ -99,6 +99,7 @@ def _unfinished_in(path: str, nested: Path, flag: str) -> Iterator[tuple[Path, P
                 yield _path_of(held), _path_of(work)
             if is_new:
                 location.sync_folder()
+            fsync_parents(folder)  # A script or a killed run may just have created them.
         finally:
             if is_new and not os.listdir(held):
                 os.rmdir(location.name, dir_fd=location.folder)
