@@ -36,6 +36,7 @@ from kvnode.base.connections.peer_certificate import common_name, is_for
 from kvnode.base.connections.ports import SCHEMES, parse_url
 from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
+from kvnode.base.files.atomic_file import atomic_file, fsync_parents
 from kvnode.base.files.file_state import file_state
 from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, subject_of
 from kvnode.net.tls.contexts import new_context, reason_of, require_certificate
@@ -423,6 +424,7 @@ def self_signed(options: TlsOptions) -> None:
             if x509.load_pem_x509_certificate(file.read()).not_valid_after_utc > now:
                 return
     os.makedirs(os.path.dirname(cert), mode=0o700, exist_ok=True)
+    fsync_parents(os.path.dirname(cert))
     addresses = [parse_url(url, SCHEMES) for url in options.urls]
     hosts = {address.tls_host for address in addresses}
     secret = new_key()
@@ -443,6 +445,6 @@ def self_signed(options: TlsOptions) -> None:
     )
     public = certificate.public_bytes(serialization.Encoding.PEM)
     for path, data in ((key, encode_key(secret)), (cert, public)):
-        with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as out:
+        with atomic_file(path) as out:
             out.write(data)
     log.warning("created a self-signed certificate: %s", cert)
