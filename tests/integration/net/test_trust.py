@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import select
 import shutil
 import socket
@@ -60,17 +61,23 @@ def members(chains: Chains) -> PeerCertificates:
 @pytest.mark.parametrize("outgoing", [False, True])
 def test_between_members(chains: Chains, outgoing: bool, version: ssl.TLSVersion) -> None:
     ours = members(chains)
+    reasons: dict[Path, str] = {}
 
     def accepts(own: Certificate) -> bool:
         theirs = new_context(str(own.cert), str(own.key), is_server=outgoing)
         theirs.maximum_version = version
         client, server = (ours.outgoing, theirs) if outgoing else (theirs, ours.context)
-        with suppress(CertificateError):
+        try:
             shake(TlsHandshake(client, "localhost"), TlsHandshake(server))
-            return True
-        return False
+        except CertificateError as error:
+            reasons[own.cert] = str(error)
+            return False
+        return True
 
     assert accepted(chains, accepts) == set(chains.good)
+    for reason, cases in chains.bad_by_reason.items():
+        for name, own in cases.items():
+            assert re.search(reason, reasons[own.cert]), name
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,12 @@ class Chains(NamedTuple):
     good: dict[str, Certificate]
     only_go: dict[str, Certificate]
     """etcd accepts these, and OpenSSL does not. docs/reference/security.md lists their kinds."""
-    bad: dict[str, Certificate]
+    bad_by_reason: dict[str, dict[str, Certificate]]
+    """Everybody refuses these. Each key is a pattern for OpenSSL's reason."""
+
+    @property
+    def bad(self) -> dict[str, Certificate]:
+        return {name: own for cases in self.bad_by_reason.values() for name, own in cases.items()}
 
 
 def key_usage(*allowed: str) -> x509.KeyUsage:
@@ -121,6 +126,7 @@ def make_chains(folder: Path) -> Chains:
         "a CA for any use": m.leaf(for_any, for_any),
     }
     good = {
+        "a renewed CA, without its serial number": m.leaf(old),
         "the first of two CAs with one name": m.leaf(twins[0]),
         "an extension that is not strict DER": m.leaf(
             root, more=[x509.UnrecognizedExtension(x509.IssuerAlternativeName.oid, b"\x30\x00")]
@@ -132,34 +138,54 @@ def make_chains(folder: Path) -> Chains:
     other = x509.NameConstraints([x509.DNSName("other.example")], None)
     unknown = x509.UnrecognizedExtension(x509.ObjectIdentifier("1.2.3.4"), b"\x05\x00")
     forger, for_mail = m.ca(cn="twin"), m.ca(root, uses=mail)
-    bad = {
-        "a third CA with that name": m.leaf(forger),
-        "a third CA with that name, which is sent": m.leaf(forger, forger),
-        "CAs with that name that sign each other": m.leaf(
-            forged, *(m.renewed(forged) for _ in range(20))
-        ),
-        "an unknown CA": m.pinned(m.ca()),
-        "an unknown CA, for any use": m.leaf(m.ca(), uses=(ANY,)),
-        "signed by itself, with a CA's name": m.leaf(root, cn="twin", own=True),
-        "expired": m.pinned(old, days=(-9, -1)),
-        "expired, for any use": m.leaf(root, uses=(ANY,), days=(-9, -1)),
-        "for another use": m.pinned(old, uses=mail),
-        "a CA for another use": m.leaf(for_mail, for_mail, uses=(ANY,)),
-        "an unknown critical extension": m.pinned(old, critical=[unknown]),
-        "the renewed CA has expired": m.pinned(m.after_renewal(days=(-9, -1))),
-        "the renewed CA is for another use": m.pinned(m.after_renewal(uses=mail)),
-        "the renewed CA is for other names": m.pinned(m.after_renewal(critical=[other])),
-        "the renewed CA must not sign": m.pinned(m.after_renewal(more=[key_usage("crl_sign")])),
-        "the only CA has expired": m.leaf(m.ca(trust=True, days=(-9, -1))),
-        "expired, and the old CA is kept": m.pinned(kept, days=(-9, -1)),
-        "its own CA allows no intermediate": m.leaf(below_short, below_short),
-        "signed by a leaf": m.pinned(m.renewed(no_ca, old), no_ca),
-        "an expired intermediate CA": m.pinned(m.renewed(late, old), late),
-        "a path that is too long": m.pinned(m.renewed(deep, old), deep),
+    bad_by_reason = {
+        "certificate signature failure": {
+            "a third CA with that name": m.leaf(forger),
+            "a third CA with that name, which is sent": m.leaf(forger, forger),
+            "CAs with that name that sign each other": m.leaf(
+                forged, *(m.renewed(forged) for _ in range(20))
+            ),
+        },
+        "unable to get local issuer": {
+            "an unknown CA": m.pinned(m.ca()),
+            "an unknown CA, for any use": m.leaf(m.ca(), uses=(ANY,)),
+        },
+        "self.signed certificate": {
+            "signed by itself, with a CA's name": m.leaf(root, cn="twin", own=True),
+        },
+        "has expired": {
+            "expired": m.leaf(old, days=(-9, -1)),
+            "the renewed CA has expired": m.leaf(m.after_renewal(days=(-9, -1))),
+            "the only CA has expired": m.leaf(m.ca(trust=True, days=(-9, -1))),
+            "expired, and the old CA is kept": m.leaf(kept, days=(-9, -1)),
+            "an expired intermediate CA": m.leaf(late, late),
+        },
+        "certificate purpose": {
+            "expired, for any use": m.leaf(root, uses=(ANY,), days=(-9, -1)),
+            "for another use": m.leaf(old, uses=mail),
+            "a CA for another use": m.leaf(for_mail, for_mail),
+            "the renewed CA is for another use": m.leaf(m.after_renewal(uses=mail)),
+        },
+        "unhandled critical extension": {
+            "an unknown critical extension": m.leaf(old, critical=[unknown]),
+        },
+        "permitted subtree violation": {
+            "the renewed CA is for other names": m.leaf(m.after_renewal(critical=[other])),
+        },
+        "invalid CA certificate": {
+            "the renewed CA must not sign": m.leaf(m.after_renewal(more=[key_usage("crl_sign")])),
+            "signed by a leaf": m.leaf(no_ca, no_ca),
+        },
+        "path length constraint": {
+            "its own CA allows no intermediate": m.leaf(below_short, below_short),
+            "a path that is too long": m.leaf(deep, deep),
+        },
     }
     trusted = folder / "trusted.pem"
     trusted.write_bytes(b"".join(certificate.cert.read_bytes() for certificate in m.trusted))
-    return Chains(trusted, m.leaf(root), m.leaf(root, hosts=("n7.example",)), good, only_go, bad)
+    return Chains(
+        trusted, m.leaf(root), m.leaf(root, hosts=("n7.example",)), good, only_go, bad_by_reason
+    )
 
 
 def shake(client: TlsHandshake, server: TlsHandshake) -> None:
