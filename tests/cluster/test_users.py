@@ -121,6 +121,9 @@ def revoked_under_load(made: Setup, user: str, fault: threading.Timer | None = N
     made.servers[0].log_in("root")
     made.servers[0].make_user(user, both(b"w"))
     made.servers[0].log_in(user)
+    for server in made.servers:
+        assert put(server, b"w", user) != DENIED
+        wait_until(lambda server=server: isinstance(put(server, b"w", user), int), "a write")
     until, seen = threading.Event(), [list[object]() for _ in made.servers]
     writers = [
         threading.Thread(target=writes_of, args=(server, user, until, outcomes))

@@ -116,14 +116,14 @@ def test_the_guide(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "permission denied" in shell(as_shop + "etcdctl user list", fails=True)
     assert shell(as_root + "etcdctl put /secret/a 1; etcdctl member list").count(", started") == 3
     assert shell(as_shop + "kvnode ls /") == "/shop/\n"
-    for port, ca, own in (
-        (2379, "certs/ca.crt", ""),
-        (2379, "certs/ca.crt", "certs/members/n1/server"),
-        (2379, "certs/ca.crt", "certs/members/n1/peer"),
-        (2380, "certs/peer-ca.crt", ""),
-        (2380, "certs/peer-ca.crt", "certs/users/root/client"),
+    for port, ca, own, alert in (
+        (2379, "certs/ca.crt", "", "CERTIFICATE_REQUIRED"),
+        (2379, "certs/ca.crt", "certs/members/n1/server", "UNSUPPORTED_CERTIFICATE"),
+        (2379, "certs/ca.crt", "certs/members/n1/peer", "UNKNOWN_CA"),
+        (2380, "certs/peer-ca.crt", "", "CERTIFICATE_REQUIRED"),
+        (2380, "certs/peer-ca.crt", "certs/users/root/client", "UNKNOWN_CA"),
     ):
-        with pytest.raises(ssl.SSLError, match="ALERT"), connect(0, port, ca, own) as refused:
+        with pytest.raises(ssl.SSLError, match=alert), connect(0, port, ca, own) as refused:
             refused.recv(1)
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((Net.address(0), 2382))

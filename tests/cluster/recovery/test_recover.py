@@ -9,6 +9,8 @@ import pytest
 
 from kvnode.base.errors import CompactedError
 from kvnode.client.client import Client
+from kvnode.server.bootstrap.identity import fence_off
+from kvnode.server.process import NodeLayout
 from tests.support.servers.cluster import Cluster, checked
 from tests.support.servers.membership import add, members, remove, votes
 from tests.support.servers.node import CLI, Node
@@ -67,15 +69,24 @@ def test_the_revisions_of_lost_writes_are_not_reused(tmp_path: Path, how: str) -
 
 @pytest.mark.slow(seconds=20)
 def test_a_removed_member_is_not_recovered(tmp_path: Path) -> None:
-    cluster = Cluster(tmp_path, 3)
+    cluster = Cluster(tmp_path, 2)
     try:
         cluster.start()
         removed = cluster.leader()  # Only a leader is sure to have its removal in its log.
+        (remaining,) = cluster.followers()
         remove(removed, cluster.status(removed).header.member_id)
         removed.wait_end()
-        result = recover(cluster, str(removed.data_dir), "--yes")
-        assert result.returncode == 1 and "removed" in result.stderr
-        assert "snapshot save --data-dir" in result.stderr and not result.stdout
+        remaining.stop()
+
+        def check_refused(reason: str) -> None:
+            result = recover(cluster, str(removed.data_dir), "--yes", "--force")
+            assert result.returncode == 1 and reason in result.stderr
+            assert "snapshot save --data-dir" in result.stderr and not result.stdout
+
+        check_refused("it is fenced off")
+        fence_off(NodeLayout(str(removed.data_dir)), why="")  # as if it was killed before that
+        check_refused("was removed from its cluster, or had not finished joining")
+        assert recover(cluster, str(remaining.data_dir), "--yes", "--force").returncode == 0
     finally:
         cluster.kill()
 

@@ -573,7 +573,7 @@ def test_a_single_node_is_corrupt(operator: Operator) -> None:
     with operator.root(node) as client:
         assert client.get("twice").value == b"flushed"
         assert client.get("late").value == b"only in the WAL"
-    with operator.client(node) as client, pytest.raises(RequestError):
+    with operator.client(node) as client, pytest.raises(RequestError, match="permission denied"):
         client.get("late")
     for other in others:
         operator.add_again(other)

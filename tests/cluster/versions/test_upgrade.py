@@ -144,7 +144,9 @@ def test_only_root_finishes_and_a_new_node_starts_in_the_newest_format(tmp_path:
             at = f"--endpoints={url}", "upgrade"
             ok(kvnode("--user=al:a", *at, "status"))
             assert "permission denied" in kvnode("--user=al:a", *at, "finish").err
-            assert kvnode(*at, "status").status and kvnode(*at, "finish").status
+            for action in ("status", "finish"):
+                anonymous = kvnode(*at, action)
+                assert anonymous.status and "user name is empty" in anonymous.err
             ok(kvnode("--user=root:r", *at, "finish"))
     use(OLD, node)
     refused_untouched(node)

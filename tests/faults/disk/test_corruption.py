@@ -120,6 +120,8 @@ def test_a_corrupt_role_grants_nothing_before_the_scrubber_arrives(tmp_path: Pat
             client.user_grant_role(name, name)
         client.role_grant_permission("guest", "READ", "/public/", prefix=True)
         client.auth_enable()
+        with Client(node.endpoint, timeout=60, user="guest", password="password") as guest:
+            guest.range("/public/a")
     path = database_file(node)
     path.write_bytes(path.read_bytes().replace(b"/public0", b"/tublic0"))  # one bit
     with pytest.raises(AssertionError, match="tree auth has a wrong CRC"):

@@ -191,3 +191,6 @@ def test_a_restore_refuses_a_folder_that_is_used(tmp_path: Path, used: str) -> N
     ):
         pass
     assert listing(tmp_path) == {used, f"{used}/mine"}
+    (tmp_path / used / "mine").rmdir()
+    with new_data_dir(str(tmp_path / "data"), str(tmp_path / "wal")):
+        pass

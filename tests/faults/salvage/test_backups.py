@@ -33,10 +33,16 @@ def test_a_page_that_has_lost_an_entry_fails_it(sample: Sample, tmp_path: Path, 
         back_up(sample, tmp_path / "s.db")
 
 
-@pytest.mark.parametrize("byte", [0, 7, 15], ids=["far revision", "near revision", "chunk"])
-def test_a_bit_in_the_key_of_a_record_fails_it(sample: Sample, tmp_path: Path, byte: int) -> None:
+@pytest.mark.parametrize(
+    ("byte", "reason"),
+    [(0, "out of order"), (7, "out of order"), (15, "belongs to no record")],
+    ids=["far revision", "near revision", "chunk"],
+)
+def test_a_bit_in_the_key_of_a_record_fails_it(
+    sample: Sample, tmp_path: Path, byte: int, reason: str
+) -> None:
     flip(sample.database, sample.find("revs", encode_record_key((3, 0))) + byte, 0)
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match=reason):
         back_up(sample, tmp_path / "s.db")
 
 
@@ -45,7 +51,7 @@ def test_a_page_of_another_value_of_its_revision_fails_it(sample: Sample, tmp_pa
     first, second = (page_of(sample.find("revs", letter * 2000)) for letter in (b"x", b"y"))
     data[first] = data[second]
     sample.database.write_bytes(data)
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match=r"the record at revision \d+ is corrupt"):
         back_up(sample, tmp_path / "s.db")
 
 

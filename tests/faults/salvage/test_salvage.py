@@ -272,7 +272,8 @@ def test_replaced_entries_are_not_applied(tmp_path: Path) -> None:
 
 def test_refusals_leave_no_file(sample: Sample, tmp_path: Path) -> None:
     words = "snapshot", "save", tmp_path / "s.db", "--salvage"
-    assert kvnode(*words).status == EXIT_ARGS
+    done = kvnode(*words)
+    assert done.status == EXIT_ARGS and "--salvage requires --data-dir" in done.err
     assert "has no database" in kvnode(*words, "--data-dir", tmp_path / "typo").err
     with stopped_member(sample.layout):
         assert "in use" in kvnode(*words, "--data-dir", sample.data_dir).err

@@ -360,6 +360,7 @@ def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
     archive.storage.write(f"{newer.name}/{newer.parts[0]}", b"damaged")
     assert restored(archive) == live(client)
     assert kvnode(archive, "restore", newer.name, "--data-dir", tmp_path / "r") == 1
+    assert "checksum" in capfd.readouterr().err
     assert kvnode(archive, "restore", "--data-dir", tmp_path / "r") == 0
     out, err = capfd.readouterr()
     assert f"members with: {older.name}" in out and "users and roles may be older" in err

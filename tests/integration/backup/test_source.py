@@ -292,7 +292,13 @@ def test_an_encrypted_or_corrupt_archive_says_so(
     )
 
 
-@pytest.mark.parametrize("flag", ["--archive=", "--timeline=0001-c"])
-def test_a_command_never_falls_back_to_the_cluster(node: Node, flag: str) -> None:
+@pytest.mark.parametrize(
+    ("flag", "reason"), [("--archive=", "it is empty"), ("--timeline=0001-c", "needs --archive")]
+)
+def test_a_command_never_falls_back_to_the_cluster(
+    node: Node, flag: str, reason: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     """An unset variable must not make a revision mean one of the live cluster."""
     assert run(["history", flag, f"--endpoints={node.endpoint}"]) != 0
+    assert reason in capfd.readouterr().err
+    assert run(["history", f"--endpoints={node.endpoint}"]) == 0

@@ -166,7 +166,9 @@ def test_a_node_warns_when_a_client_enters_the_peer_port(ca: Authority, tmp_path
         node.wait_line("a peer has a valid certificate from a CA in --trusted-ca-file")
 
 
-def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Path) -> None:
+def test_accepts_the_same_peers_as_etcd(
+    ca: Authority, nets: Nets, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     own, revoked = ca.member(), ca.member("revoked")
     flags = [
         *ca.peer_flags(own),
@@ -194,6 +196,17 @@ def test_accepts_the_same_peers_as_etcd(ca: Authority, nets: Nets, tmp_path: Pat
             assert probe(port, ca.root.cert, shown, request) == expected, name
 
     check(nets.port(1), GREETING, b"\xff")
+    for reason in (
+        "it sent no certificate",
+        "unable to get local issuer certificate",
+        "certificate has expired",
+        "certificate is not yet valid",
+        "its certificate was revoked",
+        "its certificate is not for 127.0.0.1",
+        "unsuitable certificate purpose",
+        "its certificate's common name is not in",
+    ):
+        wait_until(lambda reason=reason: f"a peer was refused: {reason}" in caplog.text, reason)
     if find("etcd"):
         with Etcd(tmp_path / "etcd", *flags, peer_url=nets.urls[2][0]):
             check(nets.port(2), b"GET /version HTTP/1.0\r\n\r\n", b"H")
@@ -266,7 +279,11 @@ def test_traffic_is_encrypted(ca: Authority, nets: Nets) -> None:
 
 
 def test_certificates_can_be_rotated_during_traffic(
-    ca: Authority, nets: Nets, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ca: Authority,
+    nets: Nets,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     """Rotates the CA in three steps. Open connections survive, and new ones need the new CA."""
     monkeypatch.setattr(relay, "FILES_SECONDS", 0.01)
@@ -295,6 +312,7 @@ def test_certificates_can_be_rotated_during_traffic(
     replace(trusted, new.root.cert.read_bytes())
     wait_until(lambda: probe(nets.port(1), new.root.cert, later, GREETING) == b"\xff")
     assert probe(nets.port(1), new.root.cert, ca.member("old"), GREETING) == b""
+    wait_until(lambda: "unable to get local issuer certificate" in caplog.text)
 
 
 @pytest.mark.parametrize("whole_node", [False, True])

@@ -201,7 +201,10 @@ def test_stale_tokens_are_renewed_transparently(server: str, style: str) -> None
             run(case, style, server, user="ann", password="secret")
             run(case, style, server, token=fetch_token)
             assert tokens
-            with Client(server, user="ann", password="no") as client, pytest.raises(RequestError):
+            with (
+                Client(server, user="ann", password="no") as client,
+                pytest.raises(RequestError, match="authentication failed"),
+            ):
                 client.get("r/1")
             assert root.user_get("ann").roles == ["reader"]
             assert root.role_get("reader").permissions[0].key == b"r/"

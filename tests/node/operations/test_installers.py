@@ -217,7 +217,8 @@ def test_a_killed_conversion_is_finished(snapshot: Path, tmp_path: Path, point: 
     node.begin()
     assert node.wait_end() == -signal.SIGKILL
     if point != "member_moved":
-        with pytest.raises(RuntimeError, match=r"etcd's data directory|has not finished"):
+        reason = "etcd's data directory" if point == "migrated" else "has not finished"
+        with pytest.raises(RuntimeError, match=reason):
             Node(data, "--name=n1").start()
     check_serves(node)
     with node, Client(node.endpoint, timeout=60) as client:
@@ -242,6 +243,8 @@ def test_a_refused_conversion_changes_nothing(
     with pytest.raises(ConfigError, match=said):
         convert(tmp_path, flag)
     assert files(tmp_path) == original and os.listdir(tmp_path) == ["member"]
+    if not others:
+        convert(tmp_path)
 
 
 @pytest.mark.slow(seconds=10)

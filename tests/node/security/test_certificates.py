@@ -104,10 +104,11 @@ def with_tls(server: Node | Etcd, port: int) -> Node | Etcd:
 
 
 class Ports(NamedTuple):
-    """The listening ports of a running server."""
+    """The listening ports of a running server, and the server."""
 
     client: int
     metrics: int
+    server: Node | Etcd
 
 
 @pytest.fixture(scope="module", params=["certificates", "hosts"])
@@ -128,7 +129,7 @@ def listeners(
             made = make(folder / name, f"--listen-metrics-urls=https://127.0.0.1:{metrics}", *flags)
             servers[name] = with_tls(made, made.port)
             servers[name].start()
-            found[name] = Ports(made.port, metrics)
+            found[name] = Ports(made.port, metrics, made)
         yield found
     finally:
         for server in servers.values():
@@ -157,6 +158,16 @@ def test_both_accept_the_same_certificates(
         }
         assert accepted == dict.fromkeys(listeners, wanted)
     assert {c for c in pki.clients if fetch(pki, listeners["kvnode"].metrics, c)} == wanted
+    for reason in (
+        "it sent no certificate",
+        "certificate has expired",
+        "certificate is not yet valid",
+        "unable to get local issuer certificate",
+        "signed certificate",
+        "certificate purpose",
+        "was revoked" if wanted == GOOD else "--client-cert-allowed-hostname",
+    ):
+        listeners["kvnode"].server.wait_line(reason)
     # On the metrics port, etcd also requires the certificate to list the client's address.
     if "etcd" in listeners:
         on_etcd = {c for c in pki.clients if fetch(pki, listeners["etcd"].metrics, c)}

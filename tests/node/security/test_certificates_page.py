@@ -170,6 +170,7 @@ def test_only_the_last_step_of_changing_the_ca_ends_open_connections(tmp_path: P
             assert can_read(thief)
             trusted.write_bytes(new.root.cert.read_bytes())
             wait_until(refuses_new_connections, pause=0.2)
+            node.wait_line("a client was refused: unable to get local issuer certificate")
             assert can_read(thief)
         with node:
             assert not can_read(thief) and refuses_new_connections()

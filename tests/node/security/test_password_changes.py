@@ -70,7 +70,7 @@ def test_our_client_resumes_only_with_the_right_password(users: Users, protocol:
             users.set_password_and_put("pw", value)
             assert [event.kv.value for event in watch.take(timeout=20)] == [value]
         users.set_password_and_put("another", b"secret")
-        with pytest.raises(RequestError):
+        with pytest.raises(RequestError, match="authentication failed"):
             watch.take(timeout=20)
 
 

@@ -90,7 +90,11 @@ def test_a_new_user_has_its_password_or_else_its_hash(server: AuthNode, password
     request = pb.AuthUserAddRequest(name=name, password=password, hashedPassword=hashed)
     server.done("Auth/UserAdd", request)
     for guess in ("", "hashed", "plain", hashed):
-        assert isinstance(server.log_in(name, guess), Message) == (guess == (password or "hashed"))
+        answer = server.log_in(name, guess)
+        if guess == (password or "hashed"):
+            assert isinstance(answer, Message)
+        else:
+            assert answer == STATUS[Code.AUTH_FAILED]
 
 
 @pytest.mark.parametrize("hashed", ["$2a$04$no base64", "=", "bm8gYmNyeXB0", "JDJhJDA0JHg="])

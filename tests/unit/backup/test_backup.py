@@ -181,6 +181,8 @@ def test_a_manifest_is_not_trusted(tmp_path: Path, change: dict[str, object]) ->
     Folder(str(tmp_path)).write("other/file", b"precious")
     archive = Archive(Folder(str(tmp_path / "backups")))
     old = add(archive)
+    archive.storage.write(f"{old.name}.json", json.dumps(vars(old)).encode())
+    archive.verify(archive.backups()[0])
     archive.storage.write(f"{old.name}.json", json.dumps(vars(old) | change).encode())
     assert keep_last(archive, 1, add(archive, taken=1)) == []
     assert (tmp_path / "other" / "file").exists()

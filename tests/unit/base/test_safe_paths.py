@@ -82,9 +82,11 @@ def test_nothing_is_removed_through_a_link(victim: Path, monkeypatch: pytest.Mon
     (victim / "file").touch()
     os.symlink(victim, "link")
     disown("link", monkeypatch)
-    with pytest.raises(PermissionError):
+    with pytest.raises(PermissionError, match="belongs to another user"):
         Folder(".").remove(["link/file"])
     assert os.listdir(victim) == ["file"]
+    Folder(str(victim)).remove(["file"])
+    assert not os.listdir(victim)
 
 
 @pytest.mark.parametrize("writer", WRITERS)

@@ -165,6 +165,9 @@ def test_a_corrupt_snapshot_is_refused_and_leaves_nothing(tmp_path: Path) -> Non
         restore(source, str(tmp_path / "data"), identity, 0)
     source.close()
     assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
+    path.write_bytes(intact)
+    with closing(EtcdDatabaseFile(path)) as source:
+        source.check()
 
 
 def test_a_restore_may_exceed_the_map_of_the_default_quota(
@@ -271,9 +274,11 @@ def test_a_snapshot_discards_a_wal_that_conflicts_with_it(tmp_path: Path, term: 
 
 
 def test_a_restore_does_not_invent_a_revision_that_the_file_lacks(tmp_path: Path) -> None:
-    with (
-        closing(LmdbStore(tmp_path, 1 << 28)) as store,
-        opened(database(keys=3)) as file,
-        pytest.raises(CallerError, match="revision 5 is not in"),
-    ):
-        fill_store(store, file, upto=5)
+    def fill(revision: int) -> None:
+        (folder := tmp_path / str(revision)).mkdir()
+        with closing(LmdbStore(folder, 1 << 28)) as store, opened(database(keys=3)) as file:
+            fill_store(store, file, upto=revision)
+
+    fill(4)
+    with pytest.raises(CallerError, match="revision 5 is not in"):
+        fill(5)

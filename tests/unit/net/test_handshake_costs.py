@@ -51,7 +51,7 @@ def test_a_chain_of_cas_with_one_name_and_a_huge_exponent_is_cheap(tmp_path: Pat
     own.cert.write_bytes(b"".join(certificate.cert.read_bytes() for certificate in (own, *forged)))
     sides = both_sides(ca, own)
     started = time.thread_time()
-    with pytest.raises(CertificateError):
+    with pytest.raises(CertificateError, match="signed certificate in certificate chain"):
         shake(*sides)
     assert time.thread_time() - started < 0.05
 

@@ -151,7 +151,9 @@ def test_after_a_restore_the_old_members_do_not_serve(
     member = node(tmp_path / "1", 1)
     old = auto_join.open_member(*member)
     bootstrap_record.claim_cluster("record", 7, force=True)
-    with pytest.raises(NotYetError):  # An empty member does not undo the restore either.
+    with pytest.raises(
+        NotYetError, match="was bootstrapped before"
+    ):  # An empty member does not undo the restore either.
         found(tmp_path / "2", 2, view_of(old)._replace(cluster=8))
     for claim in (record.claim, unreachable):
         monkeypatch.setattr(bootstrap_record, "claim", claim)

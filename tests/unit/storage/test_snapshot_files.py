@@ -281,7 +281,9 @@ def test_wrong_cluster_or_index_is_rejected(
         folder = IncomingFolder(tmp_path, cluster, name)
         folder.open()
         folder.write(0, file.path.read_bytes())
-        with pytest.raises(CorruptionError, match="not"):
+        with pytest.raises(
+            CorruptionError, match=rf"snapshot of .*, not \({name.index}, 1, {cluster},"
+        ):
             folder.finish()
         folder.close()
         remove_folder(folder.path)

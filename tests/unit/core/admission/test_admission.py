@@ -237,11 +237,13 @@ def test_permissions_are_checked_again_when_a_request_is_applied(
     gateway: Gateway, applier: Applier, users: Callable[[Kind, object], None]
 ) -> None:
     """The gateway admits a put, but the Raft log orders it after its permission is revoked."""
+    put = pb.PutRequest(key=b"k").SerializeToString()
+    assert settled(applier, Call(gateway, PUT, put, {"token": "al"})) == [(0, "")]
     key = pb.AuthRoleRevokePermissionRequest(role="r", key=b"k")
     gateway.paths.own.propose(
         Kind.ROLE_REVOKE_PERMISSION, key.SerializeToString(), lambda code, _: None
     )
-    late = Call(gateway, PUT, pb.PutRequest(key=b"k").SerializeToString(), {"token": "al"})
+    late = Call(gateway, PUT, put, {"token": "al"})
     assert settled(applier, late) == [DENIED]
 
 
@@ -264,4 +266,5 @@ def test_a_watch_is_canceled_when_its_permission_is_revoked(
         [pb.WatchResponse.FromString(data) for data in call.messages[1:]] for call in calls
     ]
     assert [(response.canceled, len(response.events)) for response in ended] == [(True, 0)]
+    assert "permission denied" in ended[0].cancel_reason
     assert [(response.canceled, len(response.events)) for response in still_open] == [(False, 1)]

@@ -103,6 +103,7 @@ def test_token_used_in_the_meantime_does_not_expire(state: State) -> None:
 
 def test_changing_the_password_or_disabling_auth_revokes_tokens(state: State) -> None:
     state.tokens(given=[token(NAMES[0])])
+    assert list(state.stamps()) == NAMES[:1]
     assert (
         state.apply(Kind.USER_CHANGE_PASSWORD, pb.AuthUserChangePasswordRequest(name="root"))
         == Code.OK

@@ -125,7 +125,8 @@ def test_a_forged_record_ends_the_connection(link: Link) -> None:
     link.feed(bytes(records))
     assert link.transport.is_closing() and not link.received()
     link.transport.connection_lost(None)
-    assert isinstance(link.protocol.connection_lost.call_args.args[0], ssl.SSLError)
+    (error,) = link.protocol.connection_lost.call_args.args
+    assert isinstance(error, ssl.SSLError) and "bad record mac" in str(error)
 
 
 def test_a_failed_write_ends_the_connection(link: Link) -> None:

@@ -118,6 +118,8 @@ def test_refused_groups_change_nothing() -> None:
 def test_only_the_owner_can_use_a_session() -> None:
     pair = Pair(MemStore())
     client, gateway = Client(pair), Client(pair, 8, user=0, gateway=True)
+    for owner in (client, gateway):
+        assert owner.send(Put(b"k"), sequence=1).code == Code.OK
     client.user = 2
     assert client.send(Put(b"k"), sequence=1).code == Code.PERMISSION_DENIED
     gateway.gateway = False

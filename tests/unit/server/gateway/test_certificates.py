@@ -67,7 +67,7 @@ def test_admission_receives_the_common_name(ca: Authority, flags: list[str]) -> 
 
 
 def test_certificates_are_replaced_under_load(
-    ca: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ca: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Rotates the certificate authority step by step, as an operator would.
 
@@ -144,6 +144,7 @@ def test_certificates_are_replaced_under_load(
             except grpc.RpcError:
                 assert not accepted
     running.stop()
+    assert "a client was refused: unable to get local issuer certificate" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -186,7 +187,7 @@ def test_the_reason_for_a_refusal_is_sent_and_logged(
     ],
 )
 def test_an_unreadable_certificate_closes_only_its_connection(
-    ca: Authority, names: bytes, flags: list[str]
+    ca: Authority, names: bytes, flags: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     """The certificate is properly signed, and OpenSSL accepts it.
 
@@ -201,8 +202,11 @@ def test_an_unreadable_certificate_closes_only_its_connection(
         pytest.raises(grpc.RpcError),
     ):
         open_channel.unary_unary("/t.T/Echo")(b"x", timeout=10)
+    with channel(running.port, ca, ca.issue("plain", hosts=["127.0.0.1"])) as open_channel:
+        assert open_channel.unary_unary("/t.T/Echo")(b"x", timeout=10) == b"x"
     running.stop()
     assert errors == []
+    assert "its certificate can't be read" in caplog.text
 
 
 def test_a_half_written_file_changes_nothing(

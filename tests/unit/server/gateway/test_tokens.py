@@ -138,12 +138,21 @@ def test_changed_key_is_reloaded(tmp_path: Path) -> None:
     assert made.login_of(given(made)[1]).user == 5
 
 
-@pytest.mark.parametrize("text", [
-    "jwt", "jwt,sign-method=none", "jwt,sign-method=HS256,ttl=x", "jwt,sign-method=HS256,ttl",
-    "jwt,sign-method=HS256,ttl=1m,ttl=1m", "jwt,sign-method=HS=256", "other",
-])  # fmt: skip
-def test_bad_options(text: str) -> None:
-    with pytest.raises(ConfigError, match="--auth-token"):
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("jwt", "sign-method must be"),
+        ("jwt,sign-method=none", "sign-method must be"),
+        ("jwt,sign-method=HS256,ttl=x", "ttl must be"),
+        ("jwt,sign-method=HS256,ttl", "malformed"),
+        ("jwt,sign-method=HS256,ttl=1m,ttl=1m", "repeated"),
+        ("jwt,sign-method=HS=256", "malformed"),
+        ("other", "simple or jwt"),
+    ],
+)
+def test_bad_options(text: str, reason: str) -> None:
+    assert parse_options("jwt,sign-method=HS256,ttl=1m")
+    with pytest.raises(ConfigError, match=f"--auth-token.*{reason}"):
         parse_options(text)
 
 
@@ -192,16 +201,17 @@ def test_any_file_is_a_shared_secret(tmp_path: Path, method: str) -> None:
 
 def test_bad_keys(tmp_path: Path) -> None:
     first, other = [write_keys(tmp_path, "ES256", name) for name in ("", "other")]
-    for options in (
-        {"sign-method": "RS256"},
-        {"sign-method": "HS256"},
-        first | {"sign-method": "RS256"},
-        first | {"pub-key": other["pub-key"]},
-        first | {"priv-key": "/none"},
-        first | {"priv-key": first["pub-key"]},
-        first | {"pub-key": first["priv-key"]},
+    JwtKeys(first)
+    for options, reason in (
+        ({"sign-method": "RS256"}, "names no key"),
+        ({"sign-method": "HS256"}, "names no key"),
+        (first | {"sign-method": "RS256"}, "invalid key for RS256"),
+        (first | {"pub-key": other["pub-key"]}, "does not match"),
+        (first | {"priv-key": "/none"}, "No such file"),
+        (first | {"priv-key": first["pub-key"]}, "contains no private key"),
+        (first | {"pub-key": first["priv-key"]}, "contains no public key"),
     ):
-        with pytest.raises(ConfigError, match="--auth-token"):
+        with pytest.raises(ConfigError, match=f"--auth-token.*{reason}"):
             JwtKeys(options)
 
 
