@@ -51,7 +51,7 @@ data-rewrite: setup ## regenerate the reference pages and the expected outputs
 test-slow: setup ## sanitizers, power cuts, kills and upgrades
 	@$(PY) -m pytest -m "slow and not deploy" $(ARGS)
 
-test-clients: setup ## etcdctl, and etcd's clients in five languages
+test-clients: setup ## etcdctl, etcd's clients in five languages, pandas and Polars
 	@$(PY) -m pytest -m clients $(ARGS)
 
 test-deploy: setup ## the release tarball, and the files in deploy/

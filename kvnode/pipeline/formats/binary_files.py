@@ -1,7 +1,8 @@
 """Recognizes the binary formats that tables often come in, and says how to convert each.
 
 The conversions use Polars where they can, because pandas rounds numbers when it writes JSON. They
-say FILE in place of the file's name, which an untrusted pull request may have chosen.
+say FILE in place of the file's name, which an untrusted pull request may have chosen. Each output
+has its own name, so that the parts of a table don't overwrite each other.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ START_BYTES = 64 << 10
 
 
 def _with_polars(function: str) -> str:
-    program = f"import polars; polars.{function}('FILE').write_ndjson('rows.jsonl')"
+    program = f"import polars; polars.{function}('FILE').write_ndjson('FILE.jsonl')"
     return f'convert it to JSONL, as with `python -c "{program}"`'
 
 
@@ -25,7 +26,7 @@ def _compressed(program: str) -> str:
 
 _SAVE_SHEET = (
     'save the sheet as "CSV UTF-8", or convert the first one with `python -c "import pandas; '
-    "pandas.read_excel('FILE', dtype=str, na_filter=False).to_csv('rows.csv', index=False)\"`"
+    "pandas.read_excel('FILE', dtype=str, na_filter=False).to_csv('FILE.csv', index=False)\"`"
 )
 # No pattern may match text, such as a header whose first column is named PAR1.
 _BY_START = [
@@ -42,7 +43,7 @@ _BY_START = [
         (
             rb"SQLite format 3\0",
             "an SQLite database; export a table with "
-            "`sqlite3 -json FILE 'SELECT * FROM TABLE' > rows.json`",
+            "`sqlite3 -json FILE 'SELECT * FROM TABLE' > FILE.json`",
         ),
         (rb"\x28\xb5\x2f\xfd|\x50\x2a\x4d\x18", _compressed("zstd")),
         (rb"\xfd7zXZ\0", _compressed("xz")),

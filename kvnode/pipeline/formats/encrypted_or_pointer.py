@@ -12,7 +12,7 @@ _BY_START = [
     for start, reason in [
         (
             rb"version https?://(git-lfs\.github\.com|hawser\.github\.com|git-media\.io)/",
-            "a Git LFS pointer; run `git lfs pull`",
+            "a Git LFS pointer; run `git lfs install --local && git lfs pull`",
         ),
         (rb"/annex/objects/\S+--", "a git-annex pointer; run `git annex get`"),
         (rb"\0GITCRYPT\0", "locked by git-crypt; run `git-crypt unlock`"),
@@ -31,5 +31,5 @@ _SOPS_MAC = re.compile(rb"""mac["']?[ \t]*[:=][ \t]*["']?ENC\[AES256_GCM,data:""
 def explain(data: bytes) -> str:
     """Returns what a file is and how to get its contents, or "" for an ordinary file."""
     if _SOPS_MAC.search(data):
-        return "encrypted by SOPS; run `sops decrypt` first"
+        return "encrypted by SOPS; run `sops decrypt FILE > OUTPUT` first"
     return next((reason for start, reason in _BY_START if start.match(data)), "")

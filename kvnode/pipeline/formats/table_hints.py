@@ -24,6 +24,7 @@ _SAMPLE_ROWS = 100_000
 _PLAIN_NAME = re.compile(r" ?[^\W\d][\w ()./%-]*")
 _TEMPLATE_NAME = re.compile(r"[^{}]{1,200}")
 _FRACTION = re.compile(r"-?[0-9]*\.[0-9]+")
+_NUMBER_OR_DATE = re.compile(r"(?!(19|20)\d\d\Z)-?\d[-\d.,:/ ]*")  # a year may name a column
 _BASE64 = re.compile(r"[A-Za-z0-9+/]*={0,2}")
 _ROW_START = re.compile(r"[\s,\[]*+(?=\{)")
 _ETCDCTL_START = re.compile(rb'\s*\{\s*"header"\s*:\s*\{\s*"cluster_id"')
@@ -42,7 +43,7 @@ def table_hint(start: bytes, format: str | None) -> str:
     is_whole = len(start) < _SAMPLE_BYTES
     start = start.removeprefix(detection.BOM)
     if format == "csv":
-        return _key_hint(csv_rows.column_names(start), _csv_rows(start), is_whole)
+        return _csv_hint(start, is_whole)
     if format not in (None, "json", "jsonl") or (format == "json" and is_one_object(start)):
         return ""
     if _ETCDCTL_START.match(start) or detection.by_content(start) == "etcdctl":
@@ -56,7 +57,19 @@ def table_hint(start: bytes, format: str | None) -> str:
     # The first line of an unknown file may be a secret, so it must look like a header.
     names = [] if format else csv_rows.column_names(start)
     is_header = len(names) > 1 and all(map(_PLAIN_NAME.fullmatch, names))
-    return _key_hint(names, _csv_rows(start), is_whole) if is_header else ""
+    return _csv_hint(start, is_whole) if is_header else ""
+
+
+def _csv_hint(start: bytes, is_whole: bool) -> str:
+    """Suggests no template if the first row seems to be a title, or data that would be lost."""
+    names = csv_rows.column_names(start)
+    is_title = b"\n" in start.strip() and not next(_csv_rows(start), None)
+    if names and (is_title or any(map(_NUMBER_OR_DATE.fullmatch, names))):
+        return (
+            "the first row must be the header, so add one or remove the lines above it if needed, "
+            f"and then give --key-template; {describe_fields(names)}"
+        )
+    return _key_hint(names, _csv_rows(start), is_whole)
 
 
 def _key_value_hint(names: set[str], start: bytes) -> str:
@@ -69,7 +82,10 @@ def _key_value_hint(names: set[str], start: bytes) -> str:
     values = (row.get("value") for row in _json_rows(start, numbers=float))
     if {"key", "value"} <= names <= _CONSUL_FIELDS and all(map(_is_consul_value, values)):
         first = "" if is_array else "make it an array with `jq -s .`, and "
-        return f"if this is an export of Consul, with values in base64, {first}give --format consul"
+        hint = f"if this is an export of Consul, with values in base64, {first}give --format consul"
+        if names == {"key", "value"}:  # text such as "true" is valid base64 too
+            hint += "; if the values are plain text, convert it to JSONL with `jq -c '.[]'`"
+        return hint
     return ""
 
 

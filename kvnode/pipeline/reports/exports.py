@@ -8,6 +8,7 @@ Only env and properties change names, into those that programs expect.
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from dataclasses import dataclass, field
@@ -48,6 +49,7 @@ from kvnode.pipeline.source.kinds import Store, read_store
 from kvnode.pipeline.spool import Spool
 from kvnode.sidecar.variables import name_change_warnings
 
+_GET_ROWS = "`kvnode get {prefix} --prefix --print-value-only > rows.jsonl`"
 FORMATS = ("jsonl", "yaml", "json", "env", "properties", "files")
 _FILE_NAME_BYTES_MAX = 255
 
@@ -95,11 +97,11 @@ def export(
     path = os.fspath(output) if isinstance(output, str | os.PathLike) else ""
     is_chosen = bool(format)
     format = format or detection.by_name(path) or "jsonl"
-    _check_options(path, format, lists)
+    prefix = as_folder(prefix)
+    _check_options(path, format, lists, prefix)
     check_switches(exact=exact, keep_names=keep_names)
     if keep_names and format != "env":
         raise OptionError("--keep-names needs --format env")
-    prefix = as_folder(prefix)
     collector = Collector(prefix, progress)
     exclusions = Exclusions(prefix, exclude)
     read_store(Store(client, revision=revision), exclusions, collector)
@@ -137,12 +139,12 @@ def export(
     return Exported(contents.revision, contents.records.item_count, contents.leased, warnings)
 
 
-def _check_options(path: str, format: str, lists: str) -> None:
+def _check_options(path: str, format: str, lists: str, prefix: bytes) -> None:
     if format.lower() in ("csv", "tsv", "parquet", "xlsx"):
+        command = _GET_ROWS.format(prefix=shlex.quote(os.fsdecode(prefix)))
         raise OptionError(
             f"cannot export as {format}; to get a table back, write its rows as JSONL with "
-            "`kvnode get PREFIX --prefix --print-value-only > rows.jsonl`, and convert that file "
-            "(docs/guides/batch-ingestion.md#get-a-table-back). "
+            f"{command}, and convert that file (docs/guides/batch-ingestion.md#get-a-table-back). "
             f"The formats of an export are {', '.join(FORMATS)}"
         )
     if format not in FORMATS:

@@ -23,16 +23,22 @@ from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import OPTIONS_FILE, ignore_pattern
 
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
+_LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
+_LICENCE_NAME = r"(apache|bsd|cc0|cc-by|[al]?gpl|lesser|mit|mpl|odbl|\d\.\d)([-\w]|\.\d)*"
+# A table may be named LICENSE too, and have parts such as LICENSE_0001 or LICENSE.dat.
 _NEVER_DATA = re.compile(
-    r"""
-    \.git(ignore|attributes|keep|hub) | _SUCCESS
-    | (?!(?i:.*\.(csv|tsv|jsonl?|ndjson|parquet|xlsx?)\b))  # LICENSE.parquet is a table
-      ([A-Z]+-|UN)?(README|LICEN[CS]E|COPYING|NOTICE)([-_.].*)?
-    | (?i:(readme|licen[cs]e|copying)(\.(md|markdown|txt|rst|adoc|html|pdf))?)
+    rf"""
+    (.*/)? (
+        \.git(ignore|attributes|keep|hub) | _SUCCESS
+      | readme (?!.*\.(csv|tsv|jsonl?|ndjson|parquet|xlsx?)\b) ([-_.][^/]*)?
+      | {_LICENCE_FILE} ([-_./][^/]*)? \.(md|markdown|rst|adoc|html|pdf|rtf|docx)
+      | {_LICENCE_FILE} ([-_./]{_LICENCE_NAME})? (\.txt)?
+      | (?-i:LICEN[CS]E(-[A-Z]+)+) (\.txt)?
+    )
     """,
-    re.VERBOSE,
+    re.VERBOSE | re.IGNORECASE,
 )
-"""Repositories and the output of batch jobs have these, so they are left out without a warning."""
+"""Repositories and batch jobs create these paths, so they are left out without a warning."""
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
@@ -101,7 +107,7 @@ class FileFinder:
             paths = list(self._walk(folder, ignores, with_tables, left_out))
         except RecursionError:
             self._out.unreadable(folder, "its folders are nested too deeply")
-        unexpected = [path for path in left_out if not _NEVER_DATA.fullmatch(Path(path).name)]
+        unexpected = [path for path in left_out if not _NEVER_DATA.fullmatch(path)]
         if left_out and not paths:
             self._report_no_files(folder, unexpected, with_tables)
         for path in unexpected:
@@ -204,7 +210,8 @@ class FileFinder:
             if not names and _is_submodule(real_path):
                 out.unreadable(
                     folder,
-                    "this git submodule is not checked out; run `git submodule update --init`",
+                    "this git submodule is not checked out; "
+                    "run `git submodule update --init --recursive`",
                 )
         if not is_top and OPTIONS_FILE in names:
             out.unreadable(

@@ -101,6 +101,7 @@ class Files:
         check_switches(
             strip_newline=strip_newline, allow_encrypted=allow_encrypted, allow_links=allow_links
         )
+        python_data.check_paths(paths)
         self.paths = [os.fspath(path) for path in paths]
         self.format = format
         self.strip_newline = strip_newline
@@ -256,7 +257,9 @@ class _FileReader:
         """`data` is the first block of the content, and `file` has the rest."""
         out = self._out
         files = self._files
-        format, is_table = self._detect(detection.without_gzip_suffix(path), data)
+        # The name of other .gz files says nothing: `export -o a.yml.gz` writes plain JSONL.
+        plain_path = detection.without_gzip_suffix(path) if out.is_compressed else path
+        format, is_table = self._detect(plain_path, data)
         if is_table or format in (None, "jsonl", "csv"):
             checked = BytesIO(data).readline()  # a later record may hold an encrypted file
         else:
@@ -325,6 +328,8 @@ class _FileReader:
                 out.add_hint(hint)
         elif hint:
             out.warn(0, hint)
+        elif self._template and format == "json":
+            mistakes.warn_of_nested_rows(data, self._template.fields, out)
 
     def _parse(self, data: bytes, format: str, name: str) -> None:
         out = self._out

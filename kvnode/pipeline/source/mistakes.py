@@ -8,13 +8,18 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from pathlib import Path
+
+import msgspec
 
 from kvnode.client.recipes.nested_data import exact_fault, tree_faults
 from kvnode.pipeline.errors import one_line
+from kvnode.pipeline.formats.tables import json_fields
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, ignore_matcher
 
+_EXTRACT_ROWS = "if the rows are inside a document, extract them first, as with `jq .items`"
 _OTHER_FORMAT = {
     # Any text is valid as properties. These are JSON or XML, a section of INI or TOML, and YAML.
     "properties": (
@@ -90,9 +95,16 @@ def report_unused_template(out: Collector, is_error: bool) -> None:
         report = out.reject_file if is_error else out.warn
         report(
             0,
-            "--key-template needs a table: CSV, JSONL or a JSON array of objects; if the rows are "
-            "inside a document, extract them first, as with `jq .items`",
+            f"--key-template needs a table: CSV, JSONL or a JSON array of objects; {_EXTRACT_ROWS}",
         )
+
+
+def warn_of_nested_rows(data: bytes, key_fields: list[str], out: Collector) -> None:
+    """Reports a JSON document such as {"items": [ROW, ...]}, which may be a part of the table."""
+    with suppress(msgspec.DecodeError):  # such as a file with comments
+        values = map(bytes, msgspec.json.decode(data, type=dict[str, msgspec.Raw]).values())
+        if any(text.startswith(b"[") and {*key_fields} <= {*json_fields(text)} for text in values):
+            out.warn(0, f"this is read as settings, and not as a table; {_EXTRACT_ROWS}")
 
 
 def warn_of_separate_files(out: Collector) -> None:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterator, Mapping
+import os
+from collections.abc import Iterable, Iterator, Mapping
 from numbers import Real
 from typing import Any
 
@@ -23,7 +24,7 @@ _FRAME_ADVICE = (
 )
 ROWS_ADVICE = (
     'to import rows that are dicts, pass `((str(row["FIELD"]), json.dumps(row, allow_nan=False)) '
-    f"for row in rows)`; or {_FRAME_ADVICE}"
+    f"for row in rows)` as the source; or {_FRAME_ADVICE}"
 )
 
 
@@ -32,6 +33,16 @@ def refuse_data_frame(source: object) -> None:
     columns = getattr(type(source), "columns", None)
     if columns is not None and not callable(columns):  # some database cursors have such a method
         raise TypeError(f"a source can't be a {type(source).__name__}; {_FRAME_ADVICE}")
+
+
+def check_paths(paths: Iterable[object]) -> None:
+    """Raises TypeError if data, such as a frame or a list of rows, is given in place of a path."""
+    for path in paths:
+        refuse_data_frame(path)
+        if not isinstance(path, str | bytes | os.PathLike):
+            raise TypeError(
+                f"each argument of Files must be a path, not {type(path).__name__}; {ROWS_ADVICE}"
+            )
 
 
 def encode_nested(data: Mapping[Any, Any], exact: bool) -> bytes:

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 import kvnode
+from tests.ecosystem import programs
+from tests.ecosystem.suite import need
 from tests.integration.pipeline.store import StoreUnderTest
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import Node
@@ -43,6 +45,13 @@ def store(
     with kvnode.connect(url, timeout=60) as client:
         client.delete("", prefix=True)
         yield StoreUnderTest(url, client, capfd, request.param == "etcd")
+
+
+@pytest.fixture
+def with_frames(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Child processes can import pandas and Polars. Mark the test `clients`, as this downloads."""
+    [packages] = need(programs.python, "frames").parents[1].glob("lib/*/site-packages")
+    monkeypatch.setenv("PYTHONPATH", str(packages), prepend=":")
 
 
 @pytest.fixture

@@ -1,20 +1,23 @@
-"""Follows the advice in the importer's messages, and checks the data that it leads to."""
+"""Follows the advice in the importer's messages, and checks the data that it leads to.
+
+The advice to run another program is followed in test_advised_programs.py.
+"""
 
 from __future__ import annotations
 
 import gzip
 import json
 import re
-import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from kvnode import pipeline
+from kvnode.client.messages import Data
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
-from tests.support.files.pipeline_sources import write_files
+from tests.support.files.pipeline_sources import DATA, write_files
 
 pytestmark = on_one_store
 
@@ -22,24 +25,11 @@ CONSUL = '[\n{"key": "f/", "value": null},\n{"key": "a", "value": "MQ=="}]'
 CONSUL_LINE = '{"key": "a", "flags": 0, "value": "MQ=="}'
 ETCDCTL = '{"header": {"cluster_id": 1}, "kvs": [{"key": "YQ==", "value": "MQ=="}], "count": 1}'
 RECORD = '{"key": "a", "value": "1"}\n'
+GZIP_RECORD = gzip.compress(RECORD.encode(), mtime=0)
+KEEP = "# kvnode: keep templates"
 CSV = "sku,b\n007,NA\n"
 ROW = '{"sku":"007","b":"NA"}'
 TEMPLATE = "--key-template {sku}"
-
-
-def run_quoted_command(message: str, **placeholders: str) -> None:
-    command = message.split("`")[1]
-    for name, text in placeholders.items():
-        command = command.replace(name, text)
-    shell(command)
-
-
-def shell(command: str) -> None:
-    program, rest = command.split(" ", 1)
-    path = sys.executable if program == "python" else shutil.which(program)
-    if not path:
-        pytest.skip(f"{program} is not installed")
-    subprocess.run(f"'{path}' {rest}", shell=True, check=True, timeout=100)
 
 
 @pytest.mark.parametrize(
@@ -60,6 +50,8 @@ def shell(command: str) -> None:
         ("x", "Salted__", "c --format files", 6, "--allow-encrypted", {"x": "Salted__"}),
         ("x.env", "a=ENC(1)", "c", 0, "--allow-encrypted", {"x/a": "ENC(1)"}),
         ("x.yml", "a/b: 1", "c", 0, "--exact", {"x/a~1b": "1"}),
+        ("x.yml", "a/b: 1", "c", 0, "--format files", {"x.yml": "a/b: 1"}),
+        ("x.json", RECORD, "c", 0, "--format jsonl", {"a": "1"}),
         ("x.env", "a=1", "c --max-rate 99", 128, "--no-atomic", {"x/a": "1"}),
     ],
 )
@@ -81,23 +73,87 @@ def test_a_flag(
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "advice", "edited", "value"),
+    ("name", "text", "status", "advice", "edited", "value"),
     [
-        ("x.jsonl", '{"key": "a", "value": 1}', "in quotes", RECORD, "1"),
-        ("x.json", '{"a": NaN}', "write null", '{"a": null}', "null"),
-        ("x.yml", "a: *b", "in quotes", "a: '*b'", "*b"),
-        ("x.yml", "a: !b", "in quotes", "a: '!b'", "!b"),
-        ("x.env", "a=é".encode("utf-16"), "as UTF-8", "a=é", "é"),
+        ("x.jsonl", '{"key": "a", "value": 1}', 3, "in quotes", RECORD, "1"),
+        ("x.jsonl", '{"key": "a", "key_b64": "", "value": "1"}', 3, "remove one", RECORD, "1"),
+        ("x.gz", GZIP_RECORD[:-1], 3, "create it again", GZIP_RECORD, "1"),
+        ("x.json", '{"a": NaN}', 3, "write null", '{"a": null}', "null"),
+        ("x.json", ETCDCTL[:-1] + ', "more": true}', 3, "without --limit", ETCDCTL, "1"),
+        ("appsettings.json", '{/* "a": 1}', 3, "must be closed", '{/**/ "a": 1}', "1"),
+        ("x.yml", "a: *b", 3, "in quotes", "a: '*b'", "*b"),
+        ("x.yml", "a: !b", 3, "in quotes", "a: '!b'", "!b"),
+        ("x.yml", "a: !!binary 1", 3, "must be base64", "a: !!binary MQ==", "1"),
+        ("x.yml", "<<: 1", 3, "needs a map", "<<: {a: 1}", "1"),
+        ("x.yml", "a: [1]\na: [2]", 3, "move all items", "a: [1, 2]", "[1,2]"),
+        ("x.yml", "a: {{b}}", 3, "the rendered file", "a: 1", "1"),
+        ("x.yml", "a: {{b}}", 3, "needs quotes", f"a: '{{{{b}}}}' {KEEP}", "{{b}}"),
+        ("x.yml", "a: '{% b %}'", 0, KEEP, "a: '{% b %}' " + KEEP, "{% b %}"),
+        ("x.env", "a=é".encode("utf-16"), 3, "as UTF-8", "a=é", "é"),
+        ("x.env", 'a="1', 3, "the quotes", 'a="1"', "1"),
+        ("x.properties", r"a=c:\users", 3, r"as \\", r"a=c:\\users", r"c:\users"),
     ],
 )
 def test_an_edit(
-    store: StoreUnderTest, name: str, text: str | bytes, advice: str, edited: str, value: str
+    store: StoreUnderTest, name: str, text: Data, status: int, advice: str, edited: Data, value: str
 ) -> None:
     write_files(".", {name: text})
-    assert advice in store.refused(f"import {name}", 3)
+    assert advice in store.run(f"import {name}", status)
     write_files(".", {name: edited})
-    store.run(f"import {name}")
+    assert "Warning" not in store.run(f"import {name}")
     assert store.contents() == {"a": value}
+
+
+@pytest.mark.parametrize(
+    ("text", "status", "advice", "edited", "fields"),
+    [
+        ("sku\na\nsku", 3, "remove it", "sku\na", {}),
+        ("title\nsku\na", 3, "must be the first row", "sku\na", {}),
+        ("sku,b\na,1,2", 3, "in quotes", 'sku,b\na,"1,2"', {"b": "1,2"}),
+        ('sku,b\na,"1"2"', 3, 'written ""', 'sku,b\na,"1""2"', {"b": '1"2'}),
+        ("sku,\na,1", 3, "name it in the header", "sku,b\na,1", {"b": "1"}),
+        ("sku,b,b\na,1,2", 3, "rename them", "sku,b,c\na,1,2", {"b": "1", "c": "2"}),
+        ('sku\tb\na\t"\n\t"', 0, "as CSV", 'sku,b\na,"\n\t"', {"b": "\n\t"}),
+        ('{"sku":"a","sku":"b"}', 3, "remove one", '{"sku":"a"}', {}),
+        ('{"sku":["a"]}', 3, "must be text", '{"sku":"a"}', {}),
+        ('{"sku":"a","b":NaN}', 3, "write null", '{"sku":"a","b":null}', {"b": None}),
+    ],
+)
+def test_an_edit_of_a_table(
+    store: StoreUnderTest, text: str, status: int, advice: str, edited: str, fields: dict
+) -> None:
+    assert advice in store.run(f"import {TEMPLATE}", status, stdin=text)
+    assert "Warning" not in store.run(f"import {TEMPLATE}", stdin=edited)
+    assert json.loads(store.contents()["a"]) == {"sku": "a", **fields}
+
+
+@pytest.mark.parametrize(
+    "case",
+    yaml.safe_load((DATA / "advice.yml").read_text()),
+    ids=lambda case: case["advice"],
+)
+def test_a_change_of_the_files_or_the_command(store: StoreUnderTest, case: dict) -> None:
+    write_files(".", case["files"])
+    subprocess.run(case.get("prepare", ""), shell=True, check=True)
+    store.put(case.get("stored", {}))
+    assert case["advice"] in store.run(f"import {case['arguments']}", case["status"])
+    if case["status"] == 0:
+        store.client.delete("", prefix=True)
+    subprocess.run(case.get("repair", ""), shell=True, check=True)
+    assert "Warning" not in store.run(f"import {case.get('new_arguments', case['arguments'])}")
+    assert store.contents() == case["expected"]
+
+
+def test_the_advice_for_a_saved_plan(store: StoreUnderTest) -> None:
+    write_files(".", {"a.jsonl": RECORD})
+    assert "`kvnode diff --save FILE`" in store.refused("import --plan a.jsonl")
+    store.run("diff a.jsonl --save a.plan", 1)
+    assert "`kvnode import --plan FILE`" in store.refused("import a.plan", 6)
+    store.put({"a": "2"})
+    assert "make a new plan" in store.refused("import --plan a.plan", 1)
+    store.run("diff a.jsonl --save a.plan", 1)
+    store.run("import --plan a.plan")
+    assert store.contents() == {"a": "1"}
 
 
 def test_the_safeguards(store: StoreUnderTest) -> None:
@@ -115,22 +171,12 @@ def test_the_safeguards(store: StoreUnderTest) -> None:
     assert not store.contents()
 
 
-def test_jq_and_iconv(store: StoreUnderTest) -> None:
-    write_files(".", {"a.json": f'{{"items": [{ROW}]}}', "b": CONSUL_LINE, "c": b"sku\n\xe9"})
-    for name, flags, new_flags in ("a.json", TEMPLATE, TEMPLATE), ("b", "", "--format consul"):
-        shell(store.refused(f"import {name} {flags}", 3).split("`")[-2] + f" {name} > new")
-        store.run(f"import new {new_flags}")
-    assert "iconv" in store.refused(f"import c {TEMPLATE}", 3)
-    shell("iconv -f WINDOWS-1252 -t UTF-8 c > new")
-    store.run(f"import new {TEMPLATE}")
-    assert store.contents() == {"007": ROW, "a": "1", "é": '{"sku":"é"}'}
-
-
 @pytest.mark.parametrize(
     ("name", "text", "keys"),
     [
         ("a.csv", "code,id\nx,1\n,2", ["1", "2"]),
         ("a.csv", "price,a,same,b\n0.1,x,s,1\n0.2,x,s,2\n0.3,y,s,1", ["x/1", "x/2", "y/1"]),
+        ("a.csv", "country,1999,2000\nx,1,2", ["x"]),
         ("a.csv", ",{a},it's\n0,1,x", ["x"]),
         ("a.jsonl", '{"a":1,"b":1,"c":[],"id":0}\n{"a":null,"c":[1],"id":1}', ["0", "1"]),
         ("a.json", '[{"key": "a", "value": "plain text"}]', ["a"]),
@@ -147,6 +193,14 @@ def test_the_suggested_template(
     assert [*store.contents()] == keys
 
 
+@pytest.mark.parametrize(
+    "text", ["1,Ann\n2,Bob", "x,-3.5\ny,4", "2027-01-05,x\n2027-01-06,y", "Title\na,b\n1,2"]
+)
+def test_no_template_is_suggested_without_a_header(store: StoreUnderTest, text: str) -> None:
+    printed = store.refused("import --format csv", 3, stdin=text)
+    assert "must be the header" in printed and "as in" not in printed
+
+
 def test_no_advice_beyond_the_evidence(
     store: StoreUnderTest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,43 +212,6 @@ def test_no_advice_beyond_the_evidence(
     assert "save it as a file" in store.refused("import --format files", 3, stdin="text")
     response = '[{"Key": "a", "Value": "MQ==", "ModifyIndex": 1}]'
     assert "consul kv export" in store.refused("import", 6, stdin=response)
-
-
-def with_pandas(call: str) -> str:
-    frame = "pandas.read_csv('rows.csv', dtype=str, na_filter=False)"
-    return f'python -c "import pandas; {frame}.{call}"'
-
-
-def with_polars(call: str) -> str:
-    return f"python -c \"import polars; polars.read_csv('rows.csv', infer_schema=False).{call}\""
-
-
-@pytest.mark.parametrize(
-    ("kind", "modules", "create"),
-    [
-        *((name, "", f"{name} -c rows.csv > a.bin") for name in ("zstd", "xz", "bzip2", "lz4")),
-        ("ZIP", "", "python -m zipfile -c a.zip rows.csv"),
-        ("tar", "", "tar -czf a.tar.gz rows.csv"),
-        ("SQLite", "", "sqlite3 a.db '.import --csv rows.csv t'"),
-        ("Parquet", "pandas pyarrow polars", with_pandas("to_parquet('a.parquet')")),
-        ("Arrow", "polars", with_polars("write_ipc('a.arrow')")),
-        ("Avro", "polars", with_polars("write_avro('a.avro')")),
-        ("Excel", "pandas openpyxl", with_pandas("to_excel('a.xlsx', index=False)")),
-        ("ODS", "pandas odf", with_pandas("to_excel('a.ods', index=False)")),
-    ],
-)
-def test_a_conversion(store: StoreUnderTest, kind: str, modules: str, create: str) -> None:
-    for module in modules.split():
-        pytest.importorskip(module)
-    Path("rows.csv").write_text(CSV)
-    shell(create)
-    Path("rows.csv").unlink()
-    [path] = Path().glob("a.*")
-    assert kind in store.refused("import", 3, stdin=path.read_bytes())
-    printed = store.refused(f"import {path} {TEMPLATE}", 3)
-    run_quoted_command(printed, FILE=path.name, OUTPUT="rows.csv", TABLE="t")
-    store.run(f"import {next(Path().glob('rows.*'))} {TEMPLATE}")
-    assert store.contents() == {"007": ROW}
 
 
 @pytest.mark.parametrize(
@@ -212,23 +229,40 @@ def test_binary_data_is_not_taken_for_text(store: StoreUnderTest, start: bytes, 
     store.run(f"import {TEMPLATE}", stdin="PAR1,sku\n\0\1,a")
 
 
-def test_gzip_that_expands_too_much(store: StoreUnderTest) -> None:
-    Path("a.gz").write_bytes(gzip.compress(RECORD.encode().ljust(10 << 20)))
-    printed = store.refused("import", 3, stdin=Path("a.gz").read_bytes())
-    run_quoted_command(printed, FILE="a.gz", OUTPUT="a")
-    store.run("import a")
-    assert store.contents() == {"a": "1"}
-
-
 def test_a_table_comes_back(store: StoreUnderTest) -> None:
     store.run(f"import --prefix /p {TEMPLATE}", stdin=gzip.compress(CSV.encode()))
-    [command] = re.findall("`kvnode (.*) >", store.refused("export --format csv", 128))
-    assert json.loads(store.run(command.replace("PREFIX", "/p/"))) == json.loads(ROW)
+    store.put({"/p_old/007": ROW})
+    [command] = re.findall("`kvnode (.*) >", store.refused("export --prefix /p --format csv", 128))
+    assert store.run(command) == ROW + "\n"
 
 
-@pytest.mark.parametrize("name", ["b.csv.zst", "x=1/[b], *", "LICENSE.csv.zst", "licenses.txt"])
+@pytest.mark.parametrize("name", ["a.json.gz", "a.yml.gz", "a.csv.gz"])
+def test_an_export_that_is_only_named_as_gzip(store: StoreUnderTest, name: str) -> None:
+    store.put({"/p/a": "1"})
+    store.run(f"export --prefix /p -o {name}")
+    store.run(f"import {name} --prefix /q")
+    assert store.contents() == {"/p/a": "1", "/q/a": "1"}
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "b.csv.zst",
+        "x=1/[b], *",
+        "LICENSE.csv.zst",
+        "licenses.txt",
+        "LICENSE_0001_part_00",
+        "LICENSE.gz",
+        "NOTICE-2.orc",
+        "NOTICE_0001.txt",
+        "LICENSE.001",
+        "LICENSES/part-00001.txt",
+    ],
+)
 def test_a_file_that_was_left_out_blocks_a_prune(store: StoreUnderTest, name: str) -> None:
     harmless = ["_SUCCESS", ".a.crc", "readme.md", "LICENCE", "LICENSE-MIT", "COPYING", ".d/x.zst"]
+    harmless += ["readme.de.md", "LICENSE-DATA", "d/License-MIT.txt", "LICENSES/CC-BY-4.0.txt"]
+    harmless += ["LICENSE-2.0", "LICENSE.APACHE2", "COPYING.LESSER", "MIT-LICENSE", "UNLICENSE"]
     write_files("t", {name: b"\x28\xb5\x2f\xfd", **dict.fromkeys(harmless, "")})
     flags = f"t --prefix /p --prune {TEMPLATE} --max-deletes 100% --allow-empty"
     assert "zstd -dc" in store.refused(f"import {flags}", 6)

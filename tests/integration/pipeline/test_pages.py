@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -28,8 +27,6 @@ GUIDES = (
     ("configure-applications", "Render a configuration file from a template"),
     ("configure-applications", "Pass keys as environment variables"),
 )
-if find_spec("pandas"):  # it is not a dependency, and CI allows no skipped test in this file
-    GUIDES += (("batch-ingestion", "Import a data frame or a Parquet file"),)
 
 
 @pytest.mark.slow(seconds=10)
@@ -38,6 +35,21 @@ if find_spec("pandas"):  # it is not a dependency, and CI allows no skipped test
     [*((f"docs/guides/{name}.md", section) for name, section in GUIDES), ("README.md", "")],
 )
 def test_examples_print_the_documented_output(page: str, section: str, tmp_path: Path) -> None:
+    check_examples(page, section, tmp_path)
+
+
+@pytest.mark.clients
+@pytest.mark.usefixtures("with_frames")
+def test_the_examples_with_data_frames(tmp_path: Path) -> None:
+    page = "docs/guides/batch-ingestion.md"
+    check_examples(page, "Import a data frame or a Parquet file", tmp_path)
+    [to_csv] = re.findall(r"^python - <<'EOF'\n(.*?)^EOF", (ROOT / page).read_text(), re.S | re.M)
+    (tmp_path / "rows.jsonl").write_text('{"sku":"007","n":9007199254740993}\n{"sku":"NA"}\n')
+    subprocess.run([sys.executable, "-c", to_csv], cwd=tmp_path, check=True, timeout=120)
+    assert (tmp_path / "rows.csv").read_text() == "sku,n\n007,9007199254740993\nNA,\n"
+
+
+def check_examples(page: str, section: str, tmp_path: Path) -> None:
     text = (ROOT / page).read_text()
     if section:
         text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]

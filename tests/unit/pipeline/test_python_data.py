@@ -5,14 +5,12 @@ from __future__ import annotations
 
 import json
 import math
-import re
 from pathlib import Path
 
 import numpy
 import pytest
 
 from kvnode.pipeline import Files, SourceError, validate
-from tests.support.files.pipeline_sources import pairs, read
 
 
 @pytest.mark.parametrize("value", [math.nan, -math.inf, numpy.float64("nan"), numpy.float32("inf")])
@@ -50,20 +48,6 @@ def test_columns_are_not_paths_but_a_cursor_has_pairs() -> None:
     assert validate(type("Cursor", (list,), {"columns": lambda _: []})([("a", "1")])).keys == 1
 
 
-@pytest.mark.parametrize("library", ["pandas", "Polars"])
-def test_the_advice_for_a_frame(
-    library: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    frame = pytest.importorskip(library.lower()).DataFrame({"FIELD": ["007"], "b": [math.nan]})
-    with pytest.raises(TypeError) as raised:
-        validate(frame)
-    [(write, files)] = re.findall(rf"`([^`]+)` in {library}.*pass `(.+)`", str(raised.value))
-    eval(write)
-    assert pairs(read(eval(files))) == {b"007": b'{"FIELD":"007","b":null}'}
-
-
-def test_the_missing_values_of_pandas() -> None:
-    pandas = pytest.importorskip("pandas")
-    with pytest.raises(SourceError, match=r"a/b is <NA>.*\n.*a/c is NaT"):
-        validate({"a": {"b": pandas.NA, "c": pandas.NaT}})
+def test_rows_are_not_a_path() -> None:
+    with pytest.raises(TypeError, match=r"json.dumps.*to_json"):
+        Files([{"sku": "a"}], key_template="{sku}")

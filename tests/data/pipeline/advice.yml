@@ -1,0 +1,249 @@
+# Cases for tests/integration/pipeline/test_advice.py.
+#
+# `kvnode import ARGUMENTS` prints `advice` and exits with `status`. To follow the advice, the test
+# runs the shell command `repair`, and imports again, with `new_arguments` if there are any. That
+# must give the `expected` keys, and no warning.
+
+- advice: add a field to --key-template
+  files: {a.csv: "a,b\nx,1\nx,2"}
+  arguments: a.csv --key-template {a}
+  status: 3
+  new_arguments: a.csv --key-template {a}/{b}
+  expected: {x/1: '{"a":"x","b":"1"}', x/2: '{"a":"x","b":"2"}'}
+
+- advice: such as a row number
+  files: {a.csv: "a\nx\nx"}
+  arguments: a.csv
+  status: 3
+  repair: printf 'n,a\n1,x\n2,x' > a.csv
+  new_arguments: a.csv --key-template {n}
+  expected: {"1": '{"n":"1","a":"x"}', "2": '{"n":"2","a":"x"}'}
+
+- advice: must be the header
+  files: {a.csv: "1,x\n2,x"}
+  arguments: a.csv
+  status: 3
+  repair: sed -i '1i n,a' a.csv
+  new_arguments: a.csv --key-template {n}
+  expected: {"1": '{"n":"1","a":"x"}', "2": '{"n":"2","a":"x"}'}
+
+- advice: --key-template reads CSV
+  files: {c/a.csv: "a\nx"}
+  arguments: c
+  status: 6
+  new_arguments: c --key-template {a}
+  expected: {x: '{"a":"x"}'}
+
+- advice: CSV needs --key-template
+  files: {c/a.csv: "a\nx", c/b.json: '{"c": [{"d": 1}]}'}
+  arguments: c
+  status: 0
+  new_arguments: c --key-template {a}
+  expected: {x: '{"a":"x"}', b/c: '[{"d":1}]'}
+
+- advice: field names in braces
+  files: {a.csv: "a\nx"}
+  arguments: a.csv --key-template a
+  status: 128
+  new_arguments: a.csv --key-template {a}
+  expected: {x: '{"a":"x"}'}
+
+- advice: put the key-template in quotes
+  files: {c/a.csv: "a\nx", c/.kvnode.yml: "key-template: {a}"}
+  arguments: c
+  status: 6
+  repair: sed -i 's/{a}/"&"/' c/.kvnode.yml
+  expected: {x: '{"a":"x"}'}
+
+- advice: move them there
+  files: {c/d/a.yml: "b: [x]", c/d/.kvnode.yml: "lists: numbered"}
+  arguments: c
+  status: 6
+  repair: mv c/d/.kvnode.yml c
+  expected: {d/a/b/0: x}
+
+- advice: import this folder by itself
+  files: {c/d/a.yml: "b: [x]", c/d/.kvnode.yml: "lists: numbered"}
+  arguments: c
+  status: 6
+  new_arguments: c/d
+  expected: {a/b/0: x}
+
+- advice: only .kvnode.yml in the source's own folder
+  files: {c/a.yml: "b: [x]", c/.kvnode.yaml: "lists: numbered"}
+  arguments: c
+  status: 0
+  repair: mv c/.kvnode.yaml c/.kvnode.yml
+  expected: {a/b/0: x}
+
+- advice: another .kvnode.yml; remove one
+  files: {c/a.yml: "b: [x]", c/.kvnode.yml: "lists: numbered"}
+  arguments: c --lists json
+  status: 6
+  new_arguments: c
+  expected: {a/b/0: x}
+
+- advice: makes a loop; remove it
+  files: {c/a.env: b=x}
+  prepare: ln -s . c/loop
+  arguments: c
+  status: 6
+  repair: rm c/loop
+  expected: {a/b: x}
+
+- advice: if you trust the source, add --allow-links
+  files: {c/a.env: b=x}
+  prepare: mkdir c/d && for n in $(seq 20); do ln -s d c/$n; done
+  arguments: c
+  status: 6
+  new_arguments: c --allow-links
+  expected: {a/b: x}
+
+- advice: give --format (jsonl, csv, yaml
+  files: {a: "b: x"}
+  arguments: a
+  status: 6
+  new_arguments: a --format yaml
+  expected: {b: x}
+
+- advice: check its name or --format
+  files: {a.properties: "b:\n  c: x"}
+  arguments: a.properties
+  status: 0
+  new_arguments: a.properties --format yaml
+  expected: {b/c: x}
+
+- advice: save it as a file
+  files: {a: x}
+  arguments: "- --format files"
+  status: 3
+  new_arguments: a --format files
+  expected: {a: x}
+
+- advice: --json-depth 0 needs a folder
+  files: {c/a.yml: "b: x"}
+  arguments: c/a.yml --json-depth 0
+  status: 3
+  new_arguments: c --json-depth 0
+  expected: {a: '{"b":"x"}'}
+
+- advice: --json-depth or --format files keeps such names
+  files: {a.yml: "b: {c/d: x}"}
+  arguments: a.yml
+  status: 0
+  new_arguments: a.yml --json-depth 1
+  expected: {b: '{"c/d":"x"}'}
+
+- advice: write true, false or a decimal number, or put it in quotes
+  files: {a.yml: "b: yes\nc: 0644"}
+  arguments: a.yml --exact
+  status: 0
+  repair: sed -i 's/yes/true/; s/0644/"&"/' a.yml
+  expected: {b: "true", c: '"0644"'}
+
+- advice: are in the keys; name the files in order
+  files: {c/a.yml: "d: x", c/b.yml: "d: z"}
+  arguments: c --override
+  status: 0
+  new_arguments: c/a.yml c/b.yml --override
+  expected: {d: z}
+
+- advice: is read later; name the files in order
+  files: {a.yml: "d: x", a-prod.yml: "d: z"}
+  arguments: a-prod.yml a.yml --override
+  status: 0
+  new_arguments: a.yml a-prod.yml --override
+  expected: {d: z}
+
+- advice: write both in the same way
+  files: {a.yml: "c: {d: x}", b.yml: "c.d: z"}
+  arguments: a.yml b.yml --override
+  status: 0
+  repair: "echo 'c: {d: z}' > b.yml"
+  expected: {c/d: z}
+
+- advice: it takes paths below a source folder
+  files: {c/a.env: d=x, c/b.env: d=x}
+  arguments: c --ignore c/b.env
+  status: 0
+  new_arguments: c --ignore b.env
+  expected: {a/d: x}
+
+- advice: to leave out files, use --ignore
+  files: {c/a.env: d=x, c/b.env: d=x}
+  arguments: c --exclude b.env
+  status: 0
+  new_arguments: c --ignore b.env
+  expected: {a/d: x}
+
+- advice: it takes keys below the prefix
+  files: {c/a.env: d=x}
+  stored: {/p/b/d: x}
+  arguments: c --prefix /p --prune --exclude b.env
+  status: 1
+  new_arguments: c --prefix /p --prune --exclude b/**
+  expected: {/p/a/d: x, /p/b/d: x}
+
+- advice: --prune needs a --prefix
+  files: {a.env: d=x}
+  arguments: a.env --prune
+  status: 128
+  new_arguments: a.env --prune --prefix /p
+  expected: {/p/d: x}
+
+- advice: name a folder of keys with --prefix PREFIX
+  files: {a.env: d=x}
+  arguments: a.env shop/
+  status: 6
+  new_arguments: a.env --prefix shop/
+  expected: {shop/d: x}
+
+- advice: delete the file to confirm
+  files: {c/a.env: d=x, c/b.env: ""}
+  stored: {/p/a/d: x, /p/b/d: x}
+  arguments: c --prefix /p --prune
+  status: 1
+  repair: rm c/b.env
+  expected: {/p/a/d: x}
+
+- advice: --max-record-bytes
+  files: {a.env: d=xx}
+  arguments: a.env --max-record-bytes 2
+  status: 3
+  new_arguments: a.env --max-record-bytes 3
+  expected: {d: xx}
+
+- advice: a path outside the source
+  files: {c/a.env: d=x}
+  arguments: c --on-error skip --rejects c/rejects.jsonl
+  status: 128
+  new_arguments: c --on-error skip --rejects rejects.jsonl
+  expected: {a/d: x}
+
+- advice: --ignore leaves it out
+  files: {c/a.yml: "d: x", c/s.json: '{"properties": {"a": {"required": ["d"]}}}'}
+  arguments: c --schema c/s.json
+  status: 0
+  new_arguments: c --schema c/s.json --ignore s.json
+  expected: {a/d: x}
+
+- advice: a folder's schema starts with the names of its files
+  files: {c/a.yml: "d: x", s.yml: "properties: {d: {type: string}}"}
+  arguments: c --schema s.yml
+  status: 0
+  repair: "sed -i 's/.*/properties: {a: {&}}/' s.yml"
+  expected: {a/d: x}
+
+- advice: copy that part into $defs
+  files: {a.yml: "d: x", s.yml: "properties: {d: {$ref: 't.yml'}}"}
+  arguments: a.yml --schema s.yml
+  status: 1
+  repair: "sed -i 's|t.yml|#/$defs/t|; a $defs: {t: {type: string}}' s.yml"
+  expected: {d: x}
+
+- advice: so use `pattern`
+  files: {a.yml: "d: x", s.yml: "properties: {d: {format: x}}"}
+  arguments: a.yml --schema s.yml
+  status: 0
+  repair: sed -i s/format/pattern/ s.yml
+  expected: {d: x}
