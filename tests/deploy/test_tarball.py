@@ -18,6 +18,7 @@ import pytest
 from kvnode.cli.catalog import COMMANDS
 from tests.deploy.containers import bare_system, run
 from tests.deploy.release import release_tarball, unpack
+from tests.docs.links import dead_links
 from tests.support.paths import DATA, ROOT
 from tests.support.servers.authority import Authority
 from tests.support.servers.programs import program
@@ -74,9 +75,7 @@ def test_it_has_the_pages_that_its_code_cites(folder: Path) -> None:
 
 
 def test_it_has_the_files_that_its_manual_uses(folder: Path) -> None:
-    manual = "".join(path.read_text() for path in folder.glob("docs/**/*.md"))
-    files = set(re.findall(r"\.\./((?:deploy|examples|SECURITY)[\w/.-]+)", manual))
-    assert files and not [file for file in files if not (folder / file).exists()]
+    assert not dead_links(folder)
 
 
 @pytest.mark.parametrize("suite", ["bullseye", "trixie"])

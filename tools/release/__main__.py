@@ -19,7 +19,7 @@ from pathlib import Path
 
 from elftools.elf.elffile import ELFFile
 
-from tools.release import components, runtime
+from tools.release import components, manual, runtime
 from tools.release.runtime import GLIBC_MINOR, PYTHON_VERSION, SITE_PACKAGES, STANDARD_LIBRARY
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -181,11 +181,8 @@ def main() -> None:
     for parent, patterns in UNUSED.items():
         remove(*(path for pattern in patterns.split() for path in (folder / parent).glob(pattern)))
     confine_libraries(folder)
-    for name in ("LICENSE", "CHANGELOG.md", "SECURITY.md", "deploy/kvnode.service"):
-        shutil.copy(ROOT / name, folder)
-    # Error messages cite the manual, and its guides use the alert rules and the examples.
-    for name in ("docs", "deploy", "examples"):
-        shutil.copytree(ROOT / name, folder / name)
+    shutil.copy(ROOT / "deploy/kvnode.service", folder)
+    manual.copy(ROOT, folder)
 
     say("packing")
     compile_bytecode(folder)
