@@ -5,7 +5,7 @@ site_dir: build/site
 strict: true
 hooks: [tools/docs_site.py]
 not_in_nav: /index.md
-extra_css: [site.css, search/dialog.css]
+extra_css: [site.css]
 
 validation:
   omitted_files: warn
@@ -34,8 +34,7 @@ theme:
       scheme: slate
       toggle: {icon: material/weather-sunny, name: Switch to light colours}
 
-plugins:
-  - search                  # collects the sections, which tools/docs_theme/search/worker.js ranks
+plugins: []                 # turns the theme's search off, because Pagefind replaces it
 
 markdown_extensions:
   - toc:

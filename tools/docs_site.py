@@ -3,14 +3,15 @@
 - Pages are parsed as CommonMark, as on GitHub. MkDocs' own parser has other rules for lists.
 - A link that leaves docs/ leads to a copy of that file or folder, below `repository/` in the site.
 - The navigation follows the folders. The lists in each index.md give the order and the groups.
-- Each page gets a weight for our own search, which is in tools/docs_theme.
+- Pagefind indexes the finished pages. tools/docs_theme adds its search dialog to them.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from fnmatch import fnmatch
+import subprocess
+import sys
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 from xml.etree import ElementTree
@@ -31,17 +32,6 @@ ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 IGNORED = GitIgnoreSpec.from_lines((ROOT / ".gitignore").read_text().splitlines())
 LINK_ATTRIBUTES = {"a": "href", "img": "src"}
-
-# The weight of a page in the search. The first pattern that matches applies.
-SEARCH_BOOSTS = {
-    "*/index.md": 0.4,  # only lists other pages
-    "internals/*": 0.5,  # for contributors
-    "repository/*": 0.4,
-    "reference/protocol.md": 0.6,  # for authors of client libraries
-    "reference/adapter.md": 0.6,
-    "reference/python-api/*": 0.6,  # its many short sections would displace the guides
-    "reference/*": 0.85,  # an explanation comes before the details
-}
 
 PARSER = MarkdownIt("commonmark").enable(["table", "strikethrough"])
 
@@ -203,7 +193,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> None:
-    """Parses the page, points its links into the site, and ranks it for the search."""
+    """Parses the page, and points its links into the site."""
     path = path_in_repository(page.file)
     COMMON_MARK.tree = parse(markdown, path)
     for tag, attribute in LINK_ATTRIBUTES.items():
@@ -215,10 +205,10 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> None:
 
     if page.parent is None:  # it has no neighbours to list
         page.meta["hide"] = ["navigation"]
-    if path.suffix == ".md":
-        boosts = (
-            boost for glob, boost in SEARCH_BOOSTS.items() if fnmatch(page.file.src_uri, glob)
-        )
-        page.meta["search"] = {"boost": next(boosts, 1)}
-    else:
-        page.meta["search"] = {"exclude": True}
+    page.meta["searchable"] = path.suffix == ".md"  # not the copies of source files
+
+
+def on_post_build(config: MkDocsConfig) -> None:
+    """Builds the search index. It leaves out the ¶ after each heading."""
+    flags = f"--site={config.site_dir}", "--exclude-selectors=.headerlink", "--silent"
+    subprocess.run([sys.executable, "-m", "pagefind", *flags], check=True)

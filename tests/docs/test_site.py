@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 import subprocess
@@ -67,9 +66,6 @@ def test_pages_that_are_written_for_github(tmp_path: Path) -> None:
     guides = (site / "guides/index.html").read_text()
     assert re.search("Basics.*First.*Second.*Unlisted", guides, re.DOTALL)
     assert re.search(r'class="md-tabs__link">\s*Internals', guides)
-    indexed = json.loads((site / "search/search_index.json").read_text())["docs"]
-    boosts = {entry["location"]: entry.get("boost", 1) for entry in indexed}
-    assert boosts["internals/"] < boosts["tutorial/"]
 
 
 @pytest.mark.parametrize("text", ["[a](../missing.py)", "[a](../NOTES.md#missing)", "a <missing>"])
@@ -78,10 +74,8 @@ def test_a_mistake_fails_the_build(text: str, tmp_path: Path) -> None:
     assert done.returncode != 0 and "missing" in done.stderr
 
 
-SEARCHED_PAGE = f"""# Tutorial
-## Table
-{"Add one. A member. Monitor it. Too many. Large. A request. Ops. Txn. Max. Put. A batch. " * 30}
-## Add a member
+SEARCHED_PAGE = """# Tutorial
+See the [notes](../NOTES.md).
 ## Monitor
 ## Errors
 `etcdserver: request is too large`
@@ -89,20 +83,12 @@ SEARCHED_PAGE = f"""# Tutorial
 `--max-txn-ops`
 ## Metrics
 `etcd_server_has_leader`
-## Methods
-`client.put_batch(pairs)`
-## Defragmentation
-Run `defrag <dir>`.
 """
-BEST_SECTIONS = {
-    "How do I add nodes to etcd?": "add-a-member",
-    "monitoring": "monitor",
-    "request is too large": "errors",
-    "--max-txn-ops": "flags",
-    "etcd_server_has_leader": "metrics",
-    "put_batch": "methods",
-    "PutBatch": "methods",
-    "defragm": "defragmentation",
+SECTIONS_BY_QUERY = {
+    "monitoring": "Monitor",
+    "request is too large": "Errors",
+    "--max-txn-ops": "Flags",
+    "etcd_server_has_leader": "Metrics",
 }
 SITE_URL = "http://127.0.0.1/site/"
 
@@ -135,47 +121,24 @@ def page(tab: Page) -> Page:
     return tab
 
 
-def search(page: Page, query: str) -> None:
+@pytest.mark.parametrize(("query", "section"), SECTIONS_BY_QUERY.items())
+def test_the_search_leads_to_a_section(page: Page, query: str, section: str) -> None:
     page.keyboard.press("/")
-    page.get_by_role("combobox").fill(query)
-    page.locator("[aria-busy=false]").wait_for(state="attached")
+    dialog = page.get_by_role("dialog")
+    dialog.locator("input").fill(query)
+    dialog.get_by_role("link", name=section).click()
+    page.wait_for_url(f"{SITE_URL}tutorial/#{section.lower()}")
 
 
-def test_the_search_ranks_the_answer_first(page: Page) -> None:
-    for query, section in BEST_SECTIONS.items():
-        search(page, query)
-        best = page.get_by_role("option").first
-        assert best.get_attribute("href") == f"{SITE_URL}tutorial/#{section}", query
+def test_a_result_on_the_same_page_closes_the_dialog(page: Page) -> None:
+    page.goto(f"{SITE_URL}tutorial/")
+    test_the_search_leads_to_a_section(page, "monitoring", "Monitor")
+    page.get_by_role("dialog").wait_for(state="hidden")
 
 
-def test_a_second_section_is_shown_if_it_is_nearly_as_good(page: Page) -> None:
-    for query, count in {"flags metrics methods": 2, "add a member": 1}.items():
-        search(page, query)
-        assert page.get_by_role("option").count() == count, query
-
-
-def test_a_result_is_highlighted_and_escaped(page: Page) -> None:
-    search(page, "run")
-    result = page.get_by_role("option")
-    assert result.inner_text().splitlines() == ["Tutorial", "Defragmentation", "Run defrag <dir>."]
-    assert result.locator("mark").inner_text() == "Run"
-
-
-def test_the_search_by_keyboard(page: Page) -> None:
-    search(page, "xyzzy")
-    assert page.get_by_role("status").inner_text() == "No page matches."
-    page.keyboard.press("Escape")
-    page.get_by_role("combobox").wait_for(state="hidden")
-    search(page, "first second contributors")
-    second = page.get_by_role("option").nth(1).get_attribute("href")
-    for key in ("ArrowDown", "ArrowDown", "ArrowUp", "Enter"):
-        page.keyboard.press(key)
-    page.wait_for_url(lambda url: url == second)
-
-
-def test_the_search_recovers_from_a_failed_download(page: Page) -> None:
-    page.context.route("**/search_index.json", lambda route: route.abort(), times=1)
+@pytest.mark.parametrize("query", ["8080", "Basics Unlisted"])
+def test_the_search_leaves_out_source_files_and_the_navigation(page: Page, query: str) -> None:
     page.get_by_role("button", name="Search").click()
-    page.get_by_text("could not be loaded").wait_for()
-    search(page, "monitor")
-    assert page.get_by_role("option").count() == 1
+    dialog = page.get_by_role("dialog")
+    dialog.locator("input").fill(query)
+    dialog.get_by_text("No results").first.wait_for()
