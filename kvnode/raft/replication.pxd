@@ -9,7 +9,7 @@ from kvnode.raft.types cimport Message
 
 cdef object APPEND, APPEND_RESPONSE, ENTRY_NORMAL, LEADER, data_bytes
 cdef str PROBE, REPLICATE, SNAPSHOT
-cdef uint64_t CONTEXT_CLIENTS_WAIT, CONTEXT_COMMIT
+cdef uint64_t CONTEXT_COMMIT
 
 cpdef append(RaftState r, data)
 @cython.locals(progress=Progress, all_replicate=bint)

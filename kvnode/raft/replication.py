@@ -27,7 +27,6 @@ from kvnode.raft.state import RaftState
 from kvnode.raft.types import (
     APPEND,
     APPEND_RESPONSE,
-    CONTEXT_CLIENTS_WAIT,
     CONTEXT_COMMIT,
     ENTRY_NORMAL,
     LEADER,
@@ -161,15 +160,7 @@ def on_append(r: RaftState, message: Message) -> None:
 
 def acknowledge(r: RaftState, leader: MemberID, index: Index) -> None:
     """Acknowledge the entries up to `index` as soon as they are durable."""
-    response = Message(
-        APPEND_RESPONSE,
-        leader,
-        r.id,
-        r.term,
-        index,
-        commit=r.durable_commit,
-        context=CONTEXT_CLIENTS_WAIT,
-    )
+    response = Message(APPEND_RESPONSE, leader, r.id, r.term, index, commit=r.durable_commit)
     if index <= r.log.persisted:
         r.send(response)
     else:

@@ -41,9 +41,7 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
-# `Message.context` of an acknowledgement. Only a leader of release 0.1 reads it: without it, that
-# leader tells the follower of a commit 8 ms late.
-CONTEXT_CLIENTS_WAIT: Final = 3
+# The context 3 is reserved: members of 0.4 set it in each acknowledgement.
 
 
 class Role(IntEnum):

@@ -45,7 +45,7 @@ FROZEN = {
     "0.4": "0ecee8827cb794c1975f753344778416f4a7c343d912540e34effe1db43f6546",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
-RESERVED = re.compile(r"PeerFrame\.\w+ = (38|39)")
+RESERVED = re.compile(r"PeerFrame\.\w+ = (38|39)|raft\.CONTEXT_\w+ = 3")
 """Matches the recorded numbers that are no longer used, and must not get a new meaning."""
 RECIPE = "Released formats are frozen: follow docs/internals/common-changes.md#changing-a-format."
 RENAMED = {
