@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from kvnode.client.client import Client
@@ -13,11 +13,13 @@ from tests.support.servers.node import Node
 
 def bound_addresses(node: Node) -> set[str]:
     """Returns the addresses of the Unix sockets of all the node's processes."""
-    own = {
-        os.path.realpath(fd).rpartition("socket:")[2]
-        for pid in node.pids()
-        for fd in Path(f"/proc/{pid}/fd").iterdir()
-    }
+    own = set()
+    for pid in node.pids():
+        # The process that has copied the database may be exiting.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            for fd in Path(f"/proc/{pid}/fd").iterdir():
+                with suppress(FileNotFoundError):  # closed since it was listed
+                    own.add(os.readlink(fd).removeprefix("socket:"))
     rows = [line.split() for line in Path("/proc/net/unix").read_text("latin-1").splitlines()]
     return {row[7] for row in rows[1:] if len(row) > 7 and f"[{row[6]}]" in own}
 
