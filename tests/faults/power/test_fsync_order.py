@@ -135,6 +135,25 @@ def test_a_first_start(tmp_path: Path, flags: str) -> None:
     trace.check(READY, still_changing=NODE_FILES)
 
 
+def test_a_forced_new_cluster(root: Path) -> None:
+    trace = FsyncTrace(root)
+    with Node(root / "n0", "--name=n0", "--force-new-cluster", NO_FLUSH, prefix=trace.prefix):
+        pass
+    trace.check(READY, still_changing=NODE_FILES)
+
+
+def test_a_member_with_a_corrupt_wal_replaces_itself(tmp_path: Path) -> None:
+    with serving(Cluster(tmp_path, 3, "--auto-join", NO_FLUSH)) as cluster:
+        node = cluster.nodes[0]
+        node.stop()
+        for segment in node.data_dir.glob("member/wal/*.wal"):
+            segment.write_bytes(b"x" * segment.stat().st_size)
+        trace = FsyncTrace(node.data_dir)
+        node.argv[:0] = trace.prefix
+        node.start()
+    trace.check(READY, still_changing=NODE_FILES)
+
+
 def test_a_development_cluster(tmp_path: Path) -> None:
     trace = FsyncTrace(tmp_path)
     words = "dev", "--nodes=1", f"--data-dir={tmp_path}/a/b", f"--base-port={free_base_port(10)}"
