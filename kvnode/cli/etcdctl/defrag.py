@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from kvnode.base.errors import KvnodeError
+from kvnode.base.errors import KvnodeError, command_line_text
 from kvnode.base.text.sizes import format_size
 from kvnode.cli.etcdctl.endpoint import CLUSTER, all_endpoints
 from kvnode.cli.fault import EXIT_ERROR, hint_for
@@ -41,8 +41,9 @@ def defrag(args: Args) -> int:
         except KvnodeError as error:
             failed = True
             took = duration(time.monotonic() - started)
+            why = command_line_text(error)
             report(
-                f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})",
+                f"Failed to defragment etcd member[{endpoint}]. took {took}. ({why})",
                 hint_for(error),
             )
             continue

@@ -105,7 +105,7 @@ def _read(path: str) -> Any:
     try:
         return plain(documents.read_settings(path, format), parse_literal)
     except PipelineError as error:
-        raise PipelineError(f"the schema is not valid: {error}") from None
+        raise PipelineError(f"the schema is not valid: {error.flag_text}") from None
 
 
 def check_schema(validator: Any, out: Collector) -> None:

@@ -84,10 +84,10 @@ def test_files_that_are_missing_or_swapped(bare: Run, tmp_path: Path) -> None:
         (f"--cacert {first.key}", f"CA certificates from {first.key}: not found in PEM"),
         (f"--cert {first.key} --key {first.cert}", "swapped"),
         (f"--cert {first.cert} --key {other.key}", "don't belong together"),
-        (f"--key {first.key}", "needs its certificate"),
+        (f"--key {first.key}", "needs its certificate: pass that as --cert"),
         (f"--cacert {tmp_path}", f"{tmp_path}: Is a directory"),
     ):
-        for name in "get a", f"backup --archive {tmp_path} --follow":
+        for name in "get a", "defrag", f"backup --archive {tmp_path} --follow":
             done = bare(*name.split(), "--endpoints=127.0.0.1:1", *flags.split())
             assert done.status and advice in done.err
 

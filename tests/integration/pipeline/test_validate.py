@@ -159,11 +159,13 @@ def test_diff_and_import_take_a_schema(store: StoreUnderTest) -> None:
             "s.yml": "properties: {port: {type: integer}}",
             "a.yml": "port: x",
             "typo.json": '{"type": "text"}',
+            "twice.yml": "{a --prune: 1, a --prune: 2}",
         },
     )
     assert "a.yml:1: port" in store.run("diff a.yml --schema s.yml", 2)
     store.refused("import a.yml --schema s.yml --on-error skip", 3)
     assert "the schema is not valid" in store.refused("import a.yml --schema typo.json")
+    assert "a --prune is given twice" in store.refused("import a.yml --schema twice.yml")
 
 
 @pytest.mark.parametrize(
