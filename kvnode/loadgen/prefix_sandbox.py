@@ -67,6 +67,9 @@ WINDOW_BYTES = 8 * MIB
 class PrefixSandbox:
     """Runs workloads on a target. Keys stay for the next workload if it has the same ones.
 
+    The constructor calls `check_endpoints`, and raises CallerError if that fails. Entering may
+    write a key, so create the sandboxes of all targets before you enter the first.
+
     parent: the run's own prefix starts with this.
     verify: check the responses and events.
     compact: allow compactions, and compact after removing keys.
@@ -90,7 +93,10 @@ class PrefixSandbox:
         keep: bool = False,
         server_metrics: bool = False,
     ) -> None:
-        self.target = target
+        try:
+            self.target, self._endpoint_notes = check_endpoints(target)
+        except KvnodeError as error:
+            raise _unusable(target, str(error)) from error
         self.observer = observer or Observer()
         self.prefix = f"{parent}{os.urandom(4).hex()}/"
         self._parent = parent
@@ -104,11 +110,10 @@ class PrefixSandbox:
         self._history: History | None = None
 
     def __enter__(self) -> Self:
-        """Checks that the target is one cluster, and allows the prefix. Errors: CallerError."""
+        """Checks that the target allows the prefix. Errors: CallerError."""
         needed = f"read and write {self.prefix}: choose another `prefix`"
         with ExitStack() as stack:
             try:
-                self.target, self._endpoint_notes = check_endpoints(self.target)
                 self._client = stack.enter_context(self.target.client())
                 self._quota = stack.enter_context(closing(QuotaShare(self.target, self._client)))
                 if self._client.range(self.prefix, prefix=True, count_only=True).count:
@@ -125,7 +130,7 @@ class PrefixSandbox:
                 why = str(error)
                 if isinstance(error, RequestError) and error.code == Code.PERMISSION_DENIED:
                     why = f"the user may not {needed}"
-                raise SettingError(f"target {self.target.name} can't be used: {why}") from error
+                raise _unusable(self.target, why) from error
             members = list_members(self._client)
             self.about = f"{','.join(self.target.urls)} ({describe_cluster(self._client, members)})"
             self._servers = ServerMetrics(self.target, members) if self._wants_metrics else None
@@ -396,6 +401,10 @@ class PrefixSandbox:
         """Compacts the store, if that is allowed."""
         if self._compact:
             _retry_request(partial(self._client.compact, self.revision(), physical=True))
+
+
+def _unusable(target: Target, why: str) -> SettingError:
+    return SettingError(f"target {target.name} can't be used: {why}")
 
 
 def _retry_request(request: Callable[[], object]) -> None:

@@ -78,8 +78,8 @@ class Target:
 def check_endpoints(target: Target) -> tuple[Target, list[str]]:
     """Checks that a target's endpoints belong to one cluster, without writing a key.
 
-    Returns the target without the endpoints that are unavailable, and a note on each of those.
-    They could come back during the load, and turn out to be another cluster.
+    Returns the target without learners and unavailable endpoints, and a note on each of those.
+    They can't be checked, and could start to accept writes for another cluster during the load.
 
     Blocking: for the target's timeout if an endpoint is down.
     Errors: CallerError, and those of `Client`.
@@ -88,13 +88,10 @@ def check_endpoints(target: Target) -> tuple[Target, list[str]]:
         return target, []
     with ThreadPoolExecutor(len(target.urls)) as pool, ExitStack() as stack:
         clients = {url: stack.enter_context(target.client(url)) for url in target.urls}
-        probes = {url: pool.submit(client.store_identity) for url, client in clients.items()}
+        probes = {url: pool.submit(_probe, client) for url, client in clients.items()}
         errors = {url: error for url, probe in probes.items() if (error := probe.exception())}
-        refusals = {
-            url: error
-            for url, error in errors.items()
-            if isinstance(error, RequestError) and error.code not in RETRYABLE | AMBIGUOUS
-        }
+        left_out = {url: why for url, error in errors.items() if (why := _why_no_load(error))}
+        refusals = {url: error for url, error in errors.items() if url not in left_out}
         available = [url for url in target.urls if url not in errors]
         if not available:
             raise next(iter((refusals or errors).values()))
@@ -113,5 +110,20 @@ def check_endpoints(target: Target) -> tuple[Target, list[str]]:
     # A target without a name of its own is named after an endpoint, which must be one in use.
     is_misnamed = any(url.endswith(f"://{target.name}") for url in errors)
     name = first.partition("://")[2] if is_misnamed else target.name
-    notes = [f"{url} got no load, because it was unavailable at the start." for url in errors]
+    notes = [f"{url} got no load, because {why}." for url, why in left_out.items()]
     return replace(target, name=name, urls=available), notes
+
+
+def _probe(client: Client) -> None:
+    """Raises an error unless the endpoint is a voting member that can reach a quorum."""
+    client.store_identity()
+    # A learner refuses that request only on etcd's API.
+    if client.endpoint.startswith("tcp:") and client.status().is_learner:
+        raise RequestError(Code.NOT_FOR_LEARNER)
+
+
+def _why_no_load(error: BaseException) -> str:
+    """Returns why an endpoint with this error is left out, or "" if the run must be refused."""
+    if not isinstance(error, RequestError) or error.code in RETRYABLE | AMBIGUOUS:
+        return "it was unavailable at the start"
+    return "it is a learner" if error.code == Code.NOT_FOR_LEARNER else ""

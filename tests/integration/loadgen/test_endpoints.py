@@ -15,7 +15,7 @@ from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.target import Target, check_endpoints
 from kvnode.loadgen.workload import read_workload
 from tests.integration.loadgen.loads import errors, limited_user, needs_etcd, url
-from tests.support.servers.cluster import Cluster, EtcdCluster
+from tests.support.servers.cluster import Cluster, EtcdCluster, serving
 from tests.support.servers.etcd import Etcd
 from tests.support.servers.node import Node
 
@@ -26,7 +26,10 @@ def test_two_clusters_are_refused_before_any_write(
     with Node(tmp_path) as other, Client(url(other), timeout=60) as second:
         before = client.store_identity(), second.store_identity()
         assert before[0].cluster_id == before[1].cluster_id
-        for flag, way in ("--endpoints ", "grpc"), ("--target x=", "native"):
+        for flag, way in (
+            ("--endpoints ", "grpc"),
+            (f"--target ok={url(node)} --target x=", "native"),
+        ):
             a, b = url(node, way), url(other, way)
             said = bench(f"put --total 9 --keep-keys {flag}{a},{a},{b}", 1)
             assert "different clusters" in said and f"--target a={a} --target b={b}" in said
@@ -81,3 +84,16 @@ def test_an_endpoint_that_was_down_gets_no_load(node: Node, tmp_path: Path) -> N
         assert client.range("any").revision == 1
     assert not errors(measurement) and f"{url(late)} got no load" in "".join(measurement.notes)
     assert sandbox.target.name == node.address and late.address not in sandbox.about
+
+
+@pytest.mark.slow(seconds=10)
+def test_a_learner_gets_no_load(bench: Callable[..., str], tmp_path: Path) -> None:
+    with serving(Cluster(tmp_path, 1)) as cluster, Client(cluster.endpoints, 60) as client:
+        voter = cluster.leader()
+        learner = cluster.new_node("learner")
+        client.member_add([learner.peer_url], learner=True)
+        learner.start()
+        for way in "grpc", "native":
+            endpoints = f"{url(learner, way)},{url(voter, way)}"
+            said = bench(f"put --total 50 --slo errors<=0% --endpoints {endpoints}")
+            assert f"{url(learner, way)} got no load, because it is a learner" in said
