@@ -35,7 +35,7 @@ from kvnode.loadgen.connections import connections
 from kvnode.loadgen.quota import QUOTA_PART, UNLIMITED_BYTES, QuotaShare
 from kvnode.loadgen.recorder import Errors, Recorder
 from kvnode.loadgen.request_plans import sources
-from kvnode.loadgen.results import Figures, Measurement
+from kvnode.loadgen.results import CLIENTS_LIMIT, Figures, Measurement
 from kvnode.loadgen.servers import ServerMetrics
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload
@@ -287,10 +287,7 @@ class LoadDriver:
                 f"{LATE_PART_MAX:.0%} of the requests."
             )
         if self._loop.queued > LATE_PART_MAX * (self._recorder.count or 1):
-            yield (
-                "Requests waited because all --clients were busy. "
-                "That time is part of their latency."
-            )
+            yield f"Requests waited because {CLIENTS_LIMIT}. That time is part of their latency."
         if reached_quota:
             yield (
                 "The load stopped early, because it had used its share of the space below "

@@ -32,7 +32,9 @@ ALL = "all"
 LATENCY_US_MAX = 24 * 3600 * 1_000_000
 PERCENTILES = {"p50": 50, "p90": 90, "p95": 95, "p99": 99, "p99.9": 99.9, "max": 100}
 GENERATOR_LIMIT = "the generator was the limit"
+CLIENTS_LIMIT = "all --clients were busy"
 QUOTA_LIMIT = "the quota was the limit"
+LIMITS = GENERATOR_LIMIT, CLIENTS_LIMIT, QUOTA_LIMIT
 
 
 def new_histogram() -> HdrHistogram:
@@ -145,6 +147,16 @@ class Measurement(Struct):
     """By the name of each member whose /metrics could be read."""
 
     @property
+    def limits(self) -> list[str]:
+        """Those of LIMITS that apply. With any of them, the store may be able to do more."""
+        applies = {
+            GENERATOR_LIMIT: self.generator_limited,
+            CLIENTS_LIMIT: any(CLIENTS_LIMIT in note for note in self.notes),
+            QUOTA_LIMIT: self.reached_quota,
+        }
+        return [limit for limit in LIMITS if applies[limit]]
+
+    @property
     def is_wrong(self) -> bool:
         """Whether a response failed its verification."""
         errors = [text for figures in self.operations.values() for text in figures.errors]
@@ -187,8 +199,8 @@ class Capacity(Struct):
 
     @property
     def is_lower_bound(self) -> bool:
-        """Whether the generator or the quota ended the search, and not the store's speed."""
-        return GENERATOR_LIMIT in self.limit or QUOTA_LIMIT in self.limit
+        """Whether one of LIMITS may have ended the search, and not the store's speed."""
+        return any(limit in self.limit for limit in LIMITS)
 
 
 def describe_machine() -> str:

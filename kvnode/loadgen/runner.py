@@ -19,7 +19,7 @@ from kvnode.base.limits import MIB
 from kvnode.loadgen.objectives import Objective, misses
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
 from kvnode.loadgen.quota import QuotaError
-from kvnode.loadgen.results import GENERATOR_LIMIT, QUOTA_LIMIT, Capacity, Case, Run
+from kvnode.loadgen.results import QUOTA_LIMIT, Capacity, Case, Run
 from kvnode.loadgen.workload import Workload, read_workload
 
 SWEEP_PRECISION = 1.1
@@ -136,6 +136,6 @@ def _try_load(
     missed = misses(objectives, measurements) if measurements else []
     if not missed:
         return ""
-    limited = any(measurement.generator_limited for measurement in measurements)
-    doubt = f", but {GENERATOR_LIMIT}" if limited else ""
+    limits = dict.fromkeys(limit for measurement in measurements for limit in measurement.limits)
+    doubt = f", but {' and '.join(limits)}" if limits else ""
     return f"it missed {', '.join(missed)}{doubt}"

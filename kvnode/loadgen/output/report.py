@@ -241,10 +241,7 @@ def _by_load(run: Run, cases: Sequence[Case], colours: Mapping[str, str]) -> lis
         }
         throughputs = [total.rate for total in totals]
         latencies = [total.latency(99) * 1000 for total in totals]
-        is_limited = [
-            any(own.generator_limited or own.reached_quota for own in measurements)
-            for measurements in rounds.values()
-        ]
+        is_limited = [any(own.limits for own in measurements) for measurements in rounds.values()]
         capacity = run.capacities.get(target)
         for chart, values in (rates, throughputs), (tails, latencies):
             chart.add_scatter(y=values, **line)

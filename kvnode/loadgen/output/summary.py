@@ -19,17 +19,7 @@ import numpy as np
 from kvnode._core.loadgen.tally import NOT_SENT
 from kvnode.client.reads.metrics_page import percentile
 from kvnode.loadgen.objectives import Objective, misses, parse_objectives
-from kvnode.loadgen.results import (
-    ALL,
-    GENERATOR_LIMIT,
-    QUOTA_LIMIT,
-    Case,
-    Figures,
-    Measurement,
-    Run,
-    ServerFigures,
-    over_rounds,
-)
+from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, ServerFigures, over_rounds
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
 COLUMNS = ("p50", "p99", "p99.9", "max")
@@ -473,15 +463,12 @@ def conclusions(run: Run) -> list[Statement]:
 
 def _with_limits(text: str, measurements: Sequence[Measurement], is_warning: bool) -> Statement:
     """Turns a result into a warning if something other than the store has limited it."""
-    counts = {
-        GENERATOR_LIMIT: sum(measurement.generator_limited for measurement in measurements),
-        QUOTA_LIMIT: sum(measurement.reached_quota for measurement in measurements),
-    }
+    counts = Counter(limit for measurement in measurements for limit in measurement.limits)
     for limit, count in counts.items():
-        if count and limit not in text:
+        if limit not in text:
             where = f" in {count} of {len(measurements)} measurements"
             text += f" {limit.capitalize()}{where if len(measurements) > 1 else ''}."
-    return Statement(text, is_warning or any(counts.values()))
+    return Statement(text, is_warning or bool(counts))
 
 
 def _measurements_of(cases: Iterable[Case]) -> list[Measurement]:

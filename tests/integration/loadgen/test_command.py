@@ -170,6 +170,15 @@ def test_a_sweep_reports_the_load_that_was_carried(bench: Bench, node: Node) -> 
     assert "at any load" in bench(f"{sweep} put --total 1 --rate 3 --slo p99<1us", 1)
 
 
+@pytest.mark.slow(seconds=5)
+@pytest.mark.parametrize("clients", [1, 20])
+def test_a_sweep_warns_if_all_clients_were_busy(bench: Bench, node: Node, clients: int) -> None:
+    """All 20 requests are due before the first response can arrive."""
+    load = f"--total 20 --rate 1000000 --max 1000000 --clients {clients} --slo p99<1h"
+    said = bench(f"sweep put {load} --endpoints {node.address}")
+    assert ("All --clients were busy" in said) == (clients == 1)
+
+
 @pytest.mark.parametrize(
     "number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)]
 )

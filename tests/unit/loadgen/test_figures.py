@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from kvnode._core.loadgen.tally import SAMPLE
 from kvnode.base.errors import ConfigError
+from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.objectives import misses, parse_objectives
 from kvnode.loadgen.output.report import _by_load, _colours, _over_time, render
 from kvnode.loadgen.output.summary import (
@@ -27,6 +29,7 @@ from kvnode.loadgen.output.terminal import print_run
 from kvnode.loadgen.recorder import POINTS_MAX, Recorder
 from kvnode.loadgen.results import (
     ALL,
+    CLIENTS_LIMIT,
     Capacity,
     Case,
     Measurement,
@@ -35,8 +38,9 @@ from kvnode.loadgen.results import (
     merge_runs,
     new_histogram,
 )
-from kvnode.loadgen.runner import CapacitySearch, overview
-from kvnode.loadgen.workload import read_workload
+from kvnode.loadgen.runner import CapacitySearch, overview, sweep
+from kvnode.loadgen.target import Target
+from kvnode.loadgen.workload import Workload, read_workload
 
 PUT = read_workload("put")
 
@@ -316,6 +320,19 @@ def test_a_limited_capacity_is_a_warning(cause: str) -> None:
         setattr(run.cases[step].measurements["a"][0], cause, True)
         assert conclusions(run)[0].is_warning == is_warning
     assert conclusions(sweep_of("At 40, it missed, but the generator was the limit."))[0].is_warning
+
+
+@pytest.mark.parametrize("busy_from", [20, 21])
+def test_busy_clients_at_the_lowest_failed_load_make_a_warning(busy_from: int) -> None:
+    def measure(workload: Workload) -> Measurement:
+        measured = measurement([100 if workload.rate < 20 else 5000])
+        return replace(measured, notes=[CLIENTS_LIMIT] if workload.rate >= busy_from else [])
+
+    sandbox = Mock(run=measure, observer=Observer(), target=Target("a", []))
+    run = Run(targets={"a": ""}, cases=[])
+    objectives = parse_objectives("p99<1ms", [PUT])
+    sweep([sandbox], lambda load: replace(PUT, rate=load), objectives, run, first=80)
+    assert conclusions(run)[0].is_warning == (busy_from == 20)
 
 
 @pytest.mark.parametrize(("limited", "colour"), [(False, "\x1b[32m"), (True, "\x1b[33m")])
