@@ -38,7 +38,8 @@ def test_the_examples_pass_pyright(tmp_path: Path) -> None:
     need_programs("node")  # otherwise pyright would download it
     shutil.copytree(ROOT / "examples", tmp_path / "examples")
     for page in ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/*/*.md"):
-        if program := program_of(page):
+        # The pages on internals show fragments of kvnode's own code.
+        if page.parent.name != "internals" and (program := program_of(page)):
             (tmp_path / f"{'_'.join(page.relative_to(ROOT).parts)}.py").write_text(program)
     assert "guard=lock" in (tmp_path / "README.md.py").read_text()
     (tmp_path / "guards.py").write_text(GUARDS)
