@@ -141,11 +141,11 @@ def _copy_access(source: Location, fd: int, mode: int | None) -> None:
 
 @contextmanager
 def _if_possible() -> Iterator[None]:
-    """Some file systems have no extended attributes, and only root may set some attributes."""
+    """Skips a call that the file system does not support, or that this user may not make."""
     try:
         yield
     except OSError as error:
-        if error.errno not in (errno.ENOTSUP, errno.EPERM, errno.EACCES, errno.EINVAL):
+        if error.errno not in (errno.ENOTSUP, errno.EPERM, errno.EACCES, errno.EINVAL, errno.EROFS):
             raise
 
 
@@ -173,10 +173,11 @@ def fsync_dir(path: str | Path) -> None:
 def fsync_parents(path: str | Path) -> None:
     """Makes the name of `path` durable, and those of the folders above it, which may be new too.
 
-    It skips a folder that can't be fsynced, such as an unreadable or a read-only one.
+    It skips a folder that allows no fsync, such as an unreadable or a read-only one.
+    Errors: OSError if an fsync fails.
     """
     for parent in Path(path).resolve().parents:
-        with suppress(OSError):
+        with _if_possible():
             fsync_dir(parent)
 
 

@@ -10,7 +10,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kvnode.base.files.atomic_file import atomic_file, remove_leftovers
+from kvnode.base.files.atomic_file import atomic_file, fsync_parents, remove_leftovers
 from kvnode.pipeline.private_file import private_file
 from kvnode.storage.disk.files import DiskFullError, write_durably
 
@@ -119,3 +119,19 @@ def test_a_file_stays_if_its_access_cannot_be_kept(
     assert path.read_bytes() == b"old"
     write()
     assert (path.read_bytes(), path.stat().st_uid) == (b"new", 4242)
+
+
+@pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC])
+def test_a_failed_fsync_of_a_parent_is_reported(tmp_path: Path, code: int) -> None:
+    failing = patch("os.fsync", side_effect=OSError(code, "failed"))
+    with failing, pytest.raises(OSError, match="failed"):
+        fsync_parents(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("call", "code"), [("open", errno.EACCES), ("fsync", errno.EROFS), ("fsync", errno.EINVAL)]
+)
+def test_a_parent_that_allows_no_fsync_is_skipped(tmp_path: Path, call: str, code: int) -> None:
+    with patch.object(os, call, side_effect=OSError(code, "refused")) as refusing:
+        fsync_parents(tmp_path)
+    assert refusing.call_count > 1
