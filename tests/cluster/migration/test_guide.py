@@ -36,10 +36,12 @@ def test_migration_and_rollback_lose_nothing(tmp_path: Path, release: str) -> No
         with pytest.raises(AssertionError, match="permission denied"):
             first.run(f"{WRITE} --user early:one")
         operator.on_one("kvnode user grant-role early app")
-        with pytest.raises(AssertionError):  # The check notices a kvnode that still runs.
-            operator.on_one(ROLLBACK_GUIDE["4. Lift the fence"][0])
+        # The check notices a kvnode that still runs. flock exits with 1 if the lock is held.
+        flock, _ = ROLLBACK_GUIDE["4. Lift the fence"][0].splitlines()
+        assert first.run(f"{flock} 2>&1 || echo status $?") == "status 1\n"
 
         operator.restore_etcd()
+        assert first.run(flock) == "kvnode has stopped\n"
         with pytest.raises(AssertionError, match="corrupt cluster"):
             first.run(WRITE)
         operator.lift_fence()

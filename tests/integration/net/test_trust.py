@@ -31,6 +31,7 @@ from tests.support.faults.certificate_chains import Chains, key_usage, make_chai
 from tests.support.servers.authority import SERVER, Authority, Certificate
 from tests.support.servers.etcd import Etcd, find, require
 from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.smoke
 
@@ -387,6 +388,17 @@ def reach(server: Node | Etcd, chains: Chains, seconds: float) -> None:
         assert client.get("k").value == value
 
 
+def wait_for_refusal(server: Etcd, chains: Chains, reason: str) -> None:
+    """Each attempt must fail. One that times out before the handshake has no reason yet."""
+
+    def gives_reason() -> bool:
+        with pytest.raises(UnavailableError) as raised:
+            reach(server, chains, 0.5)
+        return bool(re.search(reason, str(raised.value)))
+
+    wait_until(gives_reason, f"the client reports {reason!r}")
+
+
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize("server", [Etcd], indirect=True)  # it reads its files for each handshake
 def test_the_client(chains: Chains, server: Etcd, tmp_path: Path) -> None:
@@ -407,15 +419,24 @@ def test_the_client(chains: Chains, server: Etcd, tmp_path: Path) -> None:
             timeout=60,
         )
 
+    def etcdctl_refuses() -> bool:
+        done = etcdctl(1)
+        assert done.returncode != 0
+        return "x509: " in done.stderr
+
     for name, own in chains.good.items():
         present(own, tmp_path)
         assert etcdctl(20).returncode == 0, name
         reach(server, chains, 20)
-    for name, own in (chains.only_go | chains.bad).items():
+    for name, own in chains.only_go.items():
         present(own, tmp_path)
-        assert (etcdctl(1 if name in chains.bad else 20).returncode != 0) == (name in chains.bad)
-        with pytest.raises(UnavailableError):
-            reach(server, chains, 0.5)
+        assert etcdctl(20).returncode == 0, name
+        wait_for_refusal(server, chains, "certificate verify failed")
+    for reason, cases in chains.bad_by_reason.items():
+        for name, own in cases.items():
+            present(own, tmp_path)
+            wait_until(etcdctl_refuses, f"etcdctl refuses the certificate {name!r}")
+            wait_for_refusal(server, chains, reason)
 
 
 @pytest.mark.slow(seconds=20)

@@ -30,8 +30,8 @@ def files(pattern: str = "*.*") -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in Path().rglob(pattern)}
 
 
-def connects(server: str, client: str, ca: str = "certs/ca", host: str = "10.0.0.1") -> bool:
-    """Runs a handshake in memory. Both sides verify as Python 3.13 does by default."""
+def handshake(server: str, client: str, ca: str = "certs/ca", host: str = "10.0.0.1") -> None:
+    """Runs in memory. Both sides verify as Python 3.13 does by default. Errors: SSLError."""
 
     def context(purpose: ssl.Purpose, own: str) -> ssl.SSLContext:
         made = ssl.create_default_context(purpose, cafile=f"{ca}.crt")
@@ -45,22 +45,29 @@ def connects(server: str, client: str, ca: str = "certs/ca", host: str = "10.0.0
         context(ssl.Purpose.SERVER_AUTH, client).wrap_bio(down, up, server_hostname=host),
         context(ssl.Purpose.CLIENT_AUTH, server).wrap_bio(up, down, server_side=True),
     )
-    with suppress(ssl.SSLCertVerificationError):
-        for side in sides * 3:
-            with suppress(ssl.SSLWantReadError):
-                side.do_handshake()
-    return all(side.version() for side in sides)
+    for side in sides * 3:
+        with suppress(ssl.SSLWantReadError):
+            side.do_handshake()
+    assert all(side.version() for side in sides)
 
 
-def serves(host: str = "10.0.0.1") -> bool:
-    return connects(f"certs/{SERVER}", f"certs/{CLIENT}", "certs/users/ann/ca", host)
+def connect_as_ann(host: str = "10.0.0.1") -> None:
+    handshake(f"certs/{SERVER}", f"certs/{CLIENT}", "certs/users/ann/ca", host)
 
 
 def test_each_certificate_has_one_purpose() -> None:
-    tried = product((SERVER, PEER, CLIENT), (SERVER, PEER, CLIENT), ("ca", "peer-ca"))
-    accepted = {names for names in tried if connects(*(f"certs/{name}" for name in names))}
-    assert accepted == {(SERVER, CLIENT, "ca"), (PEER, PEER, "peer-ca")}
-    assert serves("n1.example") and serves("::1") and not serves("10.0.0.2")
+    issuers = {SERVER: "ca", PEER: "peer-ca", CLIENT: "ca"}
+    for server, client, ca in (SERVER, CLIENT, "ca"), (PEER, PEER, "peer-ca"):
+        handshake(f"certs/{server}", f"certs/{client}", f"certs/{ca}")
+        for other, issuer in issuers.items():
+            reason = "certificate purpose" if issuer == ca else "unable to get local issuer"
+            for pair in {(other, client), (server, other)} - {(server, client)}:
+                with pytest.raises(ssl.SSLCertVerificationError, match=reason):
+                    handshake(*(f"certs/{name}" for name in (*pair, ca)))
+    connect_as_ann("n1.example")
+    connect_as_ann("::1")
+    with pytest.raises(ssl.SSLCertVerificationError, match="IP address mismatch"):
+        connect_as_ann("10.0.0.2")
     assert {path.stat().st_mode & 0o777 for path in files("*.key")} == {0o600}
 
 
@@ -68,7 +75,8 @@ def test_a_second_run_changes_only_what_differs(bare: Run) -> None:
     before, keys = files(), files("*.key")
     assert ok(bare(*CREATE)).count(b"kept") == 3 and files() == before
     assert ok(bare(*CREATE, "--members=n1=10.0.0.2")).count(b"replaced") == 2
-    assert serves("10.0.0.2") and files("*.key") == keys
+    connect_as_ann("10.0.0.2")
+    assert files("*.key") == keys
 
 
 def test_old_and_renewed_files_accept_each_other(bare: Run) -> None:
@@ -78,20 +86,22 @@ def test_old_and_renewed_files_accept_each_other(bare: Run) -> None:
     changed = {path for path, data in files().items() if data != before[path]}
     assert changed == set(Path("certs").rglob("*.crt"))
     for server, client, ca in product(("old", "certs"), repeat=3):
-        assert connects(f"{server}/{SERVER}", f"{client}/{CLIENT}", f"{ca}/ca", "n1.example")
-        assert connects(f"{server}/{PEER}", f"{client}/{PEER}", f"{ca}/peer-ca")
+        handshake(f"{server}/{SERVER}", f"{client}/{CLIENT}", f"{ca}/ca", "n1.example")
+        handshake(f"{server}/{PEER}", f"{client}/{PEER}", f"{ca}/peer-ca")
 
 
 def test_an_expired_certificate_is_renewed_with_only_the_key_of_its_ca(bare: Run) -> None:
     folder = CertificateFolder(Path("certs"), timedelta(hours=-1))
     folder.renew(["ann"])
     list(folder.write())
-    assert not serves() and b"client.crt: ann; EXPIRED" in ok(bare("cert", "list"))
+    with pytest.raises(ssl.SSLCertVerificationError, match="certificate has expired"):
+        connect_as_ann()
+    assert b"client.crt: ann; EXPIRED" in ok(bare("cert", "list"))
     Path("certs/peer-ca.key").unlink()
     key = Path(f"certs/{CLIENT}.key").rename("away")
     assert ok(bare("cert", "renew", "ann", "--valid-for=1d")).count(b"renewed") == 1
     key.rename(f"certs/{CLIENT}.key")
-    assert serves()
+    connect_as_ann()
 
 
 def test_a_lifetime_changes_only_on_request(bare: Run) -> None:
@@ -148,7 +158,8 @@ def test_any_missing_certificate_or_key_but_the_key_of_a_ca_is_created_again(bar
         path.unlink()
         keys = files("*.key")
         ok(bare(*CREATE))
-        assert path.exists() and serves() and keys.items() <= files().items()
+        connect_as_ann()
+        assert path.exists() and keys.items() <= files().items()
 
 
 def test_two_runs_at_once_overwrite_no_key(bare: Run) -> None:

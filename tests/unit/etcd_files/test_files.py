@@ -148,16 +148,25 @@ def test_a_corrupt_snapshot_is_refused_and_leaves_nothing(tmp_path: Path) -> Non
     path, rng = tmp_path / "s.db", random.Random(3)
     _, identity = new_identity({"name": "n", "data_dir": str(tmp_path / "data")})
     flips = [rng.randrange(len(intact)) for _ in range(20)]
-    corrupted = [intact[:at] for at in (0, 1, 31, 4096, len(intact) - 32, len(intact) - 1)]
-    corrupted += [intact[:at] + bytes([intact[at] ^ 4]) + intact[at + 1 :] for at in flips]
-    for data in corrupted:
+    reasons = {
+        b"": "the file is empty",
+        intact[:1]: "not an etcd database",
+        intact[:31]: "not an etcd database",
+        intact[:4096]: "the database is truncated",
+        intact[:-32]: "has no checksum",
+        intact[:-1]: "has no checksum",
+    }
+    for at in flips:
+        flipped = intact[:at] + bytes([intact[at] ^ 4]) + intact[at + 1 :]
+        # Opening the file reads its root page, before the checksum is verified.
+        reasons[flipped] = f"does not match its checksum|offset {at - at % 4096}: this page"
+    for data, reason in reasons.items():
         path.write_bytes(data)
-        with pytest.raises(CorruptionError):
-            source = EtcdDatabaseFile(path)
-            try:
-                restore(source, str(tmp_path / "data"), identity, 0)
-            finally:
-                source.close()
+        with (
+            pytest.raises(CorruptionError, match=reason),
+            closing(EtcdDatabaseFile(path)) as source,
+        ):
+            restore(source, str(tmp_path / "data"), identity, 0)
         assert [entry.name for entry in tmp_path.iterdir()] == ["s.db"]
     path.write_bytes(with_checksum(database(version=b"3.8.0")))
     source = EtcdDatabaseFile(path)
@@ -190,7 +199,10 @@ def test_a_malformed_alarm_is_reported_as_corruption(tmp_path: Path) -> None:
 
 
 def test_empty_keys_are_reported_as_corruption() -> None:
-    with opened(build({b"key": [(b"", b"")] * 2})) as file, pytest.raises(CorruptionError):
+    with (
+        opened(build({b"key": [(b"", b"")] * 2})) as file,
+        pytest.raises(CorruptionError, match="this page"),
+    ):
         file.entries(b"key")
 
 
@@ -216,7 +228,7 @@ def test_a_saved_file_is_complete_or_absent(tmp_path: Path) -> None:
         assert save(responses, path) == "3.7.0"
         assert path.read_bytes() == intact
         path.unlink()
-        with pytest.raises(CorruptionError):
+        with pytest.raises(CorruptionError, match="does not match its checksum"):
             save(responses[:-1], path)
         assert not list(tmp_path.iterdir())
 
@@ -248,7 +260,7 @@ def test_the_wal_ends_before_a_torn_record_and_is_refused_when_corrupt(tmp_path:
         assert [e.position for e in read_log(tmp_path, 1).entries] == [2]
     at = intact.index(b"lost")
     path.write_bytes(intact[:at] + b"L" + intact[at + 1 :] + bytes(4096))
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="the record is corrupt"):
         read_log(tmp_path, 1)
 
 

@@ -13,10 +13,13 @@ import zmq
 
 from kvnode.base.connections.curve_keys import read_key, read_keys
 from kvnode.base.errors import ConfigError
+from kvnode.base.text.phrases import PLAIN_HANDSHAKE_FAILED
 from kvnode.client.concurrency.futures import resolve
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.native_connection import NativeConnection
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
+
+KEY_REFUSED = "CURVE keys were refused"
 
 
 def pair() -> tuple[str, str]:
@@ -52,11 +55,11 @@ class Port:
         self.keys.zap.close()
         self.socket.close()
 
-    def accepts(self, *keys: str) -> bool:
-        """Returns whether a client can send. `keys` is (client secret, server key) or empty."""
-        return asyncio.run(self._accepts(keys or None))
+    def refusal(self, *keys: str) -> str:
+        """Returns why a client can't send, or "". `keys`: (client secret, server key), or none."""
+        return asyncio.run(self._refusal(keys or None))
 
-    async def _accepts(self, keys: Any) -> bool:
+    async def _refusal(self, keys: Any) -> str:
         loop = asyncio.get_running_loop()
         ended = loop.create_future()
         (endpoint,) = parse_endpoints(self.endpoint)
@@ -65,7 +68,7 @@ class Port:
             lambda: asyncio.sleep(0, endpoint),
             keys,
             lambda message: None,
-            lambda error: resolve(ended, False),
+            lambda error: resolve(ended, str(error)),
         )
         loop.add_reader(int(self.socket.FD), self._look, ended)
         try:
@@ -76,7 +79,8 @@ class Port:
 
     def _look(self, ended: Any) -> None:
         if self.socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:  # type: ignore[operator]
-            resolve(ended, self.socket.recv_multipart()[1] == b"x")
+            assert self.socket.recv_multipart()[1] == b"x"
+            resolve(ended, "")
 
 
 @pytest.fixture
@@ -89,16 +93,18 @@ def port(tmp_path: Path) -> Iterator[Port]:
 def test_only_allowed_keys_are_accepted(port: Port) -> None:
     (ours, secret), (other, others) = pair(), pair()
     mine = secret, port.public
-    assert not port.accepts(*mine)
+    assert KEY_REFUSED in port.refusal(*mine)
     port.allowed.write_text(f"# clients\n{ours}  a deployment\n")  # reloaded immediately
-    assert port.accepts(*mine)
-    assert not port.accepts(others, port.public)
-    assert not port.accepts(secret, other)  # wrong server key
-    assert not port.accepts()
+    assert not port.refusal(*mine)
+    assert KEY_REFUSED in port.refusal(others, port.public)
+    # With a wrong server key, the server can't decrypt the first message, and just disconnects.
+    assert "cannot connect" in port.refusal(secret, other)
+    assert PLAIN_HANDSHAKE_FAILED in port.refusal()
     port.allowed.write_text("cut off")
-    assert port.accepts(*mine)
+    assert not port.refusal(*mine)
     port.allowed.write_text(other)
-    assert not port.accepts(*mine)
+    assert KEY_REFUSED in port.refusal(*mine)
+    assert not port.refusal(others, port.public)
 
 
 def test_key_files(tmp_path: Path) -> None:
