@@ -13,10 +13,11 @@ from pathlib import Path
 import bcrypt
 import pytest
 
+from kvnode._core.auth.records import ROLE, USER
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.wal.wal_records import HEADER_BYTES
 from kvnode.base.errors import REPLACE_MEMBER, SALVAGE, CallerError, CorruptionError
-from kvnode.base.trees import TREE_LEASES, TREE_REVS
+from kvnode.base.trees import TREE_AUTH, TREE_LEASES, TREE_REVS
 from kvnode.cli.fault import EXIT_ARGS, EXIT_DATA_LOST
 from kvnode.proto import auth_pb2
 from kvnode.server.bootstrap.corruption import with_fitting_remedy
@@ -187,6 +188,16 @@ def test_a_loss_that_no_checksum_shows(sample: Sample, tree: int, text: bytes, l
             txn.delete(tree, key)
         txn.commit()
     assert loss in salvage(sample, EXIT_DATA_LOST)[1]
+
+
+def test_a_user_or_role_with_the_record_of_another_is_left_out(sample: Sample) -> None:
+    with closing(LmdbStore(sample.database.parent, 1 << 28)) as store, store.begin_write() as txn:
+        txn.put(TREE_AUTH, USER + b"user03", txn.get(TREE_AUTH, USER + b"root"))
+        txn.put(TREE_AUTH, ROLE + b"role-of-user07", txn.get(TREE_AUTH, ROLE + b"role-of-user08"))
+        txn.commit()
+    found, said = salvage(sample, EXIT_DATA_LOST)
+    assert "the user user03 is lost" in said and b"user03" not in found.buckets[b"authUsers"]
+    assert "the role role-of-user07 has lost its permissions" in said
 
 
 def test_a_stale_page_does_not_bring_back_a_compacted_key(tmp_path: Path) -> None:

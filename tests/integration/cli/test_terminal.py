@@ -43,7 +43,8 @@ def with_ann(script: Run) -> Iterator[None]:
     for line in (
         "user add root:r", "user add ann:secret", "role add db", "user grant-role ann db",
         "role grant-permission db readwrite /shop/db/ --prefix",
-        "role grant-permission db write top", "auth enable",
+        "role grant-permission db write top", "role grant-permission db readwrite /shop2",
+        "auth enable",
     ):  # fmt: skip
         ok(script(line))
     yield
@@ -167,5 +168,7 @@ def test_a_restricted_user(person: Run, bare: Run, with_ann: None) -> None:
     assert "permission denied" in person("ls /other --user ann:secret").err
     printed = person("del /shop/db/host --user ann:secret").err
     assert "secret" not in printed and bare(*undo_in(printed), "--password=secret").status == 0
-    status, out, err = person("del top --user ann:secret")
-    assert (status, out) == (0, b"1\n") and "deleted in revision" in err
+    for key in "top", "/shop2":  # ann may not read the first key, nor the folder of the second
+        status, out, err = person(f"del {key} --user ann:secret")
+        assert (status, out) == (0, b"1\n")
+        assert re.search("the undo could not be prepared: .*permission denied", err)

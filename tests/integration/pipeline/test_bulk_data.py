@@ -103,3 +103,12 @@ def test_an_exact_plan_of_a_nested_table(store: StoreUnderTest) -> None:
     with store.client.mirror("/p/") as mirror:
         data = mirror.nested(exact=True)
     assert not pipeline.plan(store.client, data, prefix="/p", prune=True, exact=True, json_depth=1)
+
+
+@on_one_store
+def test_an_exact_plan_replaces_values_that_only_look_the_same(store: StoreUnderTest) -> None:
+    for name, value in {"flag": b"1", "word": b"x", "binary": b"\xff", "number": b"1.10"}.items():
+        store.client.put(f"/p/{name}", value)
+    data = {"flag": True, "word": "x", "binary": 1, "number": 1.1}
+    pipeline.plan(store.client, data, prefix="/p", exact=True).apply()
+    assert [store.contents()[f"/p/{name}"] for name in data] == ["true", '"x"', "1", "1.10"]

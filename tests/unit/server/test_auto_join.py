@@ -23,8 +23,10 @@ from kvnode.server.bootstrap import auto_join, bootstrap_record, corrupt_wal
 from kvnode.server.bootstrap.auto_join import NotYetError
 from kvnode.server.bootstrap.bootstrap_record import claim as real_claim
 from kvnode.server.bootstrap.identity import Identity, PeerClusterView, PeerRoute, join_cluster
+from kvnode.server.offline.restore import create_member
 from kvnode.server.process import NodeLayout
 from kvnode.state.members import MemberTable
+from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.real_disk import RealDisk
 from kvnode.storage.quarantine import write_exact_quarantine
 from kvnode.storage.wal.log import Log
@@ -342,3 +344,18 @@ def test_the_only_voter_does_not_replace_itself(
     monkeypatch.setattr(corrupt_wal, "last_known_members", lambda *_: view_of(own).table)
     monkeypatch.setattr(auto_join, "join", lambda *_: pytest.fail("it would wait forever"))
     assert auto_join.open_member(config, layout).member == own.member
+
+
+@pytest.mark.full
+def test_the_last_known_members_are_the_initial_ones_only_if_the_database_is_unreadable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(DiskSpace, "segment_bytes", lambda *_: 1 << 16)
+    config, layout = node(tmp_path, 0, count=1)
+    own = auto_join.open_member(config, layout)
+    grown = MemberTable.of([Member(*own.initial_members[0]), Member(7, "new", ("http://new:1",))])
+    create_member(layout, own, grown, fill=lambda store: None)
+    assert corrupt_wal.last_known_members(layout, own).members.keys() == {own.member, 7}
+    (database,) = Path(layout.state).glob("*/data.mdb")
+    database.write_bytes(bytes(16384))
+    assert corrupt_wal.last_known_members(layout, own).members.keys() == {own.member}
