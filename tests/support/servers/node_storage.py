@@ -15,7 +15,9 @@ from tests.support.servers.node import Node
 
 
 def metric(node: Node, name: str) -> float:
-    return float(re.findall(rf"^{name} (\S+)", page(node, "/metrics"), re.M)[0])
+    values = re.findall(rf"^{name} (\S+)", page(node, "/metrics"), re.M)
+    assert values, f"the node has no metric {name}"
+    return float(values[0])
 
 
 def first_in_log(node: Node) -> int:
