@@ -176,6 +176,16 @@ def test_a_quarantined_member_only_reports_its_status(
     assert set(answers.values()) <= {Code.QUARANTINED, Code.USER_EMPTY}
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("code", [Code.QUARANTINED, Code.UNAVAILABLE])
+@pytest.mark.usefixtures("users")
+def test_nobody_is_root_while_the_database_cannot_be_read(gateway: Gateway, code: Code) -> None:
+    admission = gateway.paths.admission
+    assert admission.admit(ROOT, Need.ROOT) == Code.OK
+    admission.attach(user_of=admission.user_of, newest=lambda: code)
+    assert admission.admit(ROOT, Need.ROOT) == admission.admit(AL, Need.ROOT) == code
+
+
 def test_clients_cannot_send_internal_requests(
     gateway: Gateway, native: Native, applier: Applier
 ) -> None:

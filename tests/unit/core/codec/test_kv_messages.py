@@ -577,6 +577,18 @@ def test_checks(kind: int, body: bytes, code: Code):
     assert oracle.check(kind, body) == code
 
 
+@pytest.mark.full
+def test_keys_with_the_same_hash_are_not_duplicates():
+    """With this suffix, `kv_key_hash` in txn_check.pyx multiplies the first 8 bytes by zero."""
+    seed = hash(b"kvnode.txn_check") % 2**64 | 1
+    suffix = (seed ^ 0xE7037ED1A0B428DB).to_bytes(8, "little")
+    first, second = b"a" * 8 + suffix, b"b" * 8 + suffix
+    for write in put, delete:
+        assert codec_probe.check(Kind.TXN, txn([write(first), put(second)])) == Code.OK
+        repeated = txn([write(first), write(second), put(second)])
+        assert codec_probe.check(Kind.TXN, repeated) == Code.DUPLICATE_KEY
+
+
 @st.composite
 def write_ops(draw: st.DrawFn, depth: int) -> list[bytes]:
     """Draws operations on only a few keys, so that about half of the lists have a conflict."""

@@ -14,7 +14,7 @@ from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base import limits
 from kvnode.base.codes import Code
-from kvnode.base.connections.authors import author_of, grantor_of
+from kvnode.base.connections.authors import GRANTOR, author_of, grantor_of
 from kvnode.base.trees import TREE_LEASE_OWNERS, TREE_LEASES
 from kvnode.storage import scrub
 from tests.ext.memory_store import MemStore
@@ -78,6 +78,30 @@ def test_a_purge_spares_a_lease_that_has_changed() -> None:
         pair.apply([[Group([LeasePurge(n, name.encode(), b"", with_keys) for n in (1, 2, 3)])]])
         assert pair.model.mvcc.leases.keys() == left
     assert not has_findings(pair)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("size", "is_stored"), [(0, False), (1, True), (575, True), (576, False)])
+def test_the_shortest_and_the_longest_owner(size: int, is_stored: bool) -> None:
+    pair = Pair(MemStore(), format=3)
+    grant(pair, GRANTOR + b"\0" + b"n" * size, 1)
+    assert bool(contents(pair.store)["owners"]) == is_stored
+    assert not has_findings(pair)
+    pair.apply([[Group([LeaseRevoke(1)])]])
+    assert contents(pair.store)["owners"] == {}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("owner", [b"\0", b"::1", bytes(577)], ids=["empty", "no zero", "too long"])
+def test_a_malformed_owner_is_found(owner: bytes) -> None:
+    pair = Pair(MemStore(), format=3)
+    grant(pair, grantor("::1"), 1)
+    with WriteTxn(pair.store) as txn:
+        # Without a count, the scrubber would report even a valid owner.
+        txn.put(TREE_LEASE_OWNERS, b"c" + owner[:510], (1).to_bytes(8, "little"))
+        txn.put(TREE_LEASE_OWNERS, b"l" + (1).to_bytes(8, "big"), owner)
+        txn.commit()
+    assert has_findings(pair)
 
 
 def test_pages_and_counts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -185,6 +185,16 @@ def test_a_small_range_at_an_old_revision_does_not_read_all_later_changes(filled
     assert work_of(filled, Request(key(0), key(400), revision=old, count_only=True)) < 500
 
 
+@pytest.mark.full
+def test_counts_are_exact_after_a_fold_in_the_middle_of_a_revision(filled: Writer) -> None:
+    """The 400 changes fill one chunk, which is folded. The rest is too small for another fold."""
+    last = filled.write(*((key(number), b"new") for number in range(1001, 1801, 2)))
+    main, sub = stored(filled).folded
+    assert main == last and sub < 399
+    for revision in (last - 1, last):
+        work_of(filled, Request(b"k", b"l", revision=revision, count_only=True))
+
+
 def test_a_range_skips_deleted_keys(filled: Writer) -> None:
     filled.write(*((key(number), None) for number in range(0, 7990, 2)))
     filled.commit()

@@ -318,6 +318,19 @@ def imported(folder: Path, buckets: dict[bytes, Any], **options: int) -> LmdbSto
     return store
 
 
+@pytest.mark.full
+def test_a_search_does_not_use_the_cached_time_of_another_revision(tmp_path: Path) -> None:
+    """Revisions share a slot of the cache if they are a multiple of 2**23 apart."""
+    old, finder = written_at(*range(NOON + 2, NOON + 101)).store, RevisionFinder()
+    assert revision_at(old, NOON + 64, finder) == (Code.OK, 64)
+    with closing(imported(tmp_path, exported(old), bump=2**30 - 100)) as store:
+        machine = Machine(store, 1, 1)
+        groups = [Group([Put(b"k")], time_ms=NOON + MINUTE + n) for n in range(1, 101)]
+        entry = encode_entry(machine.applied_index + 1, machine.applied_term, groups)
+        machine.apply(entry, respond=False)
+        assert revision_at(store, NOON + MINUTE + 10, finder) == (Code.OK, 2**30 + 10)
+
+
 def test_a_snapshot_keeps_stamps_and_gives_none_to_what_etcd_adds(tmp_path: Path) -> None:
     pair = written_at(NOON, NOON, NOON + 10)
     for _ in range(2):
