@@ -23,6 +23,7 @@ from kvnode.backup.restore.restore_point import _newest, choose, only_lineage
 from kvnode.backup.retention import expire
 from kvnode.backup.timeline_choice import TimelineChooser
 from kvnode.base.errors import CorruptionError, DecodeError, StoreReplacedError, UnavailableError
+from kvnode.base.limits import CLOCK_STEP_MS_MAX
 from kvnode.cli.main import run
 from kvnode.client.results import WatchResult
 from kvnode.proto import kv_pb2, rpc_pb2
@@ -336,3 +337,15 @@ def test_only_files_of_etcd_are_compared_without_their_times(
     file = ChangeFile(TIMELINE, 1, 2, start_ms, end_ms, events.closing[0])
     tail = write_changes(archive, file, data, {})
     assert {point.revision for point in recent_sync_points(archive, tail)} == compared
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("first", "start_ms", "steps_back"), [(6, 999, True), (6, 1000, False), (5, 999, False)]
+)
+def test_only_a_file_without_an_overlap_shows_that_the_clock_was_set_back(
+    first: int, start_ms: int, steps_back: bool
+) -> None:
+    before = ChangeFile(TIMELINE, 1, 5, start_ms=0, end_ms=1000 + CLOCK_STEP_MS_MAX, fingerprint=0)
+    file = before._replace(first=first, last=9, start_ms=start_ms)
+    assert file.steps_back_from(before) == steps_back

@@ -1,4 +1,4 @@
-"""What a snapshot backup or an archiver must not add to a backup archive."""
+"""What a snapshot backup or an archiver must add to a backup archive, and what it must not."""
 
 from __future__ import annotations
 
@@ -14,7 +14,13 @@ import pytest
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup import snapshot_backup
 from kvnode.backup.files.archive import Archive, PlainTextError
-from kvnode.backup.files.changes import ChangeFile, list_timelines, write_changes
+from kvnode.backup.files.changes import (
+    ChangeFile,
+    last_file,
+    list_end,
+    list_timelines,
+    write_changes,
+)
 from kvnode.backup.files.storage import open_storage
 from kvnode.backup.fingerprints import Fingerprints
 from kvnode.base.errors import ArgumentError, UnavailableError
@@ -22,6 +28,7 @@ from kvnode.proto import kv_pb2, rpc_pb2
 from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.files.etcd_databases import database
 from tests.unit.backup.simulated_clusters import (
+    DAY,
     ClearKeys,
     Cluster,
     Connection,
@@ -160,3 +167,40 @@ def test_changes_of_a_copy_of_etcd_that_end_in_the_same_way(
     simulation.stop(running)
     assert reason in capsys.readouterr().out
     assert list_timelines(simulation.storage)[-1] == ("0002-c" if reason else "0001-c")
+
+
+@pytest.mark.parametrize(
+    ("writes", "compacted", "marked"), [(0, 1, []), (1, 1, [4]), (2, 3, [5]), (2, 4, [])]
+)
+def test_a_snapshot_ahead_of_the_changes_leaves_a_revision_marker(
+    simulation: Simulation, writes: int, compacted: int, marked: list[int]
+) -> None:
+    """The archived changes end at revision 3."""
+    archive, cluster = Archive(simulation.storage), replace(etcd_with(b"1", b"2"), store_id=7)
+    running = simulation.start(archive, cluster, keep=0)
+    simulation.run(10)
+    simulation.stop(running)
+    put(cluster, *[b"later"] * writes)
+    cluster.compacted = compacted
+    snapshot_backup.take(Connection(simulation, cluster), archive)
+    (timeline,) = list_timelines(simulation.storage)
+    _, markers = list_end(simulation.storage, last_file(simulation.storage, timeline))
+    assert [marker.revision for marker in markers] == marked
+
+
+@pytest.mark.parametrize(
+    ("days", "users", "snapshots"),
+    [(0.9, 0, 1), (1.1, 0, 2), (-0.9, 0, 1), (-1.1, 0, 2), (0, 1, 2)],
+)
+def test_a_snapshot_is_due_after_a_day_in_either_direction_or_a_new_user(
+    simulation: Simulation, days: float, users: int, snapshots: int
+) -> None:
+    archive, cluster = Archive(simulation.storage), etcd_with(b"1")
+    running = simulation.start(archive, cluster, keep=0)
+    simulation.run(10)
+    simulation.skipped += days * DAY
+    cluster.users = users
+    put(cluster, b"2")
+    simulation.run(90)
+    simulation.stop(running)
+    assert len(archive.backups()) == snapshots

@@ -15,12 +15,13 @@ import pytest
 from kvnode._core.codec.messages import encode_put, encode_txn
 from kvnode.base.errors import ArgumentError, CallerError, ConfigError, UncertainError
 from kvnode.base.files.safe_paths import closing_fd
-from kvnode.base.limits import TXN_DEPTH_MAX
+from kvnode.base.limits import TXN_DEPTH_MAX, VALIDATION_STEPS_MAX
 from kvnode.base.wire import protos
 from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.cli.main import run
+from kvnode.etcd_files import wal_tail
 from kvnode.etcd_files.membership import V2_REQUEST
-from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE
+from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, EtcdEntry
 from kvnode.live_migration import finisher, migrator, replica
 from kvnode.live_migration.comparison import Comparison
 from kvnode.live_migration.directory import (
@@ -34,7 +35,7 @@ from kvnode.live_migration.status import add_evidence, describe_node, read_statu
 from kvnode.server.bootstrap.data_directory import open_data_dir
 from kvnode.storage.disk.disk_space import DiskSpace
 from kvnode.storage.disk.files import DiskFullError
-from tests.unit.live_migration.rig import ALARM, SNAPSHOT_REVISION, Rig
+from tests.unit.live_migration.rig import ALARM, SNAPSHOT_INDEX, SNAPSHOT_REVISION, Rig
 
 PUT = encode_fields([(4, encode_put(b"key", b"value"))])
 ROLE_ADD = encode_fields([(1200, protos.AuthRoleAddRequest.encode(name="role"))])
@@ -342,6 +343,21 @@ def test_a_newer_etcd_is_refused(rig: Rig, field: tuple[int, bytes]) -> None:
         rig.run()
 
 
+@pytest.mark.full
+def test_a_migrator_that_catches_up_does_not_vote_on_an_old_fence(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wal_tail, "READ_BYTES", 1)  # one record in each turn
+    rig.log(Fence(ALARM))
+    rig.log(Abort(rig.index, "test"), Lift(ALARM))
+    rig.log(Fence(ALARM + 1))
+    with closing(migrator.Migrator(rig.options, rig.directory, Mock(), print)) as running:
+        for _ in range(2 * len(rig.records)):
+            running.turn()
+    sent = [call.args[0] for call in rig.sender.send.call_args_list]
+    assert {note.fence for note in sent if isinstance(note, Vote)} == {rig.index}
+
+
 def test_malformed_notes_are_ignored(rig: Rig) -> None:
     rig.vote()
     for note in (b"\xff", b"1", b'[2,"Go",{"fence":6}]', b'[1,"Go",{"fence":6.0}]', b"[1,[],1]"):
@@ -349,13 +365,31 @@ def test_malformed_notes_are_ignored(rig: Rig) -> None:
     assert rig.run() == ("ready", "undecided")
 
 
-def test_the_report_names_limits_and_a_small_quota(rig: Rig) -> None:
-    def nested(levels: int) -> bytes:
-        operation = protos.RequestOp.encode(request_put=encode_put(b"deep", b""))
-        for _ in range(levels - 1):
-            operation = protos.RequestOp.encode(request_txn=encode_txn(success=[operation]))
-        return encode_txn(success=[operation])
+def nested(levels: int, key: bytes = b"deep") -> bytes:
+    operation = protos.RequestOp.encode(request_put=encode_put(key, b""))
+    for _ in range(levels - 1):
+        operation = protos.RequestOp.encode(request_txn=encode_txn(success=[operation]))
+    return encode_txn(success=[operation])
 
+
+@pytest.mark.full
+def test_the_report_names_requests_that_are_too_large(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The validation takes a step for every 128 bytes of a key, at each level.
+    key = b"k" * (128 * VALIDATION_STEPS_MAX // TXN_DEPTH_MAX)
+    txns = nested(TXN_DEPTH_MAX, key), nested(TXN_DEPTH_MAX, key + b"k")
+    monkeypatch.setattr(replica, "REQUEST_BYTES_CEILING", len(txns[0]))
+    with closing(replica.Replica(rig.directory, rig.setup)) as copy:
+        steps, size = (
+            copy.apply(EtcdEntry(index, 2, ENTRY_NORMAL, encode_fields([(6, txn)])))
+            for index, txn in enumerate(txns, SNAPSHOT_INDEX + 1)
+        )
+    assert "so many operations" in steps
+    assert "a request of more than" in size
+
+
+def test_the_report_names_limits_and_a_small_quota(rig: Rig) -> None:
     def scans(count: int) -> bytes:
         scan = protos.RequestOp.encode(
             request_range=protos.RangeRequest.encode(key="x", range_end="y")

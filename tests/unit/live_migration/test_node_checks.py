@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -15,6 +15,9 @@ from kvnode.base.errors import ConfigError
 from kvnode.config.loader import load_config
 from kvnode.live_migration import node_checks
 from kvnode.net.listening_sockets import open_sockets
+from kvnode.net.tls.certificates import PeerCertificates
+from kvnode.net.tls.handshake import TlsError, TlsHandshake
+from tests.support.servers.authority import Authority
 from tests.support.servers.process import free_ports
 from tests.unit.live_migration.rig import Rig
 
@@ -100,3 +103,29 @@ def test_a_wal_that_the_node_cannot_use(check: Callable[..., None]) -> None:
     node_checks.is_log_locked.return_value = False
     with pytest.raises(ConfigError, match="sees no WAL of a running etcd"):
         check()
+
+
+@pytest.mark.full
+def test_a_node_and_its_peer_must_accept_each_other(tmp_path: Path) -> None:
+    """In TLS 1.3, a client's handshake ends before the server has checked its certificate."""
+
+    def ask(host: str, own_ca: Authority) -> None:
+        own, peer = (
+            PeerCertificates(load_config(ca.peer_flags(issuer.member()), {}).config.peer_tls)
+            for issuer in (own_ca, ca)
+        )
+        server = TlsHandshake(peer.context)
+
+        def serve(data: bytes) -> None:
+            with suppress(TlsError):
+                if server.step(data):
+                    server.tls.write(b"a response")
+
+        node_checks._ask_through_tls(Mock(sendall=serve, recv=lambda _: server.output()), own, host)
+
+    ca = Authority(tmp_path)
+    ask("127.0.0.1", ca)
+    with pytest.raises(OSError, match="is not for elsewhere"):
+        ask("elsewhere", ca)
+    with pytest.raises(OSError, match="unknown ca"):
+        ask("127.0.0.1", Authority(tmp_path, "other"))

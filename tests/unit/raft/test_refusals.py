@@ -81,6 +81,28 @@ def test_an_impossible_message_stores_commits_and_confirms_nothing(
     assert (cluster.greatest_applied, cluster.reads_answered) == (2, 0)
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("term", [0, TERM - 1, TERM])
+@pytest.mark.parametrize(
+    ("receiver", "kind", "fields"),
+    [
+        (TWO, types.APPEND, {"index": 3, "commit": 3}),
+        (TWO, types.HEARTBEAT, {"commit": 3, "commit_term": TERM}),
+        (ONE, types.APPEND_RESPONSE, {"index": 3}),
+    ],
+)
+def test_only_a_message_of_the_current_term_commits(
+    cluster: Cluster, receiver: MemberID, kind: int, fields: dict[str, Any], term: Term
+) -> None:
+    cluster.cut = {(TWO, ONE), (THREE, ONE)}
+    cluster.members[ONE].node.propose(b"lacks one acknowledgement")
+    cluster.stabilize()
+    node = cluster.members[receiver].node
+    message = Message(kind, receiver, TWO if receiver == ONE else ONE, term, Index(2), term)
+    node.step(replace(message, **fields))
+    assert node.log.committed == (3 if term == TERM else 2)
+
+
 @pytest.mark.parametrize("kind", sorted(types.MESSAGE_TYPES))
 def test_no_number_from_a_peer_overflows(kind: int) -> None:
     """An OverflowError would end the process. The leader is still probing member 2."""

@@ -15,7 +15,7 @@ from kvnode.base.wire.protobuf_wire import encode_fields
 from kvnode.config.node_config import Config
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
 from kvnode.net.members import Member
-from kvnode.server.bootstrap.data_directory import is_etcd_dir
+from kvnode.server.bootstrap.data_directory import AUTO_TLS_FOLDER, RUN_FOLDER, is_etcd_dir
 from kvnode.server.offline.auto_migration import migrate_in_place
 from kvnode.server.offline.defrag import defragment
 from kvnode.server.offline.quorum_recovery import stopped_log
@@ -59,6 +59,17 @@ def test_a_restore_replaces_no_file() -> None:
     with pytest.raises(CallerError, match="exists and is not empty"):
         restore_data()
     assert Path("data").read_text() == "precious"
+
+
+@pytest.mark.parametrize("name", [RUN_FOLDER, AUTO_TLS_FOLDER, "etcd-original-1"])
+def test_a_restore_accepts_only_the_folders_that_a_node_leaves(name: str) -> None:
+    foreign = Path("data", f"my-{name}")
+    foreign.mkdir(parents=True)
+    with pytest.raises(CallerError, match="exists and is not empty"):
+        restore_data()
+    leftover = foreign.rename(Path("data", name))
+    restore_data()
+    assert leftover.exists()
 
 
 def test_a_restore_needs_the_lock_of_the_directory() -> None:
