@@ -90,7 +90,7 @@ SHORT = {
 LARGE = {
     **SHORT,
     "regions": _at_a_distance("regions", (1, 1000)),
-    "idle": Group("An idle cluster", [idle.cpu]),
+    "idle": Group("An idle cluster", [idle.rows]),
     "requests": Group(
         "Other requests",
         [

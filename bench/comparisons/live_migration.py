@@ -2,7 +2,7 @@
 
 It runs the shell blocks of docs/guides/migrate-from-etcd.md on three members with mutual TLS and
 users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s.
-With a million keys, it takes about four minutes, and needs 12 GB on the disk.
+With a million keys, a round takes about four minutes, and needs 12 GB on the disk.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from threading import Event, Thread
 from typing import Self
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 
 from bench.harness.rows import Options, Row, kvnode_row
 from kvnode import put
@@ -116,7 +118,16 @@ def longest_lag(client: Client, machines: Sequence[Machine], seconds: float) -> 
 
 
 def rows(options: Options, rolls_back: bool = False) -> Iterator[Row]:
-    """Migrates once, whatever the number of rounds."""
+    """Migrates a new cluster in each round."""
+    rounds = []
+    for _ in range(options.rounds):
+        with TemporaryDirectory(dir=options.folder.parent) as folder:
+            rounds.append(list(_migrate(replace(options, folder=Path(folder)), rolls_back)))
+    for same_rows in zip(*rounds, strict=True):
+        yield structs.replace(same_rows[0], kvnode=[row.kvnode[0] for row in same_rows])
+
+
+def _migrate(options: Options, rolls_back: bool) -> Iterator[Row]:
     settings = {"max-txn-ops": str(TXN_PUTS)}
     with (
         running_etcd(options.folder, "3.7", settings=settings) as (site, operator),
