@@ -122,8 +122,8 @@ def _parse_json(text: str, out: Collector) -> Any:
             items = [(line, build(item, line, (*path, at))) for at, item in enumerate(value)]
             return _list(items, out)
         if value == _NAN:
-            where = "/".join(map(str, path)) or "the document"
-            raise DocumentError(line, f"not JSON: {where} is NaN; {NAN_ADVICE}")
+            where = "/".join(map(str, path))
+            raise DocumentError(line, f"not JSON: the value at /{where} is NaN; {NAN_ADVICE}")
         return unquoted(json.dumps(value)) if isinstance(value, bool | None) else value
 
     def entry(name: str, line: int, column: int, item: Any, path: tuple[str | int, ...]) -> Entry:

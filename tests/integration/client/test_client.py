@@ -164,6 +164,6 @@ def test_endpoints() -> None:
 
 @pytest.mark.parametrize("url", ["http://al:secret@a:1", "al:secret@a", "tcp://al:secret,x@a:1"])
 def test_a_password_in_an_endpoint_is_not_shown(url: str) -> None:
-    with pytest.raises(CallerError, match="--user") as refused:
+    with pytest.raises(CallerError, match="`user` and `password`") as refused:
         parse_endpoints(url)
     assert "secret" not in str(refused.value)

@@ -44,7 +44,7 @@ def test_a_million_accents_are_cheap() -> None:
     [
         ("json", b'{\n"a": 1,\n"b" 2}', "Line 3: not JSON"),
         ("json", b"", "not JSON"),
-        ("json", b"[NaN]", "malformed"),
+        ("json", b"[NaN]", "the value at /0 is NaN"),
         ("json", b'{"a": 1, "a": 2}', "the name a is given twice"),
         ("json", b"[" * 100_000, "too deeply"),
         ("json", b'"\xff"', "not UTF-8"),
