@@ -230,6 +230,12 @@ def test_a_copy_takes_the_space_of_the_previous_database(tmp_path: Path, copy: s
         lag(node)
         node.start()
         cluster.settle()
+        # The old WAL is deleted in the background. After `fill`, that would make room for the copy.
+        wal = node.data_dir / "member/wal"
+        wait_until(
+            lambda: sum(file.stat().st_size for file in wal.iterdir()) < 4 * MIB,
+            retry_on=FileNotFoundError,
+        )
         with Client(cluster.leader().endpoint, timeout=60) as leader:
             leader.move_leader(member_id(cluster, node))
         if copy != "defragmented":
