@@ -104,7 +104,7 @@ LARGE_STORES = LARGE_STORE | {
 RESOURCES = {
     ("idle", "CPU time per second, all members"): "CPU time per second, three idle members",
     ("quiet", f"Puts and reads{CPU_SUFFIX}"): "CPU time per request at light load, three members",
-    ("storm_memory", "`stm`, 100"): "Memory of a member with an almost empty store",
+    ("idle", "Memory of a member"): "Memory of an idle member with 1,000 keys",
     **{
         ("quota", f"A value of {size:,} bytes"): f"Quota used by a value of {size:,} bytes"
         for size in (256, 1000, 5000)
