@@ -36,6 +36,8 @@ UNDECLARED = {
     "--kvnode-native-url",
     "--host",
     "--init",
+    "--recursive",
+    "--local",
     "--netrc",
 }
 """The first two are parsed by hand. The others belong to pytest, Locust, Git and curl."""
