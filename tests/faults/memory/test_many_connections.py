@@ -53,9 +53,10 @@ def small_node(folder: Path, metrics_port: int, limit: str) -> Node:
 def test_a_full_node_answers_on_its_metrics_port(tmp_path: Path, limit: str) -> None:
     (port,) = free_ports(1)
     with small_node(tmp_path, port, limit) as node, ExitStack() as stack:
-        clients = [stack.enter_context(plain(node)) for _ in range(800)]
-        for client in clients:
-            client.sendall(OPEN_CALL)
+        clients = []
+        for _ in range(800):
+            clients.append(stack.enter_context(plain(node)))
+            clients[-1].sendall(OPEN_CALL)  # at once, because a full node closes idle connections
         wait_until(lambda: metric(port, "kvnode_accepts_delayed_total") > 0)
         for _ in range(2 * RESERVED_CONNECTIONS):
             assert ask(port, "GET", "/livez")[0] == 200
