@@ -21,7 +21,8 @@ WAIT_SECONDS = 60
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Node]]:
     """All have the key "a" at revision 2.
 
-    "older" has the first one's ID, and is behind it by only one revision. "other" is ahead.
+    "older" has the same ID as the first store, but its revision is lower by one.
+    "other" has a higher revision than the first store.
     """
     folder = tmp_path_factory.mktemp("stores")
     with (
