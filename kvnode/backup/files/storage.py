@@ -100,10 +100,18 @@ class Folder:
         self.write(new, self.read(name))
 
     def remove(self, names: Iterable[str]) -> None:
-        """Removes files, ignoring missing ones. As in a bucket, no empty folder stays."""
+        """Removes files, ignoring missing ones. As in a bucket, no empty folder stays.
+
+        Durability: on return. So after a power cut, no manifest returns without its parts.
+        """
+        one_in_each_folder = {}
         for name in names:
             with suppress(FileNotFoundError), self._locate(name) as location:
                 os.unlink(location.name, dir_fd=location.folder)
+            one_in_each_folder[os.path.dirname(name)] = name
+        for name in one_in_each_folder.values():
+            with suppress(FileNotFoundError), self._locate(name) as location:
+                location.sync_folder()
             with suppress(OSError):  # a folder is not empty yet
                 folder = name
                 while folder := os.path.dirname(folder):

@@ -220,6 +220,21 @@ def test_nothing_is_removed_through_a_link(tmp_path: Path) -> None:
     assert len(list((tmp_path / "other").iterdir())) == PARTS
 
 
+def test_a_power_cut_brings_back_no_manifest_without_its_parts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archive = Archive(Folder(str(tmp_path)))
+    backup = add(archive)
+    synced: list[tuple[list[str], int]] = []  # a folder's names, and how many parts were left
+
+    def fsync(folder: int) -> None:
+        synced.append((os.listdir(folder), len(archive.storage.listing(backup.name).files)))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    archive.remove(backup)
+    assert synced == [([backup.name], PARTS), ([], 0)]
+
+
 def test_a_full_disk_in_the_cluster_does_not_fail_a_stored_backup() -> None:
     def report_with(code: Code) -> None:
         report(Mock(call=Mock(side_effect=RequestError(code))), Mock(taken=1))
