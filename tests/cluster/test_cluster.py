@@ -180,8 +180,10 @@ def test_proposals_stay_pending_without_a_quorum(cluster: Cluster) -> None:
                 "etcdserver: no leader",
             )
         assert cluster.status(alone).leader == 0
-        cluster.start(others)
+        # Together, the others could elect one of themselves, and discard the put that timed out.
+        cluster.start(others[:1])
         pending.result()
+        cluster.start(others[1:])
         found = client.get(b"native")
         assert found is not None and found.version == 1
     # The put that timed out stayed pending and was applied exactly once.
