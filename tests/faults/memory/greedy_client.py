@@ -253,6 +253,12 @@ class GreedyClient:
             except OSError:
                 self.ended = True
 
+    def is_disconnected_within(self, bytes_max: int) -> bool:
+        """Sends until the node closes the connection, or has accepted more than `bytes_max`."""
+        while not self.ended and self.sent <= bytes_max:
+            self.push(0.1)
+        return self.ended
+
     def close(self) -> None:
         self.sock.close()
 

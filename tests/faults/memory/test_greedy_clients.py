@@ -130,8 +130,7 @@ def test_grpc_client_that_does_not_read_responses_is_disconnected(small: Node) -
     """The client reads its socket but sends no window updates, so its responses pile up."""
     before = disconnected_clients(small)
     greedy_client = GreedyClient(small.port, GRPC["gets"], drain=True)
-    greedy_client.push(30)
-    assert greedy_client.ended
+    assert greedy_client.is_disconnected_within(2 * ONE)
     assert disconnected_clients(small) == before + 1
 
 
@@ -139,8 +138,7 @@ def test_native_client_that_ignores_errors_is_disconnected(small: Node) -> None:
     """A ZeroMQ client keeps sending requests and never reads the responses or errors."""
     before = disconnected_clients(small)
     greedy_client = GreedyClient(small.zmq_port, NATIVE["native gets"], zmtp=True)
-    greedy_client.push(30)
-    assert greedy_client.ended
+    assert greedy_client.is_disconnected_within(2 * ONE)
     assert disconnected_clients(small) > before
 
 
