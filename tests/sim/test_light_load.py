@@ -150,3 +150,18 @@ def test_a_read_waits_for_no_tick_if_the_asked_follower_freezes() -> None:
         codes = start(sim.first, READ)
         sim.wait(0.006)
         assert codes == [Code.OK]
+
+
+def test_a_muted_leader_asks_the_other_followers_once_it_resumes() -> None:
+    """Meanwhile it sleeps, and the simulated loop checks that it has left no work."""
+    with idle_cluster() as sim:
+        leader = sim.first.node
+        sim.members[leader.reads.quickest[0]].frozen = True
+        codes = start(sim.first, READ)
+        sim.wait(0.001)
+        assert leader.reads.narrow
+        leader.mute(True)
+        sim.wait(0.01)
+        assert not codes
+        leader.mute(False)
+        sim.until(lambda: codes == [Code.OK], 1)
