@@ -263,7 +263,8 @@ func compares(t *T) {
 		{clientv3.Compare(clientv3.Value(t.key("none")), "=", ""), false},
 		{clientv3.Compare(clientv3.Version(t.key("none")), "=", 0), true},
 	} {
-		done := must(t.Txn(t).If(c.compare).Commit())
+		// Without an operation, a transaction is serializable, and a follower may lag.
+		done := must(t.Txn(t).If(c.compare).Then(clientv3.OpGet(key)).Commit())
 		t.equal(fmt.Sprintf("compare %d (%v)", number, c.compare), done.Succeeded, c.holds)
 	}
 }
