@@ -121,11 +121,13 @@ def test_a_revoked_permission_ends_only_its_own_watch(tmp_path: Path, library: s
 
     tls = ClientTls(None if library == "aetcd" else Authority(tmp_path))
     with tls.configure(Node(tmp_path / "data", *FLAGS)) as node:
+        login = {"ETCDCTL_USER": "client", "ETCDCTL_PASSWORD": "pw"}
+        # This builds the program, which can take longer than the administrator's token lasts.
+        holder = Holder(library, f"{tls.scheme}://{node.address}", tls.credentials, **login)
         admin = Server(node.port, tls=tls.credentials)
         admin.start_auth()
         admin.make_user("client", both(b"a"), both(b"b"), both(b"lease/", b"lease0"))
-        login = {"ETCDCTL_USER": "client", "ETCDCTL_PASSWORD": "pw"}
-        with Holder(library, f"{tls.scheme}://{node.address}", tls.credentials, **login) as holder:
+        with holder:
             lease_key = pb.RangeRequest(key=f"lease/{library}".encode())
             wait_until(lambda: admin.done("KV/Range", lease_key).kvs, "its start", pause=0.2)
             put_both(b"1")
