@@ -30,6 +30,8 @@ def used_in(trace: Path) -> set[str]:
     """Returns the system calls, and the paths in /proc and /sys."""
     text = trace.read_text()
     used = set(re.findall(r"^\d+ +(\w+)\(", text, re.MULTILINE))
+    # If a thread is killed in a call, strace can take the call's result for its number.
+    used -= set(re.findall(r"\b(syscall_0x\w+).* = \?$", text, re.MULTILINE))
     for path in re.findall(r'^\d+ +\w+\((?:AT_FDCWD, )?"(/(?:proc|sys)\b[^"]*)', text, re.M):
         path = re.sub(r"(/fd|/fs/cgroup)/.*", r"\1/*", path)
         used.add(re.sub(r"/\d+", "/PID", path))
