@@ -39,7 +39,9 @@ Node.quick = True
 # A background job inherits an ignored SIGINT, and would pass that on to the commands under test.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-PROCESSES = ("tests/cluster/", "tests/node/", "tests/faults/", "tests/integration/")
+PROCESSES = tuple(
+    f"tests/{folder}/" for folder in ("cluster", "faults", "integration", "leaks", "node", "soak")
+)
 WORKERS_MAX = 15  # each reserves one of the 25 blocks of ports in support/servers/process
 # Each test of these files is a unit of work.
 HEAVY = frozenset({"tests/sim/test_simulation.py", "tests/cluster/recovery/test_corrupt_member.py"})
