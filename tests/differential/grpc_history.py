@@ -213,13 +213,12 @@ class Stream:
     def drain(self, revision: int) -> None:
         """Requests progress until it reaches `revision`, so that all earlier events have arrived.
 
-        etcd does not respond if the stream has no watches, or has one that a compaction ended.
+        etcd does not respond if the stream has no watches, or has one that a compaction ended. So
+        such watches are cancelled. That comes last, because kvnode does respond, and both servers
+        must be left with the same watches.
         """
         deadline = time.monotonic() + DRAIN_SECONDS_MAX
         while self._synced < revision and self._by_id:
-            for number, watch_id in list(self._ids.items()):
-                if self._by_id[watch_id].ended:
-                    self.cancel(number)
             self._stream.ask_progress()
             self._unanswered = asked = self._unanswered + 1
             until = time.monotonic() + ASK_SECONDS
@@ -227,6 +226,9 @@ class Stream:
                 response = self._stream.get(left)
                 if response is not None:
                     self._take(response)
+            for number, watch_id in list(self._ids.items()):
+                if self._by_id[watch_id].ended:
+                    self.cancel(number)
             if time.monotonic() > deadline:
                 raise Broken(f"no progress to revision {revision} in {DRAIN_SECONDS_MAX} s")
 
