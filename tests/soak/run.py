@@ -28,6 +28,7 @@ from tests.soak.users import (
     Journal,
     Pipeline,
     Rendered,
+    SnapshotReader,
     User,
     Writer,
     rendering,
@@ -108,6 +109,7 @@ class Soak:
         self.writers = [*writers, controller, self.pipeline]
         self.informers = [Informer(evidence, self.api, resource) for resource in PREFIXES]
         self.defragmenter = Defragmenter(evidence, members, seed)
+        self.snapshot_reader = SnapshotReader(evidence, members)
         self.sampler = Sampler(
             evidence,
             self.pids,
@@ -118,9 +120,8 @@ class Soak:
                 self.archive,
             ],
         )
-        self.start(
-            *self.informers, *writers, controller, self.rendered, self.defragmenter, self.sampler
-        )
+        self.start(*self.informers, *writers, controller, self.rendered)
+        self.start(self.defragmenter, self.snapshot_reader, self.sampler)
 
     def start(self, *users: User) -> None:
         for user in users:
@@ -216,9 +217,13 @@ class Soak:
             )
 
         wait_all(
-            {"a compaction": is_compacted, "a defragmentation": lambda: self.defragmenter.successes}
+            {
+                "a compaction": is_compacted,
+                "a defragmentation": lambda: self.defragmenter.successes,
+                "the snapshots": lambda: self.snapshot_reader.successes,
+            }
         )
-        for user in (self.sampler, self.defragmenter, *self.writers):
+        for user in (self.sampler, self.defragmenter, self.snapshot_reader, *self.writers):
             user.finish()
         wait_all(
             {

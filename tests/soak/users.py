@@ -11,7 +11,7 @@ import threading
 import time
 import zlib
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from kvnode.base.errors import PeerError, RequestError
 from kvnode.cli.fault import EXIT_APPLIED, EXIT_UNKNOWN
@@ -262,5 +262,29 @@ class Defragmenter(User):
     def step(self) -> bool:
         with suppress(PeerError, RequestError):
             self.rng.choice(self.clients).defragment()
+            return True
+        return False
+
+
+class SnapshotReader(User):
+    """Downloads snapshots from the member that is never killed, through all of its gateways.
+
+    A gateway grows by several MiB with its first snapshots, because malloc keeps their buffers.
+    The archiver alone uses one connection for minutes, and may reach a gateway only after warm-up.
+    """
+
+    pause_seconds = 30.0
+    CONNECTIONS = 12  # They stay open together, so the node spreads them over its gateways.
+
+    def __init__(self, evidence: Evidence, members: Members) -> None:
+        super().__init__("snapshot reader", evidence)
+        self.url = f"https://{members.nodes[0].address}"
+        self.root = members.certificate("root")
+
+    def step(self) -> bool:
+        with ExitStack() as stack, suppress(PeerError, RequestError):
+            for _ in range(self.CONNECTIONS):
+                client = stack.enter_context(Client(self.url, 60, credentials=self.root))
+                assert [*client.snapshot()]
             return True
         return False
