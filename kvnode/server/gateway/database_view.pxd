@@ -5,7 +5,9 @@ cdef class DatabaseView:
     cdef public object long_readers, borrowed
     cdef public bint has_snapshot
     cdef bint _may_have_flushed_tables
+    cdef list _former_readers
 
+    cdef _follow_generation(self)
     cpdef snapshot(self, bint newest=*)
     cpdef on_head(self)
     cpdef drop_flushed_tables(self)

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.shared.counters import READING, SharedCounters
+from kvnode._core.shared.counters import GENERATION, QUARANTINE, READING, SharedCounters
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import DiskError
@@ -38,22 +38,39 @@ class DatabaseView:
         self.generation = 0
         self.long_readers: list[Callable[[], int]] = []
         self.borrowed: dict[Callable[[], None], LayeredStore] = {}
-        """The database of each thread, by the function that ends the thread's transaction."""
+        """The database of each borrower, by the function that ends the borrower's transaction."""
+        self._former_readers: list[RangeReader] = []
+        """This turn's snapshots of former generations. Each borrows its database."""
         self.has_snapshot = False
         self._may_have_flushed_tables = False
 
     def open(self) -> None:
         """Open the current generation. A read that fails to start does so too, because the map may
         have grown or been replaced. A former generation stays open while it is borrowed."""
-        is_borrowed = self.store in self.borrowed.values()
-        if is_borrowed and current_generation(self.layout.state) != self.generation:
-            self.end_snapshot()
-            self.store = None
-        self.close()
+        is_in_use = self.has_snapshot or self.store in self.borrowed.values()
+        if is_in_use and current_generation(self.layout.state) != self.generation:
+            if self.has_snapshot:
+                # The caller may be in the middle of a read, for example to look up a user's name.
+                assert self.reader is not None
+                self.borrow(self.reader.close)
+                self._former_readers.append(self.reader)
+                self.has_snapshot = False
+            self.store = self.reader = None
+        else:
+            self.close()
         self.store, self.generation = open_for_read(
             self.layout.state, self.layout.memtables, self.quota_bytes, self.layout.run
         )
         self.reader = RangeReader(self.store)
+
+    def _follow_generation(self) -> None:
+        """Open the applier's generation if it is newer (invariant 2).
+
+        A HEAD frame announces it too. But another gateway may acknowledge a write to the new
+        generation before this one has read that frame.
+        """
+        if self.counters.get(GENERATION) > self.generation and not self.counters.get(QUARANTINE):
+            self.open()
 
     def close(self) -> None:
         self.end_snapshot()
@@ -65,7 +82,7 @@ class DatabaseView:
         self.store = self.reader = None
 
     def borrow(self, end_transaction: Callable[[], None]) -> None:
-        """Keep `store` open for another thread, even if a new generation replaces it.
+        """Keep `store` open for a transaction, even if a new generation replaces it.
 
         If it must be closed after all, `end_transaction` is called first, and may block.
         """
@@ -73,7 +90,7 @@ class DatabaseView:
         self.borrowed[end_transaction] = self.store
 
     def give_back(self, end_transaction: Callable[[], None]) -> None:
-        """Undo the `borrow` with this argument, once the thread's transaction has ended."""
+        """Undo the `borrow` with this argument, once its transaction has ended."""
         store = self.borrowed.pop(end_transaction)
         if store is not self.store and store not in self.borrowed.values():
             store.close()
@@ -82,6 +99,7 @@ class DatabaseView:
         """Return this turn's snapshot. `newest` replaces it with a fresh one."""
         assert self.reader is not None
         if newest or not self.has_snapshot:
+            self._follow_generation()
             try:
                 self.reader.refresh()
             except DiskError:
@@ -94,6 +112,7 @@ class DatabaseView:
     def begin_read(self) -> ReadTxn:
         """Start a read transaction that is independent of the turn's snapshot."""
         assert self.store is not None
+        self._follow_generation()
         try:
             return self.store.begin_read()
         except DiskError:
@@ -126,6 +145,10 @@ class DatabaseView:
             self.has_snapshot = False
             assert self.reader is not None
             self.reader.close()
+        while self._former_readers:
+            reader = self._former_readers.pop()
+            reader.close()
+            self.give_back(reader.close)
 
     def add_long_reader(self, lowest_revision: Callable[[], int]) -> None:
         """Register a part whose reads outlast a turn. The function returns 0 while it has none."""

@@ -62,6 +62,14 @@ def test_one_read_after_a_head_frame_unmaps_flushed_tables(
 
 
 @pytest.mark.usefixtures("applier")
+def test_a_head_frame_of_a_former_generation_does_not_reopen_the_database(gateway: Gateway) -> None:
+    """That would interrupt the snapshots that clients are downloading."""
+    reader, gateway.view.generation = gateway.view.reader, 2
+    gateway.on_applier(LinkMessage(Mock(), Frame.HEAD, DatabaseHead(1, 1, 0, 1).encode()))
+    assert gateway.view.reader is reader
+
+
+@pytest.mark.usefixtures("applier")
 def test_a_late_head_frame_does_not_open_a_quarantined_database(gateway: Gateway) -> None:
     """The applier has ended a defragmentation just before it found the corruption."""
     head = DatabaseHead(1, 1, 0, gateway.view.generation + 1)
