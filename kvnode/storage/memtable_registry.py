@@ -37,7 +37,7 @@ TableListing = list[tuple[int, int]]
 
 
 class MemtableRegistry:
-    """`epoch` is a shared u64. LayeredStore raises it after each change of the list."""
+    """`epoch` is a shared u64. LayeredStore raises it after each `change`."""
 
     def __init__(self) -> None:
         self._sender, self._receiver = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -68,7 +68,10 @@ class MemtableRegistry:
             self._replace([(generation, fd) for fd in own] + others)
 
     def keep_only(self, generation: int) -> None:
-        """Withdraws the tables of all other generations."""
+        """Withdraws the tables of all other generations.
+
+        The epoch stays, so a reader of such a generation keeps the tables that it has mapped.
+        """
         with self._listing() as listing:
             self._replace([(owner, fd) for owner, fd in listing if owner == generation])
 
