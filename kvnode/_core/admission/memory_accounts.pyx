@@ -350,11 +350,11 @@ cdef class MemoryAccounts:
 
     # --- connections that wait ------------------------------------------------------------------
 
-    def can_connect(self) -> bool:
+    def can_connect(self, int accepted_fd=-1) -> bool:
         """Returns whether there is room for another connection, and reports it if not."""
         if self.fixed_bytes >= self.limits.connections or self.exhausted:
             log.warning("new connections have to wait for memory: raise --max-all-clients-bytes")
-        elif has_room_for_client():
+        elif has_room_for_client(accepted_fd):
             return True
         metrics.ACCEPTS_DELAYED.add()
         return False

@@ -153,7 +153,7 @@ cdef class AcceptedSockets:
                 sock = self.open[fd] = AcceptedSocket(self, fd)
                 self.silent.add(sock)
                 self.accounts.make_room()
-                if not self.accounts.can_connect():
+                if not self.accounts.can_connect(fd):
                     surplus.append(sock)
             elif fd in self.open:
                 sock = self.open.pop(fd)

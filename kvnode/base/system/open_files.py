@@ -31,15 +31,19 @@ def raise_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def has_room_for_client() -> bool:
-    """Returns whether a descriptor is free, beside the reserve. If not, warns once a minute."""
+def has_room_for_client(accepted_fd: int = -1) -> bool:
+    """Returns whether a descriptor is free, beside the reserve. If not, warns once a minute.
+
+    If libzmq has accepted the client already, its `accepted_fd` must be outside the reserve too.
+    Otherwise one free descriptor would admit every client of a burst.
+    """
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     reserved = min(RESERVED_MAX, limit // 8)
     with suppress(OSError):
         # The kernel hands out the lowest free number, so one call replaces counting the files.
         lowest_free = os.open("/", os.O_PATH)
         os.close(lowest_free)
-        if lowest_free < limit - reserved:
+        if max(lowest_free, accepted_fd) < limit - reserved:
             return True
     if _repeats.should_log():
         log.warning(

@@ -11,8 +11,10 @@ import pytest
 
 from kvnode.client.client import Client
 from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
 
 LIMIT = 256
+RESERVED = LIMIT // 8
 SECONDS_MAX = 60
 
 
@@ -31,6 +33,17 @@ def burst(port: int) -> ExitStack:
         with suppress(ConnectionResetError):  # a full native port can refuse before connect returns
             stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS_MAX))
     return stack
+
+
+def wait_for_surplus_to_close(node: Node) -> None:
+    """libzmq accepts a whole burst, so the reserve is in use until the gateway has reacted."""
+    with (
+        suppress(ConnectionResetError),
+        socket.create_connection(("127.0.0.1", node.zmq_port), SECONDS_MAX) as last,
+    ):
+        last.recv(1)  # the earlier connections have been accepted too
+    files = Path(f"/proc/{node.process_ids()['gateway-0']}/fd")
+    wait_until(lambda: len(list(files.iterdir())) <= LIMIT - RESERVED // 2, "free descriptors")
 
 
 def is_healthy(node: Node) -> bool:
@@ -61,6 +74,8 @@ def test_at_the_hard_limit_the_earlier_clients_are_served(tmp_path: Path, port: 
         grpc.get("key")
         with burst(getattr(node, port)):
             node.wait_line("LimitNOFILE")
+            if port == "zmq_port":
+                wait_for_surplus_to_close(node)
             grpc.defragment()  # the gateway has to open a new database
             node.kill_process("applier")  # and a new socket
             native.put("key", "after")

@@ -331,7 +331,7 @@ def fill_with_a_silent_client(running: Running, monkeypatch: pytest.MonkeyPatch)
     """Adds a second connection. When that one counts as idle, the first is old enough too."""
     silent = socket.create_connection(("127.0.0.1", running.port))
     running.wait(lambda: len(running.listener.sniffers) == 2)
-    monkeypatch.setattr(memory_accounts, "has_room_for_client", lambda: False)
+    monkeypatch.setattr(memory_accounts, "has_room_for_client", lambda *_: False)
     return silent
 
 
