@@ -126,7 +126,9 @@ def test_a_forged_record_ends_the_connection(link: Link) -> None:
     assert link.transport.is_closing() and not link.received()
     link.transport.connection_lost(None)
     (error,) = link.protocol.connection_lost.call_args.args
-    assert isinstance(error, ssl.SSLError) and "bad record mac" in str(error)
+    assert isinstance(error, ssl.SSLError)
+    # Newer versions of OpenSSL give the second reason for TLS 1.2.
+    assert error.reason in ("DECRYPTION_FAILED_OR_BAD_RECORD_MAC", "RECORD_LAYER_FAILURE")
 
 
 def test_a_failed_write_ends_the_connection(link: Link) -> None:
