@@ -8,10 +8,10 @@ A write goes into the active table, and is visible to all processes when its tra
 read looks in the tables from newest to oldest, and then in the base store. storage/flusher decides
 when the writer freezes the active table, and writes frozen tables to the base.
 
-A registry lists the tables for all processes, and its *epoch* rises whenever that list changes. A
-reader takes the list, then a snapshot of the base, then each table's latest Commit. It starts again
-if the epoch has changed meanwhile. Otherwise it could take table A, stall while A and its successor
-B are flushed, and then read A's old values over a base that has B's.
+A registry lists the tables for all processes, and its *epoch* rises whenever a writer switches its
+tables. A reader takes the list, then a snapshot of the base, then each table's latest Commit. It
+starts again if the epoch has changed meanwhile. Otherwise it could take table A, stall while A and
+its successor B are flushed, and then read A's old values over a base that has B's.
 
 Invariants:
  L1 The base holds all tables that are no longer listed, and may also hold the oldest listed one if
