@@ -27,11 +27,15 @@ class Raw:
         self.sock = socket.create_connection(("127.0.0.1", port), timeout=timeout)
         self.rest = b""
         if handshake:
-            ready = b"\x05READY" + b"\x0bSocket-Type" + (6).to_bytes(4, "big") + b"DEALER"
-            ready += b"\x08Identity" + len(routing_id).to_bytes(4, "big") + routing_id
-            self.sock.sendall(GREETING + frame(ready, COMMAND))
-            self._take(64)
-            self.read_frame()
+            self.handshake(routing_id)
+
+    def handshake(self, routing_id: bytes = b"") -> None:
+        """Exchanges the ZMTP greeting and the command READY."""
+        ready = b"\x05READY" + b"\x0bSocket-Type" + (6).to_bytes(4, "big") + b"DEALER"
+        ready += b"\x08Identity" + len(routing_id).to_bytes(4, "big") + routing_id
+        self.sock.sendall(GREETING + frame(ready, COMMAND))
+        self._take(64)
+        self.read_frame()
 
     def _take(self, size: int) -> bytes:
         while len(self.rest) < size:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import socket
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
 from kvnode.client.client import Client
+from tests.faults.attacks.zmtp import Raw
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
@@ -26,22 +27,26 @@ def limited_node(folder: Path, ulimit_flag: str) -> Node:
     )
 
 
-def burst(port: int) -> ExitStack:
-    """Opens LIMIT connections."""
-    stack = ExitStack()
-    for _ in range(LIMIT):
-        with suppress(ConnectionResetError):  # a full native port can refuse before connect returns
-            stack.enter_context(socket.create_connection(("127.0.0.1", port), SECONDS_MAX))
-    return stack
+@contextmanager
+def burst(port: int) -> Iterator[list[Raw]]:
+    """Opens LIMIT connections, and sends nothing."""
+    with ExitStack() as stack:
+        clients = []
+        for _ in range(LIMIT):
+            with suppress(ConnectionResetError):  # a full native port can refuse during connect
+                clients.append(stack.enter_context(Raw(port, handshake=False, timeout=SECONDS_MAX)))
+        yield clients
 
 
-def wait_for_surplus_to_close(node: Node) -> None:
-    """libzmq accepts a whole burst, so the reserve is in use until the gateway has reacted."""
-    with (
-        suppress(ConnectionResetError),
-        socket.create_connection(("127.0.0.1", node.zmq_port), SECONDS_MAX) as last,
-    ):
-        last.recv(1)  # the earlier connections have been accepted too
+def wait_for_surplus_to_close(node: Node, clients: list[Raw]) -> None:
+    """libzmq accepts a whole burst, so the reserve is in use until the gateway has reacted.
+
+    The clients send HELLO first. Otherwise its timeout would free the reserve in any case.
+    """
+    for client in clients:
+        with suppress(ConnectionError):
+            client.handshake()
+            client.hello()
     files = Path(f"/proc/{node.process_ids()['gateway-0']}/fd")
     wait_until(lambda: len(list(files.iterdir())) <= LIMIT - RESERVED // 2, "free descriptors")
 
@@ -72,10 +77,10 @@ def test_at_the_hard_limit_the_earlier_clients_are_served(tmp_path: Path, port: 
         gateway = node.process_ids()["gateway-0"]
         native.put("key", "before")
         grpc.get("key")
-        with burst(getattr(node, port)):
+        with burst(getattr(node, port)) as clients:
             node.wait_line("LimitNOFILE")
             if port == "zmq_port":
-                wait_for_surplus_to_close(node)
+                wait_for_surplus_to_close(node, clients)
             grpc.defragment()  # the gateway has to open a new database
             node.kill_process("applier")  # and a new socket
             native.put("key", "after")
