@@ -19,9 +19,9 @@ from tests.support.plugins.skips import need_programs
 from tests.support.servers.node import CLI
 from tests.support.servers.process import Server
 
-PREVIOUS_VERSION = "0.4.0"
+PREVIOUS_VERSION = "0.5.0"
 """The only version from which a rolling upgrade is supported."""
-PREVIOUS_COMMIT = "846b512f"
+PREVIOUS_COMMIT = "4d9713fd"
 SomeServer = TypeVar("SomeServer", bound=Server)
 
 
