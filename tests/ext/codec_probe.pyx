@@ -18,6 +18,7 @@ from kvnode._core.bytes.buf cimport (
     kv_rd_init,
     kv_slice,
 )
+from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
 from kvnode._core.bytes.protobuf_fields cimport fields_of
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope, lease_messages, watch_messages
@@ -27,6 +28,9 @@ from kvnode._core.codec.watch_messages cimport WatchHead
 from kvnode._core.shared.codes cimport *
 
 from kvnode.base.errors import DecodeError
+
+cdef extern from "crc32c.h":
+    int kv_crc_hw  # each extension has its own
 
 UNION_NAMES = {4: "version", 5: "create_revision", 6: "mod_revision", 8: "lease"}
 ENVELOPE_ERRORS = {ITEM_UNKNOWN_FLAGS: "unknown flags", ITEM_UNKNOWN_VERSION: "unknown version"}
@@ -41,6 +45,14 @@ cdef class Arena:
 
 cdef kv_slice optional_slice(bytes data):
     return kv_slice(NULL, 0) if data is None else slice_of(data)
+
+
+def crc32c_without_hardware(bytes data not None, uint32_t crc=0):
+    """Computes a CRC as on a processor that has no instruction for it."""
+    global kv_crc_hw
+    kv_crc_init()
+    kv_crc_hw = 0
+    return kv_crc32c(crc, <const char *>data, len(data))
 
 
 # --- requests -----------------------------------------------------------------------------------
