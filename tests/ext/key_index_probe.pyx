@@ -37,7 +37,7 @@ from kvnode._core.mvcc.records cimport (
     read_head,
     read_record,
 )
-from kvnode._core.storage.store cimport STATUS_OK
+from kvnode._core.storage.store cimport STATUS_OK, store_get_next_chunk
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
 from kvnode.base.errors import CorruptionError
@@ -94,6 +94,14 @@ def read(ReadTxn txn not None, uint64_t main, uint32_t sub=0):
         return record.flags, record.depth, record.prev_main, record.prev_sub, bytes_of(record.kv)
     finally:
         kv_buf_free(&buf)
+
+
+def next_chunk(ReadTxn txn not None, bytes previous not None, bytes key not None):
+    """Returns the value that the store's get_next_chunk finds, or None."""
+    cdef kv_slice value
+    if not exists(store_get_next_chunk(txn.txn, slice_of(previous), slice_of(key), &value)):
+        return None
+    return bytes_of(value)
 
 
 def write(

@@ -33,6 +33,7 @@ from kvnode._core.storage.store cimport (
     STATUS_OK,
     ST_KEY_MAX,
     TREE_COUNT,
+    TREE_REVS,
     Status,
     Store,
     is_below,
@@ -384,6 +385,12 @@ cdef Status mem_get(void *txn, int tree, kv_slice key, kv_slice *val) noexcept n
     return STATUS_OK
 
 
+cdef Status mem_get_next_chunk(
+    void *txn, kv_slice previous, kv_slice key, kv_slice *val
+) noexcept nogil:
+    return mem_get(txn, TREE_REVS, key, val)
+
+
 cdef Status check_key(mem_txn *t, kv_slice key) noexcept nogil:
     if not t.writes:
         return fail(t.env, b"write in a read transaction")
@@ -527,6 +534,7 @@ cdef class MemStore(Store):
         self.ops.begin_read = mem_begin_read
         self.ops.end_read = mem_end_read
         self.ops.get = mem_get
+        self.ops.get_next_chunk = mem_get_next_chunk
         self.ops.put = mem_put
         self.ops.append = mem_append
         self.ops.delete = mem_delete

@@ -95,6 +95,10 @@ cdef inline SkipListNode *table_next(
         prefetch(version_at(table, kv_acquire(&following.newest)))
     return following
 
+cdef inline SkipListNode *first_node(const MappedTable *table, int tree) noexcept nogil:
+    """Returns the node with the lowest key of the tree's skip list, or NULL."""
+    return node_at(table, kv_acquire(links_of(node_at(table, table.header.heads[tree]))))
+
 cdef inline const Commit *commit_at(const MappedTable *table, Ref ref) noexcept nogil:
     return <const Commit *>version_at(table, ref)
 

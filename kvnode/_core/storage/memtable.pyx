@@ -163,10 +163,6 @@ cdef SkipListNode *table_seek(const MappedTable *table, int tree, kv_slice key) 
     return search.after
 
 
-cdef inline SkipListNode *first_node(const MappedTable *table, int tree) noexcept nogil:
-    return table_next(table, node_at(table, table.header.heads[tree]))
-
-
 # --- writing --------------------------------------------------------------------------------------
 
 cdef Ref allocate(MappedTable *table, uint64_t *part_bytes, uint64_t size) noexcept nogil:

@@ -61,6 +61,11 @@ ctypedef struct kv_store:
     void (*end_read)(void *txn) noexcept nogil
     # single operations
     Status (*get)(void *txn, int tree, kv_slice key, kv_slice *value) noexcept nogil
+    # Returns what `get` returns for `key` in TREE_REVS, where that chunk of a record follows the
+    # chunk `previous`. A store that has just looked up `previous` may save the search.
+    Status (*get_next_chunk)(
+        void *txn, kv_slice previous, kv_slice key, kv_slice *value
+    ) noexcept nogil
     Status (*put)(void *txn, int tree, kv_slice key, kv_slice value) noexcept nogil
     # The key must sort last in the tree. The caller fills the n bytes at *dst immediately.
     Status (*append)(void *txn, int tree, kv_slice key, size_t n, uint8_t **dst) noexcept nogil
@@ -116,6 +121,11 @@ cdef inline void store_end_read(StoreTxn *txn) noexcept nogil:
 
 cdef inline Status store_get(StoreTxn txn, int tree, kv_slice key, kv_slice *value) noexcept nogil:
     return txn.ops.get(txn.handle, tree, key, value)
+
+cdef inline Status store_get_next_chunk(
+    StoreTxn txn, kv_slice previous, kv_slice key, kv_slice *value
+) noexcept nogil:
+    return txn.ops.get_next_chunk(txn.handle, previous, key, value)
 
 cdef inline Status store_put(StoreTxn txn, int tree, kv_slice key, kv_slice value) noexcept nogil:
     return txn.ops.put(txn.handle, tree, key, value)
