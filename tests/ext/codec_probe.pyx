@@ -19,9 +19,10 @@ from kvnode._core.bytes.buf cimport (
     kv_slice,
 )
 from kvnode._core.bytes.crc32c cimport kv_crc32c, kv_crc_init
-from kvnode._core.bytes.protobuf_fields cimport fields_of
+from kvnode._core.bytes.protobuf_fields cimport fields_of, put_message_field
 from kvnode._core.bytes.slices cimport bytes_of, empty_buf, slice_of, take_bytes
 from kvnode._core.codec cimport envelope, lease_messages, watch_messages
+from kvnode._core.codec.field_numbers cimport TAG_RANGE_RESPONSE_KVS
 from kvnode._core.codec.request_checks cimport RequestShape, inspect_request
 from kvnode._core.codec.kv_messages cimport *
 from kvnode._core.codec.watch_messages cimport WatchHead
@@ -346,7 +347,7 @@ cdef int put_answer(kv_buf *b, int kind, dict a, bint late_header) except -1:
     elif kind == OP_RANGE:
         put_header(b, now)
         for kv in a.get("kvs", ()):
-            range_add(b, slice_of(kv))
+            put_message_field(b, TAG_RANGE_RESPONSE_KVS, <bytes>kv, len(kv))
         plain.time_ms = 0
         range_finish(b, &plain, a.get("more", False), a.get("count", 0))
     elif kind == OP_TXN:

@@ -96,11 +96,10 @@ def execute(
 ):
     """Calls range_execute like the state machine. Returns (code, response without header)."""
     cdef RangeReq req
-    cdef kv_buf scratch, out
+    cdef kv_buf out
     cdef Code code = decode_range(body, len(body), &req) or check_range(&req)
     if code != CODE_OK:
         return code, b""
-    kv_buf_init(&scratch)
     kv_buf_init(&out)
     try:
         must(
@@ -112,7 +111,6 @@ def execute(
                 floor=floor,
                 header=NULL,
                 gaps=NULL,
-                buf=&scratch,
                 bytes_max=0,
                 out=&out,
                 code=&code,
@@ -120,7 +118,6 @@ def execute(
         )
         return code, out.p[:out.n]
     finally:
-        kv_buf_free(&scratch)
         kv_buf_free(&out)
 
 

@@ -182,8 +182,7 @@ cdef void put_delete_response(
     size_t prev_n,
 ) noexcept nogil
 
-# RangeResponse: put_header, range_add for each key, range_finish.
-cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil
+# RangeResponse: put_header, a field for each key (mvcc/range_output.pxd), range_finish.
 # If the request has a time, its `revision` must be the one found for it.
 cdef void range_finish(
     kv_buf *buf, const RangeReq *request, bint more, int64_t count

@@ -400,10 +400,6 @@ cdef void put_delete_response(
     kv_put_bytes(buf, prev_fields, prev_n)
 
 
-cdef void range_add(kv_buf *buf, kv_slice raw_kv) noexcept nogil:
-    put_message_field(buf, TAG_RANGE_RESPONSE_KVS, raw_kv.p, raw_kv.n)
-
-
 cdef void range_finish(
     kv_buf *buf, const RangeReq *request, bint more, int64_t count
 ) noexcept nogil:

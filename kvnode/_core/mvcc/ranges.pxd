@@ -47,7 +47,7 @@ ctypedef struct RangeState:
     BlockSpan span  # the next blocks to skip
     bint span_sought  # for the rest of the range, of which only the count is needed
     uint64_t unseen  # entries passed since the last skip that had no key at `revision`
-    kv_buf scratch  # chunked values
+    kv_buf scratch  # a chunked value by which the keys are sorted
     kv_buf second_scratch  # the other value of a comparison, or output that is only measured
     Revisions stamped  # those whose stamps are in the current message
     RangeItem *items
@@ -97,7 +97,8 @@ cdef Code range_init(
 # Appends to `out` until about work_max units (shared/work) or bytes_max are spent; 0 = unbounded.
 # Returns STATUS_OK when the response is complete, or STATUS_PAUSED; the next call may use a newer
 # snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
-# result is STATUS_NOT_FOUND, and the caller responds with CODE_COMPACTED.
+# result is STATUS_NOT_FOUND, and the caller responds with CODE_COMPACTED. After any other
+# failure, the caller drops what this step has appended.
 cdef Status range_step(
     RangeState *state, StoreTxn txn, int64_t floor, uint64_t work_max, size_t bytes_max, kv_buf *out
 ) noexcept nogil
@@ -110,9 +111,8 @@ cdef Status range_back(RangeState *state, const RangePosition *saved) noexcept n
 
 # Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
 # refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
-# written, `current` is the revision of those writes. `buf` is scratch space for chunked values.
-# It never pauses. It gives up with STATUS_TOO_LARGE once the keys have taken bytes_max, unless
-# that is 0.
+# written, `current` is the revision of those writes. It never pauses. It gives up with
+# STATUS_TOO_LARGE once the keys have taken bytes_max, unless that is 0.
 cdef Status range_execute(
     StoreTxn txn,
     const RangeReq *req,
@@ -121,7 +121,6 @@ cdef Status range_execute(
     int64_t floor,
     const RespHeader *header,
     Gaps *gaps,
-    kv_buf *buf,
     size_t bytes_max,
     kv_buf *out,
     Code *code,

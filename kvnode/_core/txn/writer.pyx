@@ -144,7 +144,6 @@ cdef int read_range(
         floor=max(writer.compacted, 0),
         header=header,
         gaps=&writer.gaps,
-        buf=&writer.value,
         bytes_max=writer.out_max - out.n + 1,
         out=out,
         code=&code,

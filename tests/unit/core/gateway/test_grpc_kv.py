@@ -14,7 +14,7 @@ from kvnode._core.shared.connection_errors import rate_limit
 from kvnode._core.shared.counters import DB_DISK_PRESSURE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import STATUS, Code, Grpc, Kind
-from kvnode.base.trees import TREE_STAMPS
+from kvnode.base.trees import TREE_REVS, TREE_STAMPS
 from kvnode.config.memory_plan import GatewayBudget
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.kvnodepb_pb2 import PublishRequest
@@ -347,6 +347,30 @@ def test_a_read_overtaken_by_gc_fails(method: str, caplog: pytest.LogCaptureFixt
     assert (call.status, call.text) == (Grpc.INTERNAL, STATUS[Code.COMPACTED][1])
     assert sum(map(len, call.messages)) < 20 << 20
     assert caplog.text.count("--auto-compaction-retention") == 1
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_a_value_with_a_corrupt_chunk_is_never_sent(is_missing: bool) -> None:
+    """Chunks are joined in the response, so the bad one is there before its CRC is checked."""
+    member = filled(20, value_bytes=50_000)
+    put(member, b"last", bytes(5000))
+    with member.store.begin_write() as txn:
+        *_, (name, chunk) = txn.items(TREE_REVS)
+        txn.delete(TREE_REVS, name)
+        if not is_missing:
+            txn.put(TREE_REVS, name, chunk[:-1] + b"\1")
+        txn.commit()
+    put(member, b"renews the snapshot")
+    for start, end in (b"last", b""), (b"last", b"m"), (b"k", b"m"):
+        request = rpcpb.RangeRequest(key=start, range_end=end)
+        for method, body in (
+            ("KV/Range", request),
+            ("KV/RangeStream", request),
+            ("KV/Txn", rpcpb.TxnRequest(success=[{"request_range": request}])),
+        ):
+            call = member.call(method, body.SerializeToString())
+            assert call.text == STATUS[Code.CORRUPT][1]
+            assert not any(b"last" in message for message in call.messages)
 
 
 def test_a_cancelled_read_is_forgotten() -> None:
