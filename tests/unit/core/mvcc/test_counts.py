@@ -21,7 +21,7 @@ from kvnode.base.errors import CorruptionError
 from kvnode.base.trees import TREE_BLOCKS, TREE_KEYS
 from kvnode.proto import rpc_pb2
 from kvnode.storage import scrub
-from tests.ext import range_probe
+from tests.ext import key_index_probe, range_probe
 from tests.ext.memory_store import MemStore
 from tests.oracle import counts as oracle
 from tests.oracle.ranges import MOD, Request, execute
@@ -187,10 +187,10 @@ def test_a_small_range_at_an_old_revision_does_not_read_all_later_changes(filled
 
 @pytest.mark.full
 def test_counts_are_exact_after_a_fold_in_the_middle_of_a_revision(filled: Writer) -> None:
-    """The 400 changes fill one chunk, which is folded. The rest is too small for another fold."""
-    last = filled.write(*((key(number), b"new") for number in range(1001, 1801, 2)))
+    """The 800 changes fill two chunks, which cause a fold. The rest is too small for another."""
+    last = filled.write(*((key(number), b"new") for number in range(1001, 2601, 2)))
     main, sub = stored(filled).folded
-    assert main == last and sub < 399
+    assert main == last and sub < 799
     for revision in (last - 1, last):
         work_of(filled, Request(b"k", b"l", revision=revision, count_only=True))
 
@@ -217,6 +217,45 @@ def test_gc_merges_blocks_and_drops_changes(filled: Writer) -> None:
     filled.free(0, filled.history.compacted)
     check(filled)
     assert len(stored(filled).blocks) <= 2 and stored(filled).changes == []
+
+
+def test_larger_blocks_are_split_over_several_folds() -> None:
+    """Version 0.5 wrote blocks of four times the size. One fold must not read them all."""
+
+    def large_blocks() -> list[oracle.Block]:
+        return [block for block in stored(w).blocks if block.entries > 8]
+
+    w = Writer(MemStore(), 32)
+    w.write(*((key(number), b"v") for number in range(2400)))
+    before = large_blocks()
+    assert len(before) > 2 * 64
+    w.counting = key_index_probe.CounterProbe(w.txn, 8)
+    w.write(*((block.lower + b"+", b"v") for block in before[:-1]))
+    assert len(large_blocks()) == len(before) - 64
+    check(w)
+
+    # A block that grows can't wait, even if the blocks before it take all of the fold's splits.
+    postponed = large_blocks()[:-1]
+    w.write(
+        *((block.lower + b"-", b"v") for block in postponed),
+        *((b"last%d" % number, b"v") for number in range(40)),
+    )
+    assert len(large_blocks()) == len(postponed) - 64
+    assert stored(w).blocks[-1].entries <= 8
+    check(w)
+    w.close()
+
+
+@pytest.mark.parametrize(("keys", "folds"), [(500, True), (1100, False)])
+def test_only_a_small_index_is_folded_after_few_changes(keys: int, folds: bool) -> None:
+    w = Writer(MemStore(), 8)
+    w.write(*((key(number), b"v") for number in range(keys)))
+    w.counting.trim(w.txn, [], 0)
+    last = w.write(*((b"new%d" % number, b"v") for number in range(40)))
+    assert (stored(w).folded[0] == last) == folds
+    last = w.write(*((b"newer%d" % number, b"v") for number in range(80)))
+    assert stored(w).folded[0] == last
+    w.close()
 
 
 def test_a_write_txn_counts_its_own_writes_without_visiting_the_keys() -> None:
