@@ -22,6 +22,9 @@ LARGE, LARGE_VALUE = b"/large/", b"w" * 5000
 WATCHES = 100
 BATCH_PUTS = 100
 INGESTED_KEYS = 500
+INGEST_STEPS = 16
+"""These span the longest interval between two folds of the key counts. With fewer, a build's total
+would vary by 8%, depending on whether a fold happens to be among them."""
 PAGE_KEYS = 500
 STEP_SECONDS = 0.005
 
@@ -140,6 +143,6 @@ WORKLOADS = {
     "fanout": Workload("a watch event", Driver.fan_out, 6, MEMBERS * WATCHES),
     "list": Workload(f"a page of {PAGE_KEYS} keys", Driver.list_page, 6),
     "list_large": Workload("a listed key with a value of 5 kB", Driver.list_large, 3, PAGE_KEYS),
-    "ingest": Workload("a key of a batch over ZeroMQ", Driver.ingest, 6, INGESTED_KEYS),
+    "ingest": Workload("a key of a batch over ZeroMQ", Driver.ingest, INGEST_STEPS, INGESTED_KEYS),
     "idle": Workload("an idle second", Driver.idle, 1),
 }
