@@ -27,7 +27,8 @@ from kvnode.backup.files.storage import Folder
 from kvnode.backup.restore.lineages import Lineages
 from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
-from kvnode.base.limits import REQUEST_WORK_MAX
+from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX
+from kvnode.base.trees import TREE_BLOCKS
 from kvnode.client.load import fetch_load
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial, under_load
@@ -35,12 +36,15 @@ from tests.cluster.versions import apply_entries
 from tests.cluster.versions.builds import NEW, Build, build_previous
 from tests.cluster.versions.secure_cluster import PASSWORD, SecureCluster
 from tests.ext.memory_store import MemStore
+from tests.oracle import counts
 from tests.oracle.requests import Group, Poison
 from tests.support.checkers.pages import shell_blocks
 from tests.support.files.archives import ArchiverProcess, wait_archived
+from tests.support.files.live_database import read_database
 from tests.support.in_memory.state_machine import LogMaker, encode_entry
 from tests.support.paths import ROOT
-from tests.support.servers.catch_up import cut_logs, generation
+from tests.support.servers.catch_up import cut_logs, generation, short_log_cluster
+from tests.support.servers.cluster import serving
 from tests.support.servers.node import CLI, Node
 from tests.support.servers.process import Server
 from tests.support.waiting import wait_until
@@ -64,7 +68,7 @@ def old() -> Build:
 class Upgrade:
     """A cluster under checked load, with an archiver of each version on one archive.
 
-    An upgraded member has `gateways` gateways. The others have one, which was their default.
+    An upgraded member has `gateways` gateways. The others have one.
     """
 
     def __init__(self, cluster: SecureCluster, trial: Trial, old: Build, gateways: int) -> None:
@@ -279,6 +283,79 @@ def test_each_version_continues_the_wal_of_the_other_after_kill_9(
                 node.kill()
     finally:
         node.kill()
+
+
+# --- key counts -----------------------------------------------------------------------------------
+
+
+def churn(client: Client, keys: set[bytes], rng: random.Random) -> None:
+    """Creates enough keys for a fold in both versions, deletes a run of them, and compacts."""
+    new = {b"k%08d" % rng.randrange(10**8) for _ in range(10_000)}
+    client.put_batch({key: value_of(key) for key in sorted(new, key=lambda key: key[::-1])})
+    start = rng.randrange(90)
+    first, end = b"k%02d" % start, b"k%02d" % (start + 9)
+    client.compact(client.delete(first, end).header.revision, physical=True)
+    keys |= new
+    keys -= {key for key in keys if first <= key < end}
+
+
+def value_of(key: bytes) -> bytes:
+    """One value in a hundred has several chunks."""
+    return key * (600 if key.endswith(b"00") else 1)
+
+
+def check_pages(node: Node, keys: set[bytes]) -> None:
+    ordered = sorted(keys)
+    with Client(node.endpoint, timeout=60) as client:
+        for at in range(0, len(ordered), 500):
+            page = client.range(ordered[at], b"l", limit=500)
+            assert page.count == len(ordered) - at
+            wanted = [(key, value_of(key)) for key in ordered[at : at + 500]]
+            assert [(kv.key, kv.value) for kv in page.kvs] == wanted
+
+
+def largest_block(node: Node) -> int:
+    stored = read_database(node, lambda txn: counts.decode(txn.items(TREE_BLOCKS)))
+    return max(block.entries for block in stored.blocks)
+
+
+def test_each_version_continues_the_blocks_of_the_other(tmp_path: Path, old: Build) -> None:
+    """Version 0.5 has blocks of up to 2,048 index entries. Neither version converts a database."""
+    node, keys, rng = Node(tmp_path), set[bytes](), random.Random(1)
+    for build in [old, NEW] * 2:
+        with build.adopt(node), Client(node.endpoint, timeout=60) as client:
+            check_pages(node, keys)
+            churn(client, keys, rng)
+            check_pages(node, keys)
+        assert (largest_block(node) > BLOCK_ENTRIES_MAX) == (build is old)
+        for checker in old, NEW:
+            checker.output(f"kvnode verify {node.data_dir}")
+
+
+def test_members_with_different_blocks_agree_and_exchange_snapshots(
+    tmp_path: Path, old: Build
+) -> None:
+    cluster, keys, rng = short_log_cluster(tmp_path), set[bytes](), random.Random(2)
+    a, b, c = cluster.nodes
+    old.adopt(a)
+    with serving(cluster):
+        for leader, lagging in (a, b), (c, a):
+            with Client(cluster.leader().endpoint, timeout=60) as client:
+                client.move_leader(cluster.status(leader).header.member_id)
+            lagging.stop()
+            before = generation(lagging)
+            with Client(leader.endpoint, timeout=60) as client:
+                churn(client, keys, rng)
+                cut_logs(cluster, [node for node in cluster.nodes if node is not lagging], client)
+                lagging.start()
+                wait_until(lambda node=lagging, before=before: generation(node) > before)
+                churn(client, keys, rng)
+            cluster.settle()  # compares the state hashes
+            for node in cluster.nodes:
+                check_pages(node, keys)
+        assert largest_block(a) > BLOCK_ENTRIES_MAX >= largest_block(c)
+    for checker, node in itertools.product((old, NEW), cluster.nodes):
+        checker.output(f"kvnode verify {node.data_dir}")
 
 
 # --- entries --------------------------------------------------------------------------------------
