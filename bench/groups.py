@@ -15,7 +15,6 @@ from bench.comparisons import (
     garbage_collection,
     generator,
     idle,
-    list_costs,
     live_migration,
     pipelines,
     production,
@@ -23,6 +22,7 @@ from bench.comparisons import (
     python_clients,
     quota,
     requests,
+    single_list,
     sizing,
     storage,
     watches,
@@ -79,6 +79,10 @@ USUAL = {
 IMPORT_PART = 0.2
 SHORT = {
     "lists": Group("Lists", [partial(requests.lists, part=part) for part in requests.LIST_PARTS]),
+    "single_list": Group(
+        "One member with mutual TLS: one list on one connection",
+        [partial(single_list.rows, value_size=size) for size in single_list.VALUES],
+    ),
     "protocols": Group("ZeroMQ with CURVE, against gRPC with mutual TLS", [protocols.rows]),
     "import": Group(
         "A short import", [lambda options: pipelines.import_rows(options.scaled(IMPORT_PART))]
@@ -145,10 +149,6 @@ FOR_DEVELOPERS = {
     ),
     "single_puts": Group("Production set-up: single puts, against etcd", [production.single_puts]),
     "puts": Group("Without TLS: puts", [requests.puts]),
-    "list_costs": Group(
-        "One member: the CPU time of lists",
-        [partial(list_costs.rows, value_size=size) for size in (256, 5000)],
-    ),
     "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
     "compaction": Group(
         "One member: writes and garbage collection",

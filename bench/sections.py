@@ -87,7 +87,7 @@ def _cores_table(rows: Rows) -> str:
 
     lines = (
         [gateways, *(cell(load.row_name(gateways)) for load in cores.LOADS)]
-        for gateways in (cores.ONE, cores.FOUR)
+        for gateways in (cores.GATEWAYS[1], cores.GATEWAYS[4])
     )
     return _markdown(["eight emulated cores", *(load.name for load in cores.LOADS)], lines)
 

@@ -68,7 +68,7 @@ PROTOCOLS = {("protocols", name): name for name in protocols.LOADS}
 CORES = {
     ("cores", load.row_name(gateways)): load.row_name(gateways)
     for load in cores.LOADS
-    for gateways in (cores.ONE, cores.FOUR)
+    for gateways in (cores.GATEWAYS[1], cores.GATEWAYS[4])
 }
 
 FAILOVERS = {

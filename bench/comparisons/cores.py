@@ -1,12 +1,15 @@
-"""Compares etcd, one gateway and four on eight emulated cores (harness/emulated_cores).
+"""Compares etcd with one, four and eight gateways on eight emulated cores.
 
 Each is one member with mutual TLS. The load generator has 24 connections, and is not throttled.
+harness/emulated_cores says how the emulation favours etcd.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 from bench.comparisons.requests import LIST, LIST_PARTS
@@ -15,9 +18,10 @@ from bench.harness.rows import Options, Row
 from bench.harness.servers import PUTS, Metered, Pair, Side, row, running
 
 CONNECTIONS = 24
-ROUND_PART = 0.7
-"""Of `--seconds`, because a round has three sides."""
-ONE, FOUR = "1 gateway", "4 gateways"
+ROUND_PART = 0.5
+"""Of `--seconds`, because a round has four sides."""
+GATEWAYS = {1: "1 gateway", 4: "4 gateways", 8: "8 gateways"}
+"""Four are the default on eight cores."""
 
 
 class Load(NamedTuple):
@@ -61,14 +65,16 @@ def rows(options: Options, load: Load) -> Iterator[Row]:
         return figures.key_rate if is_list else figures.rate
 
     options = replace(options.scaled(LIST_PARTS[0]), seconds=ROUND_PART * options.seconds)
-    with (
-        running(options, "baseline", mutual_tls=True) as other,
-        running(options, "kvnode", flags=["--gateways=1"], mutual_tls=True) as narrow,
-        running(options, "kvnode", flags=["--gateways=4"], mutual_tls=True) as wide,
-    ):
-        pair = Pair(options, [other, narrow, wide], load.value_size)
-        baseline, one, four = pair.measure_both(measure)
+    with ExitStack() as stack:
+        sides = [stack.enter_context(running(options, "baseline", mutual_tls=True))]
+        for count in GATEWAYS:
+            node = running(options, "kvnode", flags=[f"--gateways={count}"], mutual_tls=True)
+            sides.append(stack.enter_context(node))
+        pair = Pair(options, sides, load.value_size)
+        baseline, *results = pair.measure_both(measure)
     unit = "keys/s" if is_list else "/s"
-    yield row(load.row_name(ONE), unit, [baseline, one], rate)
-    yield row(load.row_name(FOUR), unit, [baseline, four], rate)
-    yield row(load.row_name(f"{FOUR} against {ONE}"), unit, [one, four], rate)
+    nodes = list(zip(GATEWAYS.values(), results, strict=True))
+    for name, own in nodes:
+        yield row(load.row_name(name), unit, [baseline, own], rate)
+    for (fewer, before), (more, after) in pairwise(nodes):
+        yield row(load.row_name(f"{more} against {fewer}"), unit, [before, after], rate)

@@ -35,7 +35,7 @@ def curves(options: Options, in_flight: Sequence[int] = IN_FLIGHT) -> Iterator[R
     pair = production_cluster(options)
     for kind in ("read", "put"):
         for count in in_flight:
-            reports = _run(pair, options.seconds / 2, kinds=[kind], in_flight=count)
+            reports = run_caller(pair, options.seconds / 2, kinds=[kind], in_flight=count)
             yield from _point_rows(point_name(kind, count), reports, kind)
 
 
@@ -48,7 +48,7 @@ def single_puts(options: Options) -> Iterator[Row]:
     with ExitStack() as stack:
         sides = [stack.enter_context(running(*set_up, 3, mutual_tls=True)) for set_up in set_ups]
         pair = Pair(options.scaled(0.1), sides)
-        kvnode, etcd, *other = _run(pair, options.seconds, kinds=["put"], in_flight=1)
+        kvnode, etcd, *other = run_caller(pair, options.seconds, kinds=["put"], in_flight=1)
     yield from _point_rows("This build against etcd", [etcd, kvnode], "put")
     if options.other_build:
         name = f"{other_build.describe(options.other_build)} against etcd"
@@ -57,7 +57,7 @@ def single_puts(options: Options) -> Iterator[Row]:
 
 def quiet_cluster(options: Options) -> Iterator[Row]:
     pair = production_cluster(options)
-    reports = _run(pair, options.seconds, kinds=["put", "read"], rate=QUIET_RATE)
+    reports = run_caller(pair, options.seconds, kinds=["put", "read"], rate=QUIET_RATE)
     for kind in ("put", "read"):
         for percentile in (50, 99):
             yield _latency_row(kind.capitalize(), reports, kind, percentile)
@@ -71,7 +71,7 @@ def at_a_distance(options: Options, distance: Distance, in_flight: Sequence[int]
     yield from curves(options, in_flight)
 
 
-def _run(pair: Pair, seconds: float, **load: Any) -> list[list[Report]]:
+def run_caller(pair: Pair, seconds: float, **load: Any) -> list[list[Report]]:
     """Compacts, and lets the sides alternate. Connections and watches stay for all rounds."""
     callers: dict[Side, subprocess.Popen[str]] = {}
 

@@ -46,9 +46,10 @@ def test_a_thread_is_limited_to_one_slow_core_and_then_released() -> None:
 
 @pytest.mark.slow(seconds=30)
 @pytest.mark.parametrize("load", cores.LOADS, ids=lambda load: load.counted)
-def test_three_sides_are_compared_in_the_same_rounds(tmp_path: Path, load: cores.Load) -> None:
+def test_four_sides_are_compared_in_the_same_rounds(tmp_path: Path, load: cores.Load) -> None:
     require("etcd")
-    one, four, gain = cores.rows(Options(20_000, 3, 1, tmp_path / "files"), load)
-    assert one.baseline == four.baseline
-    assert (gain.baseline, gain.kvnode) == (one.kvnode, four.kvnode)
-    assert gain.ratio > 0
+    one, four, eight, *gains = cores.rows(Options(20_000, 3, 1, tmp_path / "files"), load)
+    assert one.baseline == four.baseline == eight.baseline
+    compared = [(gain.baseline, gain.kvnode) for gain in gains]
+    assert compared == [(one.kvnode, four.kvnode), (four.kvnode, eight.kvnode)]
+    assert all(gain.ratio > 0 for gain in gains)

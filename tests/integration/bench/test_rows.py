@@ -313,7 +313,7 @@ def test_a_restored_snapshot_is_read(tmp_path: Path) -> None:
 
 @pytest.mark.slow(seconds=40)
 @pytest.mark.parametrize(
-    ("name", "count"), [("builds", 6), ("bulk", 1), ("list_costs", 2), ("publication", 1)]
+    ("name", "count"), [("builds", 6), ("bulk", 1), ("single_list", 10), ("publication", 1)]
 )
 def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
     options = Options(10_000, 0.5, 1, tmp_path / "files", other_build=ROOT)

@@ -1,10 +1,12 @@
-// Command caller sends single puts and linearizable reads with etcd's Go client, over mutual TLS.
+// Command caller sends puts, linearizable reads and lists with etcd's Go client, over mutual TLS.
 //
 // It has a connection to each member, and on each a watch of the prefix. Every request goes to the
-// next member, as with the client's own balancer, and names a random key that the prefix has.
+// next member, as with the client's own balancer. A put or a read names a random key that the prefix
+// has. A list reads the whole prefix, and counts as one request.
 //
-// Each line of input is a load in JSON. The answer is a line with the figures of "put" and "read".
-// A failed request, or a watch that misses an event, ends the program with status 1.
+// Each line of input is a load in JSON. The answer is a line with the figures of "put", "read" and
+// "list". A failed request, a list that misses a key, or a watch that misses an event, ends the
+// program with status 1.
 package main
 
 import (
@@ -33,6 +35,7 @@ type load struct {
 	Kinds    []string `json:"kinds"`
 	InFlight int      `json:"in_flight"`
 	Rate     float64  `json:"rate"`
+	PageKeys int64    `json:"page_keys"` // of a list; with 0, it uses RangeStream
 }
 
 type figures struct {
@@ -49,6 +52,7 @@ type member struct {
 
 type caller struct {
 	members        []*member
+	prefix         string
 	keys           []string
 	value          string
 	requests, puts atomic.Int64
@@ -72,16 +76,16 @@ func duration(seconds float64) time.Duration {
 }
 
 // prepare reads the keys and one value, and starts the watches.
-func (c *caller) prepare(prefix string) {
+func (c *caller) prepare() {
 	defer time.AfterFunc(patience, func() { log.Fatal("the keys did not arrive") }).Stop()
 	ctx, first := context.Background(), c.members[0]
-	list := must(first.Get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly()))
+	list := must(first.Get(ctx, c.prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly()))
 	for _, record := range list.Kvs {
 		c.keys = append(c.keys, string(record.Key))
 	}
 	c.value = string(must(first.Get(ctx, c.keys[0])).Kvs[0].Value)
 	for _, m := range c.members {
-		watch := m.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(list.Header.Revision+1))
+		watch := m.Watch(ctx, c.prefix, clientv3.WithPrefix(), clientv3.WithRev(list.Header.Revision+1))
 		go func() {
 			for response := range watch {
 				check(response.Err())
@@ -91,16 +95,49 @@ func (c *caller) prepare(prefix string) {
 	}
 }
 
-// call sends a request of one of these kinds, and waits for its response.
-func (c *caller) call(kinds []string) {
+// list reads all keys of the prefix at one revision, and returns their number.
+func (c *caller) list(m *member, pageKeys int64) (count int) {
+	ctx, start := context.Background(), c.prefix
+	toEnd := clientv3.WithRange(clientv3.GetPrefixRangeEnd(c.prefix))
+	if pageKeys == 0 {
+		for part := range must(m.GetStream(ctx, start, toEnd)) {
+			check(part.Err())
+			count += len(part.Kvs)
+		}
+		return count
+	}
+	for revision := int64(0); ; {
+		page := must(m.Get(ctx, start, toEnd, clientv3.WithLimit(pageKeys), clientv3.WithRev(revision)))
+		count += len(page.Kvs)
+		if !page.More {
+			return count
+		}
+		start = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+		if revision == 0 {
+			revision = page.Header.Revision
+		}
+	}
+}
+
+// call sends a request of one of the load's kinds, and waits for its response.
+func (c *caller) call(l load) {
 	m := c.members[int(c.requests.Add(1))%len(c.members)]
-	kind, key := kinds[rand.N(len(kinds))], c.keys[rand.N(len(c.keys))]
+	kind, key := l.Kinds[rand.N(len(l.Kinds))], c.keys[rand.N(len(c.keys))]
 	start := time.Now()
-	if kind == "put" {
+	switch kind {
+	case "put":
 		must(m.Put(context.Background(), key, c.value))
 		c.puts.Add(1)
-	} else if must(m.Get(context.Background(), key)).Count != 1 {
-		log.Fatal("a read did not find ", key)
+	case "read":
+		if must(m.Get(context.Background(), key)).Count != 1 {
+			log.Fatal("a read did not find ", key)
+		}
+	case "list":
+		if count := c.list(m, l.PageKeys); count != len(c.keys) {
+			log.Fatalf("a list returned %d of %d keys", count, len(c.keys))
+		}
+	default:
+		log.Fatal("unknown kind of request: ", kind)
 	}
 	took := time.Since(start)
 	c.mutex.Lock()
@@ -117,14 +154,14 @@ func (c *caller) send(l load) {
 	for range l.InFlight {
 		calls.Go(func() {
 			for time.Now().Before(end) {
-				c.call(l.Kinds)
+				c.call(l)
 			}
 		})
 	}
 	// At a rate, requests start at random times, and never wait for each other.
 	for due := time.Now(); l.Rate > 0 && due.Before(end); {
 		time.Sleep(time.Until(due))
-		calls.Go(func() { c.call(l.Kinds) })
+		calls.Go(func() { c.call(l) })
 		due = due.Add(duration(rand.ExpFloat64() / l.Rate))
 	}
 	calls.Wait()
@@ -158,12 +195,12 @@ func main() {
 	flag.StringVar(&files.KeyFile, "key", "", "the client's key")
 	flag.Parse()
 
-	var c caller
+	c := caller{prefix: *prefix}
 	for url := range strings.SplitSeq(*endpoints, ",") {
 		config := clientv3.Config{Endpoints: []string{url}, TLS: must(files.ClientConfig())}
 		c.members = append(c.members, &member{Client: must(clientv3.New(config))})
 	}
-	c.prepare(*prefix)
+	c.prepare()
 	input, output := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
 		var l load
