@@ -39,7 +39,8 @@ from kvnode.raft import types as raft
 from kvnode.raft.configuration import ChangeType
 from kvnode.server.consensus.leases.routing import ANSWER_FRAMES
 from kvnode.server.offline.quorum_recovery import entries_after, stopped_log
-from kvnode.server.offline.snapshot import apply_log, save_stopped
+from kvnode.server.offline.replay import apply_entries
+from kvnode.server.offline.snapshot import save_stopped
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.store import open_database
 from tests.oracle.envelope import parse_batch
@@ -80,6 +81,8 @@ PASSWORD = "secret"
 PLAN_PREFIX = "planned/"
 AFTER_PLAN = {"new": b"added", "0": b"changed", **dict.fromkeys("12345678", b"v")}
 """The keys below PLAN_PREFIX once saved.plan is published."""
+RECORDED_BLOCK_ENTRIES = 2048
+"""The size of a block of key counts is not part of the format, but it decides the tree's bytes."""
 SHOWN_BYTES_MAX = 60
 SHOWN_ITEMS_MAX = 30
 
@@ -163,16 +166,19 @@ def replay(data_dir: Path) -> dict[str, Any]:
     with stopped_log(str(data_dir)) as wal, closing(MemtableRegistry()) as registry:
         database, generation = open_database(data_dir / "member" / "state")
         with closing(LayeredStore(database, registry, generation, 1 << 28, 1)) as store:
-            flushed = Machine(store, wal.state.member_id, wal.state.cluster_id)
-            machine = apply_log(store, wal)
+            machine = Machine(
+                store, wal.state.member_id, wal.state.cluster_id, block_max=RECORDED_BLOCK_ENTRIES
+            )
+            flushed_index, flushed_revision = machine.applied_index, machine.revision
+            apply_entries(store, machine, entries_after(wal, flushed_index))
             batches = [
                 data
-                for _, _, kind, data in entries_after(wal, flushed.applied_index)
+                for _, _, kind, data in entries_after(wal, flushed_index)
                 if kind == raft.ENTRY_NORMAL and data
             ]
             groups = [group for batch in batches for group in parse_batch(batch)]
             return {
-                "flushed_revision": flushed.revision,
+                "flushed_revision": flushed_revision,
                 "revision": machine.revision,
                 "state_hash": machine.state_hash,
                 "entry_formats": sorted({batch[0] for batch in batches}),
