@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
 from bench import summary
-from bench.comparisons import cores
+from bench.comparisons import cores, single_list
 from bench.comparisons.protocols import BATCHES
 from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.harness.rows import CPU_SUFFIX, Row
@@ -41,16 +41,15 @@ def readme_sections(rows: Rows) -> dict[str, str]:
     tables = [_ratio_table(rows), short_table(rows, summary.README_TABLE)]
     if summary.CORES.keys() <= rows.keys():
         tables.insert(1, _cores_table(rows))
+    if summary.SINGLE_LIST.keys() <= rows.keys():
+        tables.insert(1, _single_list_table(rows))
     sections = {"figures": "\n\n".join(tables)}
-    if {summary.FEEDER, summary.IMPORT, *summary.PUT_BATCH} <= rows.keys():
+    if {summary.FEEDER, summary.IMPORT} <= rows.keys():
         etcd, kvnode = _medians(rows[summary.FEEDER])
         _, imported = _medians(rows[summary.IMPORT])
-        loop, concurrent = (figure(rows[key].ratio) for key in summary.PUT_BATCH)
         sections["import"] = (
             f"The same Go program loads kvnode at {kvnode}, and etcd at {etcd}. "
-            f"`kvnode import --no-atomic`, which also parses and diffs, reaches {imported}.\n"
-            f"In Python, `put_batch` is {loop} times as fast as a loop of `put`, and {concurrent} "
-            "times as fast as concurrent puts."
+            f"`kvnode import --no-atomic`, which also parses and diffs, reaches {imported}."
         )
     if summary.PROTOCOLS.keys() <= rows.keys():
         names = point_name("put", 1), point_name("put", 1000), BATCHES
@@ -59,18 +58,16 @@ def readme_sections(rows: Rows) -> dict[str, str]:
             f"With encryption, ZeroMQ has {single} times the throughput of kvnode's gRPC for "
             f"single puts, {many} with 1,000 in flight, and {batches} for batches of 100."
         )
-    if row := rows.get(summary.GENERATOR):
-        etcd, kvnode = _medians(row)
-        sections["generator"] = (
-            f"`kvnode bench` needs {kvnode} of CPU time per put, and etcd's `benchmark` {etcd}."
-        )
     return sections
+
+
+def _ratios_with_cpu(row: Row, cpu: Row) -> str:
+    return f"{row.ratio:.2f} (CPU {cpu.ratio:.2f}) {row.note}".rstrip()
 
 
 def _ratio_table(rows: Rows) -> str:
     def cell(key: Key) -> str:
-        row, cpu = rows[key], rows[cpu_key(key)]
-        return f"{row.ratio:.2f} (CPU {cpu.ratio:.2f}) {row.note}".rstrip()
+        return _ratios_with_cpu(rows[key], rows[cpu_key(key)])
 
     lines = (
         [f"{place}: {kind}s", *(cell((group, point_name(kind, count))) for count in IN_FLIGHT)]
@@ -80,6 +77,17 @@ def _ratio_table(rows: Rows) -> str:
     return _markdown(["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)], lines)
 
 
+def _single_list_table(rows: Rows) -> str:
+    names = [listing.name for listing in single_list.AS_KUBERNETES]
+    cells = [
+        _ratios_with_cpu(
+            rows["single_list", name], rows["single_list", name + single_list.CPU_SUFFIX]
+        )
+        for name in names
+    ]
+    return _markdown(names, [cells])
+
+
 def _cores_table(rows: Rows) -> str:
     def cell(name: str) -> str:
         row = rows["cores", name]
@@ -87,7 +95,7 @@ def _cores_table(rows: Rows) -> str:
 
     lines = (
         [gateways, *(cell(load.row_name(gateways)) for load in cores.LOADS)]
-        for gateways in (cores.GATEWAYS[1], cores.GATEWAYS[4])
+        for gateways in cores.GATEWAYS.values()
     )
     return _markdown(["eight emulated cores", *(load.name for load in cores.LOADS)], lines)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from bench.comparisons import cores, protocols, python_clients
+from bench.comparisons import cores, protocols, python_clients, single_list
 from bench.comparisons.clusters import FROZEN, KILLED
 from bench.comparisons.requests import IN_FLIGHT, LIST_PARTS, LIST_WRITES, list_name, point_name
 from bench.groups import IMPORT_PART
@@ -64,11 +64,16 @@ WORKLOADS = {
     IMPORT: f"Loading {IMPORTED_KEYS:,} keys: the Go program on etcd, and `kvnode import`",
     GENERATOR: "Load generator's CPU time per put: `benchmark` and `kvnode bench`",
 }
+SINGLE_LIST = {
+    ("single_list", name): name
+    for ending in ("", single_list.CPU_SUFFIX)
+    for name in (listing.name + ending for listing in single_list.LISTINGS)
+}
 PROTOCOLS = {("protocols", name): name for name in protocols.LOADS}
 CORES = {
     ("cores", load.row_name(gateways)): load.row_name(gateways)
     for load in cores.LOADS
-    for gateways in (cores.GATEWAYS[1], cores.GATEWAYS[4])
+    for gateways in cores.GATEWAYS.values()
 }
 
 FAILOVERS = {
@@ -115,6 +120,7 @@ README_TABLE = Table(QUIET_WRITES | FAILOVERS | LARGE_STORE)
 PAGE_TABLES = {
     "throughput": Table(THROUGHPUT, shows_cpu=True),
     "latency": Table(LATENCY),
+    "single_list": Table(SINGLE_LIST),
     "workloads": Table(WORKLOADS),
     "put_batch": Table(PUT_BATCH, ("`put`", "`put_batch`")),
     "cores": Table(CORES),

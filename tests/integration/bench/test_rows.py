@@ -30,13 +30,12 @@ from bench.summary import (
     CORES,
     FAILOVERS,
     FEEDER,
-    GENERATOR,
     IMPORT,
     PAGE_TABLES,
     PEAK_MEMORY,
     PROTOCOLS,
-    PUT_BATCH,
     README_TABLE,
+    SINGLE_LIST,
     Table,
 )
 from tests.support.servers.etcd import require
@@ -134,6 +133,14 @@ def test_the_readme_says_where_etcd_is_ahead_on_emulated_cores(root: Path) -> No
     readme = (root / "README.md").read_text()
     assert "| 1 gateway | 0.25 (**etcd** ahead) | 2.00 |" in readme
     assert "| 4 gateways | 2.00 | 2.00 |" in readme
+    assert "| 8 gateways | 2.00 | 2.00 |" in readme
+
+
+def test_the_readme_has_the_throughput_and_the_cpu_time_of_a_single_list(root: Path) -> None:
+    cpu = [key for key in SINGLE_LIST if "CPU" in key[1]]
+    rates = measured(SINGLE_LIST.keys() - cpu, 3)
+    publish_rows(measured(README_ROWS, 1) + rates + measured(cpu, 5), root)
+    assert (root / "README.md").read_text().count("3.00 (CPU 5.00)") == 4
 
 
 def test_four_times_the_value_is_four_times_the_height() -> None:
@@ -183,13 +190,13 @@ def test_the_readme_shows_the_peak_memory_of_each_side(root: Path) -> None:
 
 def test_later_rows_are_published_with_their_own_run_and_cpu_time(root: Path) -> None:
     publish_rows(measured(README_ROWS, 1), root)
-    rates = measured([*PROTOCOLS, *PUT_BATCH, FEEDER, IMPORT, GENERATOR], 5, "another machine")
+    rates = measured([*PROTOCOLS, FEEDER, IMPORT], 5, "another machine")
     publish_rows(rates + measured(map(cpu_key, PROTOCOLS), 7), root)
     page = (root / "docs/reference/benchmarks.md").read_text()
     assert "| 1 /s | 5 /s | 5 | ZeroMQ (one round) | 1 /s, 7 /s | 2 |" in page
     assert f"1. {README_PYTHON}\n2. another machine\n" in page
     readme = (root / "README.md").read_text()
-    assert all(text in readme for text in ("ZeroMQ has 5.00 times", "reaches 5 /s", "needs 5 /s"))
+    assert all(text in readme for text in ("ZeroMQ has 5.00 times", "reaches 5 /s"))
 
 
 @pytest.mark.parametrize(
