@@ -4,11 +4,15 @@ A client has a session and runs one operation at a time. A write that times out 
 retried at a random member with the same (session, sequence), and must be executed only once. Such a
 read is abandoned. Sometimes a client abandons a write too, and goes on in a new session, like a
 program that is run again. The old session's deduplication window then can't stop that write.
+
+Between two requests, a client often moves to another gateway of its member, as one with a pool of
+connections does.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.base.codes import Code
@@ -17,6 +21,7 @@ from tests.sim.world import MS, SECOND
 from tests.support.crc_collisions import with_same_crc
 
 if TYPE_CHECKING:
+    from tests.sim.gateway import Gateway
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
@@ -26,6 +31,7 @@ CREATE, VALUE, EQUAL = 2, 4, 0  # Compare.target, Compare.result
 LARGE_BYTES = 12 << 10  # more than the smallest memtable holds
 TIMEOUT_US = 900 * MS
 RETRY_US = 100 * MS
+MOVE_CHANCE = 0.5  # of each attempt, that it may go to another gateway
 LOG_IN_AGAIN = -1
 """The response code for a request that the gateway dropped because it did not know the user."""
 TRY_AGAIN = -2
@@ -82,6 +88,7 @@ class Client:
         self.known: dict[bytes, bytes] = {}
         self.current: Operation | None = None
         self.member = sim.pick()
+        self.gateway_number = sim.pick_gateway()
         self.stays_until = 0
         self.token = b""
         self.user = 0
@@ -158,19 +165,24 @@ class Client:
     def send(self, operation: Operation) -> None:
         sim = self.sim
         self.attempt += 1
-        attempt, member, token = self.attempt, self.member, self.token
+        if sim.world.chance(MOVE_CHANCE):
+            self.gateway_number = sim.pick_gateway()
+        attempt, member, number, token = self.attempt, self.member, self.gateway_number, self.token
 
-        def respond(code: int, body: bytes) -> None:
-            index = 0 if operation.sequence else member.gateway.served_index()
+        def respond(gateway: Gateway, code: int, body: bytes) -> None:
+            index = 0 if operation.sequence else gateway.served_index()
             sim.network.send(
                 member.id,
                 self.name,
                 lambda: self.on_response(operation, attempt, code, body, member.id, index),
             )
 
+        def read(gateway: Gateway) -> None:
+            gateway.request(operation, partial(respond, gateway), token)
+
         def arrive() -> None:
             operation.last_arrival = sim.world.now
-            member.deliver(lambda: member.gateway.request(operation, respond, token))
+            member.accept(number, read)
 
         sim.checks.record(operation.request)
         sim.network.send(self.name, member.id, arrive)

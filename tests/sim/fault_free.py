@@ -20,6 +20,7 @@ class FaultFreeCluster(Simulation):
             initial_members=initial_members,
             heartbeat_ms=heartbeat_ms,
             election_ms=election_ms,
+            gateways=1,
             pre_vote=True,
             check_quorum=True,
         )
@@ -28,9 +29,7 @@ class FaultFreeCluster(Simulation):
             member.set_rate(1.0)
             member.start()
         self.until(
-            lambda: all(
-                m.up and m.gateway.paths.availability.session_ready for m in self.members.values()
-            ),
+            lambda: all(m.up and m.gateway.is_serving for m in self.members.values()),
             200,
         )
         self.first = self.leader()

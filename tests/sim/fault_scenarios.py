@@ -152,11 +152,11 @@ class FaultScenarios:
 
         The member is cut off meanwhile, so it lacks the writes that the next reads must see.
         """
-        leader, member = self.leader(), self.faults.victim()
-        if leader is None or member is None or self.network.cut:
+        leader, gateway = self.leader(), self.faults.victim_gateway()
+        if leader is None or gateway is None or self.network.cut:
             return
         self.faults.count("late reply to a read index request")
-        link, reading = member.gateway.consensus, member.gateway.paths.reads
+        member, link, reading = gateway.host, gateway.consensus, gateway.paths.reads
         link.stalled = True
         end = self.world.now + 5 * SECOND
         self.pin_readers(member, 4 * SECOND)
@@ -176,22 +176,26 @@ class FaultScenarios:
     def resent_to_a_full_disk(self) -> None:
         """Writes are executed, but their results are lost with the applier, and the disk fills up.
 
-        The gateway resends them to the next applier, and consensus refuses the copies.
+        The gateways resend them to the next applier, and consensus refuses the copies.
         """
         leader = self.sim.leader()
         if leader is None or leader.link is None:
             return
         self.faults.count("writes resent to a full disk")
-        link, applier = leader.gateway.applier, leader.link
-        link.stalled = True
+        applier = leader.link
+        links = [gateway.applier for gateway in leader.gateways.values()]
+        for link in links:
+            link.stalled = True
 
         def strike() -> None:
             if leader.link is applier and not self.faults.ended:
+                for link in links:
+                    link.lose_frames()
                 leader.lose_applier()
-                link.inbox.clear()
                 leader.log_disk_full = True
                 self.world.after(2 * SECOND, partial(setattr, leader, "log_disk_full", False))
-            link.resume()
+            for link in links:
+                link.resume()
 
         self.world.after(500 * MS, strike)
 

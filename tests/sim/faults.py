@@ -17,6 +17,7 @@ from tests.sim.readers import TABLE_POINTS
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
+    from tests.sim.gateway import Gateway
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
@@ -49,6 +50,7 @@ SNAPSHOT_POINTS = [
     "installed",
 ]
 OLD_DISK_US = 6 * SECOND
+GATEWAY_PAUSES_US_MAX = (300 * MS, 2 * SECOND, 10 * SECOND)
 FREQUENT_SECONDS = 2
 OUTAGE_US = 3 * SECOND  # without an acknowledged write
 
@@ -88,6 +90,9 @@ class Faults:
             (self.transfer, 20),
             (self.kill_applier, 10),
             (self.freeze_applier, 14),
+            (self.kill_gateway, 8),
+            (self.pause_gateway, 4),
+            (self.slow_gateway, 10),
             (self.corruption, 25),
             (scenarios.isolated_leader, 25),
             (scenarios.delayed_leader, 25),
@@ -148,6 +153,9 @@ class Faults:
                 member.thaw()
             if member.applier is not None:
                 member.applier.thaw()
+            for gateway in member.gateways.values():
+                gateway.loop.is_slow = False
+                gateway.loop.resume()
 
     # --- helpers --------------------------------------------------------------------------------
 
@@ -161,6 +169,13 @@ class Faults:
         if leader in up and self.world.chance(0.5):
             return leader
         return self.world.random.choice(up) if up else None
+
+    def victim_gateway(self) -> Gateway | None:
+        """Returns a random running gateway, with a bias towards those of the leader."""
+        member = self.victim()
+        gateways = member.gateways.values() if member is not None else ()
+        running = [gateway for gateway in gateways if gateway.loop.is_running]
+        return self.world.random.choice(running) if running else None
 
     def count(self, name: str) -> None:
         self.world.faults[name] += 1
@@ -250,6 +265,25 @@ class Faults:
             applier = member.link
             applier.frozen = True
             self.restore_later(applier.thaw)
+
+    def kill_gateway(self) -> None:
+        """Kills one gateway. Its successor starts some time later."""
+        if gateway := self.victim_gateway():
+            self.count("kill of a gateway")
+            gateway.host.lose_gateway(gateway)
+
+    def pause_gateway(self) -> None:
+        """Stops one gateway, as SIGSTOP or a page fault would. It may be within an iteration."""
+        if gateway := self.victim_gateway():
+            self.count("pause of a gateway")
+            longest_us = self.world.random.choice(GATEWAY_PAUSES_US_MAX)
+            gateway.loop.pause(self.world.between(MS, longest_us))
+
+    def slow_gateway(self) -> None:
+        if gateway := self.victim_gateway():
+            self.count("slow gateway")
+            gateway.loop.is_slow = True
+            self.restore_later(partial(setattr, gateway.loop, "is_slow", False))
 
     def corruption(self) -> None:
         """Declares a member's database corrupt. It must enter quarantine and be repaired."""
@@ -448,10 +482,10 @@ class Faults:
 
     def defragment(self) -> None:
         """Requests a defragmentation, and sometimes crashes the member during it."""
-        member = self.victim()
-        if member is not None and member.link is not None:
+        gateway = self.victim_gateway()
+        if gateway is not None and (member := gateway.host).link is not None:
             self.count("defragmentation")
-            member.gateway.applier.send(Frame.DEFRAG, Defrag(1).encode())
+            gateway.applier.send(Frame.DEFRAG, Defrag(1).encode())
             if member.crash_at is None and self.world.chance(0.3):
                 point = self.world.random.choice(DEFRAG_POINTS)
                 member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)

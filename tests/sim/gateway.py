@@ -2,19 +2,22 @@
 
 Its turns, its handling of frames and the whole path of reads and writes are the product's. It has
 no ports. Its invariants are checked after every turn.
+
+A member has one to four. Each can be killed, paused or slowed alone, and outlives a crash of
+consensus or of the applier.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
+from kvnode.base import failpoint
 from kvnode.base.codes import Code
 from kvnode.net.frames import Defragged, Frame, ProcessHello, ProcessRole, ReadIndex, ReadIndexOk
-from kvnode.net.link import LinkMessage
+from kvnode.net.link import GONE, LinkMessage
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.readiness import Readiness
@@ -23,11 +26,12 @@ from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 from tests.ext.local_clients import LocalClients
 from tests.sim.clients import LOG_IN_AGAIN, TRY_AGAIN, Operation
+from tests.sim.gateway_loop import GatewayLoop
 from tests.sim.links import Party, Server
 from tests.sim.readers import View
 from tests.sim.users import Users
 from tests.sim.watchers import Hub
-from tests.sim.world import SECOND, Crashed
+from tests.sim.world import Crashed
 from tests.support.checkers.wakeups import unscheduled_work
 
 if TYPE_CHECKING:
@@ -43,100 +47,106 @@ NO_ANSWER = (Code.UNAVAILABLE, Code.TIMEOUT, Code.NO_LEADER)
 Reply = Callable[[int, bytes], None]
 
 
-@dataclass
-class Timer:
-    call: Callable[[], object] | None
+class Connection(Party):
+    """One connection of a `Link`, as the server at its other end sees it."""
 
-    def cancel(self) -> None:
-        self.call = None
-
-    def fire(self) -> None:
-        if self.call is not None:
-            self.call()
-
-
-class Loop:
-    """The part of asyncio's loop that a gateway uses, on its member's clock."""
-
-    def __init__(self, host: Member) -> None:
-        self.host = host
-
-    def time(self) -> float:
-        return self.host.own_clock() / SECOND
-
-    def call_soon(self, call: Callable[[], object]) -> Timer:
-        return self.call_later(0, call)
-
-    def call_later(self, seconds: float, call: Callable[..., object], *arguments: object) -> Timer:
-        timer, host = Timer(partial(call, *arguments)), self.host
-        host.later(int(seconds * SECOND / host.rate) + host.sim.world.between(10, 200), timer.fire)
-        return timer
-
-    def stop(self) -> None:
-        """The gateway has lost its session, and the supervisor starts a new one."""
-
-        def restart() -> None:
-            self.host.crash(power=False, alone=True)
-            self.host.sim.restart_later(self.host, power_lost=False)
-
-        self.host.sim.world.faults["exit of a gateway without its session"] += 1
-        raise Crashed(restart)
-
-
-class Link(Party):
-    """Replaces a `ReconnectingLink`. Frames arrive in order, and wait while it is `stalled`."""
-
-    server: Server
-
-    def __init__(self, gateway: Gateway, on_message: Callable[[LinkMessage], None]) -> None:
+    def __init__(self, link: Link, server: Server) -> None:
         super().__init__("gateway")
+        self.link = link
+        self.server = server
+
+    def take(self, kind: int, payload: bytes) -> None:
+        if self.link.connection is self:
+            self.link.take(LinkMessage(self, kind, payload))
+
+
+class Link:
+    """Replaces a `ReconnectingLink`. Frames arrive in order, and wait while it is `stalled`.
+
+    `find_server` returns None while the other process is down.
+    """
+
+    def __init__(self, gateway: Gateway, find_server: Callable[[], Server | None]) -> None:
         self.gateway = gateway
-        self.on_message = on_message
+        self.find_server = find_server
+        self.connection: Connection | None = None
         self.inbox: list[LinkMessage] = []
         self.stalled = False
         self.applied_at_request: dict[int, int] = {}
         """For each request of a read index, the last index that any member had applied."""
 
-    def connect(self, server: Server) -> None:
-        self.server = server
-        self.send(
-            Frame.HELLO, ProcessHello(ProcessRole.GATEWAY, 1, self.gateway.incarnation).encode()
-        )
+    def connect(
+        self,
+        on_message: Callable[[LinkMessage], None],
+        on_up: Callable[[], None],
+        on_down: Callable[[], None],
+    ) -> None:
+        self.on_message, self.on_up, self.on_down = on_message, on_up, on_down
+        self._try_to_connect()
+
+    def _try_to_connect(self) -> None:
+        server = self.find_server()
+        if self.connection is None and server is not None:
+            self.connection = Connection(self, server)
+            self.send(Frame.HELLO, self.gateway.hello.encode())
+            self.on_up()
+            self.gateway.turns.now()
 
     def send(self, kind: int, *parts: bytes) -> bool:
+        if self.connection is None:
+            return False
         payload = b"".join(parts)
         if kind == Frame.READ_INDEX:
             (number,) = ReadIndex.numbers.unpack(payload)
             self.applied_at_request[number] = self.gateway.host.sim.checks.last_applied
-        self.server.arrive(self, kind, payload)
+        self.connection.server.arrive(self.connection, kind, payload)
         return True
 
-    def take(self, kind: int, payload: bytes) -> None:
+    def take(self, message: LinkMessage) -> None:
         host = self.gateway.host
-        if host.gateway is not self.gateway:
-            return
-        if kind == Frame.READ_INDEX_OK:
-            number, index = ReadIndexOk.numbers.unpack(payload)
+        if message.kind == Frame.READ_INDEX_OK:
+            number, index = ReadIndexOk.numbers.unpack(message.payload)
             host.sim.checks.on_read_index(host, index, self.applied_at_request[number])
-        if kind == Frame.DEFRAGGED and not Defragged.decode(payload).code:
+        if message.kind == Frame.DEFRAGGED and not Defragged.decode(message.payload).code:
             host.sim.world.faults["defragmentation completed"] += 1
         if not self.inbox:
-            self.gateway.loop.call_soon(self.on_readable)
-        self.inbox.append(LinkMessage(self, kind, payload))
+            self.gateway.loop.on_input(self.on_readable)
+        self.inbox.append(message)
 
     def resume(self) -> None:
         self.stalled = False
-        self.gateway.loop.call_soon(self.on_readable)
+        self.gateway.loop.on_input(self.on_readable)
 
     def on_readable(self) -> None:
-        # A frame can reach a killed gateway while its member restarts, so `take` can't drop it.
-        if self.gateway.host.gateway is not self.gateway:
+        if self.stalled:
             return
-        if not self.stalled:
-            messages, self.inbox = self.inbox, []
-            for message in messages:
-                self.on_message(message)
-            self.gateway.turns.now()
+        messages, self.inbox = self.inbox, []
+        for message in messages:
+            if message.kind == GONE:
+                self.connection = None
+                self.on_down()
+                self.gateway.loop.call_soon(self._try_to_connect)
+                return
+            self.on_message(message)
+        self.gateway.turns.now()
+
+    def on_server_start(self) -> None:
+        """Makes the next attempt to connect. A real link polls, which would only slow the run."""
+        self.gateway.loop.call_soon(self._try_to_connect)
+
+    def on_server_exit(self) -> None:
+        """Reports the exit of the other process. Its last frames may be lost."""
+        if self.connection is not None and all(message.kind != GONE for message in self.inbox):
+            del self.inbox[self.gateway.world.between(0, len(self.inbox) + 1) :]
+            self.connection.take(GONE, b"")
+
+    def lose_frames(self) -> None:
+        self.inbox = [message for message in self.inbox if message.kind == GONE]
+
+    def close(self) -> None:
+        if self.connection is not None:
+            self.connection.server.gone(self.connection)
+            self.connection = None
 
 
 class KnownCluster(ClusterView):
@@ -161,22 +171,24 @@ class CheckedGateway(real.Gateway):
 
 
 class Gateway:
-    """Replaces `GatewayProcess`. It starts and exits with the consensus of its member, `host`."""
+    """Replaces `GatewayProcess`, for one run of a gateway of the member `host`."""
 
     def __init__(self, host: Member, context: ProcessContext) -> None:
         self.host = host
         self.world = host.sim.world
         self.context = context
-        self.loop: Any = Loop(host)
-        self.incarnation = 1 << 40 | host.starts << 16 | host.id
+        self.number = context.number
+        self.loop: Any = GatewayLoop(host, self.guard)
+        self.incarnation = next(host.sim.gateway_incarnations)
+        self.hello = ProcessHello(ProcessRole.GATEWAY, 1, self.incarnation, number=self.number)
         self.counters = host.counters
         self.turns = TurnScheduler(self.loop, lambda: self.real.turn())
         self.cluster = KnownCluster(context, host.counters)
         self.cluster.timeout = TIMEOUT_SECONDS
-        self.consensus: Any = Link(self, lambda message: self.real.on_consensus(message))
-        self.applier: Any = Link(self, lambda message: self.real.on_applier(message))
-        self.view = View(host)
-        self.hub: Any = Hub(host)
+        self.consensus: Any = Link(self, lambda: host.server if host.up else None)
+        self.applier: Any = Link(self, host.applier_server)
+        self.view = View(host, self.number)
+        self.hub: Any = Hub(self)
         self.paths = create_paths(
             context,
             incarnation=self.incarnation,
@@ -197,32 +209,61 @@ class Gateway:
             watches=self.hub,
             ports=None,
             readiness=readiness,
-            on_session_lost=self.loop.stop,
+            on_session_lost=self.on_session_lost,
         )
         self.real.host = host
         self.clients = LocalClients()
         self.paths.writers.add(self.clients)
         self.users: Any = Users(self) if host.sim.accounts is not None else None
         self.writes = 0
-        self.leader_since = self.world.now
 
     @property
     def has_database(self) -> bool:
         """False from the start of a quarantine until an applier has opened the new database."""
         return self.view.store is not None
 
+    @property
+    def is_serving(self) -> bool:
+        return self.paths.availability.session_ready
+
     def run(self) -> None:
         """Connects to consensus and to the applier."""
-        self.consensus.connect(self.host.server)
-        self.real.on_consensus_up()
-        self.connect_to_applier()
+        gateway = self.real
+        self.consensus.connect(
+            gateway.on_consensus, gateway.on_consensus_up, gateway.on_consensus_down
+        )
+        self.applier.connect(gateway.on_applier, gateway.on_applier_up, gateway.on_applier_down)
         self.turns.every(real.TICK_SECONDS, self.tick)
 
-    def connect_to_applier(self) -> None:
-        assert self.host.applier is not None
-        self.applier.inbox.clear()  # the previous applier's last frames are lost
-        self.applier.connect(self.host.applier.server)
-        self.real.on_applier_up()
+    def guard(self, call: Callable[[], object]) -> None:
+        """Runs `call` with the member's failpoint armed."""
+        crash_at = self.host.crash_at
+        if crash_at is not None:
+            failpoint.put(crash_at[0], partial(self.crash, crash_at[0], alone=crash_at[2]))
+        try:
+            call()
+        finally:
+            failpoint.armed.clear()
+
+    def crash(self, point: str, alone: bool) -> bool:
+        """Kills this gateway, or its whole member, at a failpoint."""
+        if not alone:
+            return self.host.point(point)
+        self.host.crash_at = None
+        self.world.faults[f"crash of a gateway at {point}"] += 1
+        raise Crashed(partial(self.host.lose_gateway, self))
+
+    def on_session_lost(self) -> None:
+        self.world.faults["exit of a gateway without its session"] += 1
+        raise Crashed(partial(self.host.lose_gateway, self))
+
+    def exit(self) -> None:
+        """Ends the process, without any cleanup in shared memory."""
+        self.loop.is_stopped = True
+        self.consensus.close()
+        self.applier.close()
+        self.hub.close()
+        self.view.close()
 
     def tick(self) -> None:
         self.real.tick()
@@ -263,7 +304,7 @@ class Gateway:
         stored_max = counters.get(STORED_MAX)
         if operation.sequence:
             checks.open_attempts[attempt] += 1
-            self.host.sim.late_writes.on_read(self.host, operation)
+            self.host.sim.late_writes.on_read(self, operation)
             self.writes += 1
             if self.writes % NEARLY_FULL_EVERY == 0:
                 counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.raft.types import Message
 from tests.ext.codec_probe import parse_batch
-from tests.sim.gateway import TIMEOUT_SECONDS
+from tests.sim.gateway import TIMEOUT_SECONDS, Gateway
 from tests.sim.world import SECOND
 
 if TYPE_CHECKING:
@@ -33,10 +33,10 @@ class LateWrites:
         self.read_at: dict[tuple[int, int, int], int] = {}
         """On the member's own clock, by gateway, session and sequence."""
 
-    def on_read(self, member: Member, operation: Operation) -> None:
-        attempt = member.gateway.incarnation, operation.session, operation.sequence
-        self.read_at[attempt] = member.own_clock()
-        if not member.gateway.cluster.has_peers:
+    def on_read(self, gateway: Gateway, operation: Operation) -> None:
+        attempt = gateway.incarnation, operation.session, operation.sequence
+        self.read_at[attempt] = gateway.host.own_clock()
+        if not gateway.cluster.has_peers:
             operation.has_deadline = False
         if not operation.has_deadline:
             del self.read_at[attempt]

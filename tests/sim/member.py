@@ -2,8 +2,7 @@
 
 docs/internals/simulator.md lists what is real and what is simulated. A kill loses everything in
 memory, such as the memtables, and a power cut also loses unsynced writes. Either can happen at the
-product's failpoints. Consensus and the gateway start and exit together; the applier can also do so
-on its own.
+product's failpoints. Consensus, the applier and each gateway can also exit on their own.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ import dataclasses
 import os
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 from unittest import mock
@@ -43,7 +43,7 @@ from tests.sim.folder import Folder
 from tests.sim.gateway import Gateway
 from tests.sim.links import CLUSTER_ID, Net, Server
 from tests.sim.loop import Loop
-from tests.sim.readers import SlowReader
+from tests.sim.readers import SlowReader, View
 from tests.sim.world import MS, SECOND, Crashed
 from tests.support.in_memory.memory_disk import MemDisk
 
@@ -171,13 +171,13 @@ class Member:
     """A member, which may be running or down.
 
     `disk`, `database`, `folder`, `history`, `known_starts` and `quarantine_file` survive a
-    crash. `counters`, `layout` and `resources` belong to one run of the node.
+    crash. `counters`, `layout`, `resources` and `gateways` belong to one run of the node.
     """
 
     consensus: Consensus
     loop: Loop
     server: Server
-    gateway: Gateway
+    observer: View
     counters: SharedCounters
     layout: NodeLayout
 
@@ -200,6 +200,9 @@ class Member:
         self.corrupted = False
         self.quarantine_file: QuarantineFile | None = None
         self.applier: ApplierProcess | None = None  # can outlive consensus
+        self.gateway_count = sim.draw_gateway_count()
+        self.gateways: dict[int, Gateway] = {}  # by number, without those that have exited
+        self.leader_seen_at = 0
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
         self.sync_us = 0  # is added to each write of the WAL
@@ -227,6 +230,14 @@ class Member:
     def machine(self) -> Machine:
         assert self.applier is not None
         return self.applier.machine
+
+    @property
+    def gateway(self) -> Gateway:
+        """The first gateway, for the tests that need only one."""
+        return self.gateways[0]
+
+    def applier_server(self) -> Server | None:
+        return None if self.applier is None or self.applier.dead else self.applier.server
 
     @property
     def link(self) -> ApplierProcess | None:
@@ -278,13 +289,50 @@ class Member:
         hello = ProcessHello.decode(self.server.inbox[0].payload)
         self.guard(lambda: self.begin(hello))
         if self.up:
-            self.gateway.run()
+            self.leader_seen_at = self.sim.world.now
+            for gateway in self.gateways.values():
+                gateway.consensus.on_server_start()
+            for number in range(self.gateway_count):
+                self.start_gateway(number)
             SlowReader(self).pause()
 
+    def on_applier_start(self) -> None:
+        if not self.in_quarantine:
+            self.observer.open()
+        for gateway in self.gateways.values():
+            gateway.applier.on_server_start()
+
+    def start_gateway(self, number: int) -> None:
+        """Starts a gateway, unless it is running."""
+        if number not in self.gateways:
+            self.gateways[number] = gateway = Gateway(self, self.start_parameters(number))
+            gateway.run()
+
+    def lose_gateway(self, gateway: Gateway) -> None:
+        """Kills only this gateway, and later starts its successor."""
+        self.gateways.pop(gateway.number).exit()
+        world = self.sim.world
+        # The supervisor waits before it restarts a gateway that keeps crashing.
+        pause_us = world.between(MS, 3 * SECOND if world.chance(0.3) else 50 * MS)
+        self.later(pause_us, partial(self.start_gateway, gateway.number))
+
+    def lose_gateways(self) -> None:
+        while self.gateways:
+            self.gateways.popitem()[1].exit()
+
+    def accept(self, number: int, read: Callable[[Gateway], None]) -> None:
+        """Lets a gateway `read` a client's message. If gateway `number` is down, the client
+        reconnects to another. A gateway accepts no connection before its session is open."""
+        serving = [gateway for gateway in self.gateways.values() if gateway.is_serving]
+        if serving:
+            gateway = self.gateways.get(number % self.gateway_count)
+            if gateway not in serving:
+                gateway = serving[number % len(serving)]
+            gateway.loop.on_input(partial(read, gateway))
+
     def begin(self, hello: object) -> None:
-        """Creates the gateway, and starts consensus from the contents of the disk."""
+        """Starts consensus from the contents of the disk."""
         start = self.start_parameters()
-        self.gateway = Gateway(self, start)
         with mock.patch.object(startup, "RaftNode", CheckedNode):
             self.consensus = consensus = create_consensus(
                 start,
@@ -308,19 +356,21 @@ class Member:
 
     def create_shared_memory(self) -> None:
         """Replaces the counters and the registry of memtables, as a new supervisor would."""
+        self.lose_gateways()
         self.close()
         counters_fd = memfd_create("counters")
         self.resources.callback(os.close, counters_fd)
         self.layout = NodeLayout("", "", counters_fd)
         self.resources.callback(self.layout.memtables.close)
         self.counters = SharedCounters(self.layout.counters, create=True)
+        self.observer = View(self, number=0)
 
     def close(self) -> None:
         """Frees the descriptors and memtables of this run of the node."""
         self.resources.close()
 
-    def start_parameters(self) -> ProcessContext:
-        """Returns the start parameters that the supervisor would provide."""
+    def start_parameters(self, number: int = 0) -> ProcessContext:
+        """Returns the start parameters that the supervisor would provide. `number` is a gateway's."""
         joined = self.id not in self.initial_members
         known = self.initial_members or tuple(self.sim.members)
         config = Config(
@@ -328,6 +378,7 @@ class Member:
             heartbeat_interval=self.sim.heartbeat_ms,
             election_timeout=self.sim.election_ms,
             pre_vote=self.sim.pre_vote,
+            gateways=self.gateway_count,
             wal_segment_bytes=SEGMENT_BYTES,
             compaction_batch_limit=5,
             flush_interval=self.sim.policy.seconds,
@@ -342,7 +393,7 @@ class Member:
             tuple(InitialMember(m, f"m{m}", (f"http://m{m}:2380",)) for m in known),
             joined,
             self.incarnation,
-            0,
+            number,
             -1,
             {},
             {},
@@ -398,6 +449,8 @@ class Member:
             self.deliver(call)
         if self.applier is not None:
             self.applier.resume()
+        for gateway in self.gateways.values():
+            gateway.loop.wake()
 
     def turn(self) -> None:
         """Runs a turn of consensus. Use it after calling the Raft node directly."""
@@ -440,14 +493,17 @@ class Member:
     def crash(self, power: bool, alone: bool = False) -> None:
         """Kills the member. Writes in progress may reach the disk in part.
 
-        With `alone`, the applier keeps running.
+        With `alone`, the applier and the gateways keep running.
         """
         if not self.up:
             return
         if not alone:
             self.lose(self.applier)
+            self.lose_gateways()
         elif self.applier is not None:
             self.applier.on_consensus_exit()
+        for gateway in self.gateways.values():
+            gateway.consensus.on_server_exit()
         random = self.sim.world.random
         if self.disk.writers:
             writer = self.disk.writers[-1]
@@ -461,7 +517,6 @@ class Member:
         self.up = self.frozen = False
         self.crash_at = None
         self.net = None
-        self.gateway.hub.close()
         self.sim.world.log_step(f"member {self.id} {'loses power' if power else 'is killed'}")
 
     @staticmethod
@@ -474,6 +529,8 @@ class Member:
         applier = self.applier
         self.lose(applier)
         self.sim.appliers_lost += 1
+        for gateway in self.gateways.values():
+            gateway.applier.on_server_exit()
         if self.up and applier is not None:
             self.server.gone(applier.connection)
         elif self.waiting:
@@ -482,7 +539,6 @@ class Member:
         def back() -> None:
             if self.applier is applier and applier is not None and applier.dead:
                 self.start_applier()
-                self.gateway.connect_to_applier()
 
         self.later(self.sim.world.between(10 * MS, 2 * SECOND), back)
 
@@ -506,8 +562,8 @@ class Member:
     def leaderless_us(self) -> int:
         """Returns how long this member has been without a known leader."""
         if self.up and self.node.leader:
-            self.gateway.leader_since = self.sim.world.now
-        return self.sim.world.now - self.gateway.leader_since if self.up else 0
+            self.leader_seen_at = self.sim.world.now
+        return self.sim.world.now - self.leader_seen_at if self.up else 0
 
     # --- disk -----------------------------------------------------------------------------------
 

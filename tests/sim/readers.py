@@ -1,6 +1,6 @@
 """Readers of a member's database, which run beside its applier as other processes would.
 
-`View` is the gateway's. `observe` reads through it while the applier is in the middle of a step.
+Each gateway has a `View`. `observe` reads through another, in the middle of an applier's step.
 `SlowReader` keeps one snapshot open while tables are frozen, flushed and dropped.
 """
 
@@ -46,8 +46,8 @@ Content = list[list[tuple[bytes, bytes]]]
 class View(DatabaseView):
     """The real view, which opens the simulated database."""
 
-    def __init__(self, member: Member) -> None:
-        super().__init__(member.layout, 0, member.counters, 0)
+    def __init__(self, member: Member, number: int) -> None:
+        super().__init__(member.layout, 0, member.counters, number)
         self.member = member
 
     def open(self) -> None:
@@ -59,9 +59,9 @@ class View(DatabaseView):
 def observe(member: Member) -> None:
     """Sometimes reads all keys, for a comparison with the model."""
     sim = member.sim
-    if not (member.up and member.gateway.has_database and sim.world.chance(OBSERVE_CHANCE)):
+    view, now = member.observer, sim.world.now
+    if not (member.up and view.store is not None and sim.world.chance(OBSERVE_CHANCE)):
         return
-    view, now = member.gateway.view, sim.world.now
     reader = view.snapshot()
     code, body = reader.serve(Kind.RANGE, ALL_KEYS.encode())
     index, revision = reader.applied_index, reader.revision
@@ -104,7 +104,7 @@ class SlowReader:
 
     def begin(self) -> None:
         member = self.member
-        if not member.gateway.has_database:
+        if member.observer.store is None:
             self.pause()
             return
         store = member.open_for_read()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -32,6 +33,7 @@ FAULTY_US = 60 * SECOND
 CONVERGE_US = 40 * SECOND
 LOG_MATCHING_US = 3 * SECOND
 CLIENTS = 6
+GATEWAYS_MAX = 4
 MEMTABLE_BYTES = (16 << 10, 32 << 10, 64 << 10, 1 << 20)  # an empty table takes 5 KiB
 FLUSH_SECONDS = (0.3, 1.0, 3.0, 10.0)
 
@@ -80,9 +82,14 @@ class Simulation:
         only: Collection[str] = (),
         heartbeat_ms: int = 100,
         election_ms: int = 1000,
+        gateways: int = 0,
         **options: object,
     ) -> None:
-        """`only` names kinds of faults. They are then frequent, and no others occur."""
+        """`only` names kinds of faults. They are then frequent, and no others occur.
+
+        Unless they are given, the seed chooses `initial_members`, and each member's `gateways`.
+        """
+        self.gateways = gateways
         self.faulty_us = faulty_us
         self.heartbeat_ms, self.election_ms = heartbeat_ms, election_ms
         self.world = World(seed)
@@ -102,6 +109,7 @@ class Simulation:
             "learner_lag_max": 50,
             **options,
         }
+        self.gateway_incarnations = itertools.count(1 << 40)
         self.network = Network(self.world)
         self.checks = Checks(self)
         self.late_writes = LateWrites(self)
@@ -141,6 +149,13 @@ class Simulation:
         rate = 1.0 + self.world.random.uniform(-drift, drift)
         self.slowest_rate = min(self.slowest_rate, rate)
         return rate
+
+    def draw_gateway_count(self) -> int:
+        return self.gateways or self.world.between(1, GATEWAYS_MAX + 1)
+
+    def pick_gateway(self) -> int:
+        """Returns a number for `Member.accept`, which makes all gateways equally likely."""
+        return self.world.between(0, math.factorial(GATEWAYS_MAX))
 
     def client_names(self) -> list[str]:
         return [client.name for client in self.clients] + [w.name for w in self.watchers]

@@ -52,7 +52,7 @@ class Users:
             gateway.cluster,
             gateway.paths.own,
             TOKEN_SECONDS,
-            expires=True,
+            expires=gateway.number == 0,
         )
         self.tokens.generate = lambda: f"{self.host.sim.world.random.getrandbits(64):x}"
         gateway.loop.call_soon(lambda: gateway.turns.every(self.tokens.tick_seconds, self.tick))
@@ -156,10 +156,11 @@ class UserClient(Client):
                 self.member = self.sim.pick()
                 self.log_in()
 
-        def ask() -> None:
-            member.gateway.users.log_in(self.user_name, password, respond)
+        def ask(gateway: Gateway) -> None:
+            gateway.users.log_in(self.user_name, password, respond)
 
-        self.sim.network.send(self.name, member.id, lambda: member.deliver(ask))
+        number = self.sim.pick_gateway()
+        self.sim.network.send(self.name, member.id, lambda: member.accept(number, ask))
         world.after(TIMEOUT_US, again)
 
     def on_login(self, attempt: int, code: int, token: str, user: int) -> None:

@@ -1,4 +1,4 @@
-"""Simulated watch clients, served by the real watch hub on each member.
+"""Simulated watch clients, served by the real watch hub of each gateway.
 
 Like TCP, a stream either delivers everything in order or breaks. After a lost message, the watcher
 opens a new stream at a random member and resumes after its last complete revision.
@@ -11,6 +11,7 @@ missing up to a response's revision, and none at all once the cluster has conver
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -24,6 +25,7 @@ from tests.oracle.watch import WatchSpec
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
+    from tests.sim.gateway import Gateway
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
@@ -47,13 +49,14 @@ SPECS = [
 class Hub:
     """Replaces `WatchService` and the streams, for one run of a gateway."""
 
-    def __init__(self, member: Member) -> None:
-        self.member = member
+    def __init__(self, gateway: Gateway) -> None:
+        self.gateway = gateway
+        self.member = member = gateway.host
         self.calls = LocalCalls(STREAM_BYTES)
         self.calls.caller = USER_NODE  # watchers may see everything
         self.hub = WatchHub(
             self.calls,
-            seed=member.starts,
+            seed=gateway.incarnation,
             step_bytes=700,
             fragment_bytes=500,
             progress_us=PROGRESS_US,
@@ -86,13 +89,13 @@ class Hub:
         self.streams[handle] = (watcher, stream)
         self.sent[handle] = 0
         self.calls.message(handle, request)
-        self.member.gateway.turns.soon()
+        self.gateway.turns.soon()
 
     def ask(self, watcher: Watcher, stream: int, request: bytes) -> None:
         for handle, owner in self.streams.items():
             if owner == (watcher, stream):
                 self.calls.message(handle, request)
-                self.member.gateway.turns.soon()
+                self.gateway.turns.soon()
                 return
 
     def turn(self) -> None:
@@ -100,7 +103,9 @@ class Hub:
         member, watches = self.member, self.watches
         more, self.has_work = self.has_work or watches.wants_turn, False
         while more:
-            more = watches.turn(member.gateway.view.snapshot(), member.sim.world.now)
+            more = watches.turn(
+                self.gateway.view.snapshot(newest=watches.wants_turn), member.sim.world.now
+            )
             more |= self.take()
             watches.check()
 
@@ -159,24 +164,30 @@ class Watcher:
         self.received_at = 0
         self.is_open = False
         self.member: Member | None = None
+        self.gateway_number = 0
 
     def begin(self) -> None:
         self.reopen()
         self.poll()
 
     def reopen(self) -> None:
-        """Opens a new stream at a random member."""
+        """Opens a new stream at a random gateway of a random member."""
         self.stream += 1
         self.sim.watch_streams += 1
         self.buffered, self.expected = {}, 0
         self.received_at = self.sim.world.now
         self.is_open = False
-        self.member = member = self.sim.pick()
-        stream, body = self.stream, self.request()
+        self.member, self.gateway_number = self.sim.pick(), self.sim.pick_gateway()
+        self.send(Hub.open, self.request())
+
+    def send(self, handle: Callable[[Hub, Watcher, int, bytes], None], body: bytes) -> None:
+        """Sends a request on the current stream. Its gateway passes it to `handle`."""
+        member, number, stream = self.member, self.gateway_number, self.stream
+        assert member is not None
         self.sim.network.send(
             self.name,
             member.id,
-            lambda: member.deliver(lambda: member.gateway.hub.open(self, stream, body)),
+            lambda: member.accept(number, lambda gateway: handle(gateway.hub, self, stream, body)),
         )
 
     def request(self) -> bytes:
@@ -211,15 +222,9 @@ class Watcher:
         stuck |= self.member is not None and self.member.leaderless_us() > GAP_US
         if stuck or (not sim.ended and world.chance(0.02)):
             self.reopen()
-        elif self.is_open and self.member is not None and (sim.ended or world.chance(0.2)):
-            member, stream = self.member, self.stream
+        elif self.is_open and (sim.ended or world.chance(0.2)):
             ask = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
-            body = ask.SerializeToString()
-            sim.network.send(
-                self.name,
-                member.id,
-                lambda: member.deliver(lambda: member.gateway.hub.ask(self, stream, body)),
-            )
+            self.send(Hub.ask, ask.SerializeToString())
 
     def on_message(self, stream: int, number: int, body: bytes) -> None:
         """Handles responses in stream order and ignores duplicates."""
