@@ -25,7 +25,7 @@ Invariants:
 
 cimport cython
 
-from kvnode._core.shared.counters cimport WRITE_SHARES, WRITE_WINDOW
+from kvnode._core.shared.counters cimport WRITE_SHARES, WRITE_WINDOW, gateway_slot
 
 from kvnode._core.gateway.deadlines import STANDSTILL_SECONDS
 from kvnode.base.limits import OPEN_SCANS_MAX
@@ -36,7 +36,6 @@ cdef enum:
     OPEN_BYTES = 1
     CLAIM = 2  # ticket << SCAN_BITS | scans; these are open if the ticket is 0, or else reserved
     LAST_RESULT_AT = 3
-    RECORD_SLOTS = 8  # one cache line
 
 cdef enum:
     SCAN_BITS = 16
@@ -63,12 +62,11 @@ cdef class WriteShares:
     ):
         self.counters = counters
         self.deadlines = deadlines
-        self.own = WRITE_SHARES + RECORD_SLOTS * number
+        self.own = gateway_slot(WRITE_SHARES, number)
         cdef int other
         for other in range(gateways):
             if other != number:
-                self.others.push_back(WRITE_SHARES + RECORD_SLOTS * other)
-        self.publish(open_bytes=0, open_scans=0, is_waiting=False)
+                self.others.push_back(gateway_slot(WRITE_SHARES, other))
 
     cdef uint64_t read(self, int gateway, int field) noexcept:
         """Returns a field of another gateway's record, or 0 if that has expired (invariant 3)."""

@@ -33,6 +33,12 @@ cdef extern from *:
 SOLE = 1 << 63  # in COMMIT: this member is the only voter
 
 
+cpdef int gateway_slot(int slot, int gateway) except -1:
+    """Returns where the gateway with this number has `slot`, such as READING."""
+    assert FIRST_GATEWAY_SLOT <= slot < FIRST_GATEWAY_SLOT + GATEWAY_SLOTS
+    return slot + GATEWAY_SLOTS * gateway
+
+
 cdef class SharedCounters:
     """Maps the counters in the file at `path`. `create` makes a zeroed file with mode 0600.
 
@@ -82,3 +88,19 @@ cdef class SharedCounters:
         else:
             kv_counter_and(self.slots + slot, ~(<uint64_t> 1 << bit))
         kv_counter_fence()
+
+    def of_gateways(self, int slot, int gateways) -> list:
+        """Returns the values in `slot` of the first `gateways`, without those that are 0."""
+        values = [self.get(gateway_slot(slot, gateway)) for gateway in range(gateways)]
+        return [value for value in values if value]
+
+    def reset_gateway(self, int gateway) -> None:
+        """Clears all that a previous gateway with this number has published.
+
+        A gateway can die at any moment, so it is its successor that cleans up. This clears the
+        whole record, so a slot that is added later needs no cleanup of its own.
+        """
+        cdef int first = gateway_slot(FIRST_GATEWAY_SLOT, gateway)
+        for slot in range(first, first + GATEWAY_SLOTS):
+            self.set(slot, 0)
+        self.set_bit(WAITING, gateway, False)

@@ -13,7 +13,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.shared.counters import GENERATION, QUARANTINE, READING, SharedCounters
+from kvnode._core.shared.counters import (
+    GENERATION,
+    QUARANTINE,
+    READING,
+    SharedCounters,
+    gateway_slot,
+)
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.errors import DiskError
@@ -158,7 +164,7 @@ class DatabaseView:
         """Publish the lowest revision that is being read, so that GC stays below it."""
         revisions = [lowest_revision() for lowest_revision in self.long_readers]
         lowest = min(filter(None, revisions), default=0)
-        self.counters.set(READING + self.number, lowest)
+        self.counters.set(gateway_slot(READING, self.number), lowest)
 
     def check(self) -> None:
         """Assert the invariants. For tests."""

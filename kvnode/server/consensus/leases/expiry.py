@@ -105,7 +105,7 @@ class LeaseKeeper:
         self.proposed: dict[int, LeaseProposal] = {}  # by id of the batch, until it is in the log
         # The proposals that are in the log but not applied yet, with their indexes.
         self.appended: deque[tuple[int, LeaseProposal]] = deque()
-        self.liveness_slots = range(GATEWAY_LIVENESS, GATEWAY_LIVENESS + context.config.gateways)
+        self.gateway_count = context.config.gateways
 
     # --- frames ---------------------------------------------------------------------------------
 
@@ -232,8 +232,7 @@ class LeaseKeeper:
         """Propose the revocations and lease checkpoints that are due."""
         now = self.loop.clock_us()
         lessor = self.lessor
-        heartbeats = map(self.counters.get, self.liveness_slots)
-        lessor.tick(now, filter(None, heartbeats))
+        lessor.tick(now, self.counters.of_gateways(GATEWAY_LIVENESS, self.gateway_count))
         self._update_table()
         if not self.lessor.loaded:
             return

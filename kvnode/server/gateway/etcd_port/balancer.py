@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import LISTENER_PROGRESS, SharedCounters
+from kvnode._core.shared.counters import LISTENER_PROGRESS, SharedCounters, gateway_slot
 from kvnode._core.shared.meters import Region
 
 DEFER_SECONDS = 0.001
@@ -45,10 +45,10 @@ class ConnectionBalancer:
         self, counters: SharedCounters, regions: Sequence[Region], number: int, bytes_max: int
     ) -> None:
         self.counters = counters
-        self.progress_slot = LISTENER_PROGRESS + number
+        self.progress_slot = gateway_slot(LISTENER_PROGRESS, number)
         self.bytes_max = bytes_max
         self.others = [
-            _OtherGateway(region, LISTENER_PROGRESS + other)
+            _OtherGateway(region, gateway_slot(LISTENER_PROGRESS, other))
             for other, region in enumerate(regions)
             if other != number
         ]

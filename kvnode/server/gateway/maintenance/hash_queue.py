@@ -22,7 +22,7 @@ from typing import NamedTuple
 from kvnode._core.mvcc.hashkv import HistoryHash
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import metrics
-from kvnode._core.shared.counters import HASHING
+from kvnode._core.shared.counters import HASHING, gateway_slot
 from kvnode._core.shared.work import work_done
 from kvnode.api.node import Caller, HashDone, HashOfKeys
 from kvnode.base.codes import Code
@@ -55,7 +55,8 @@ class HashQueue:
         self._publish_revision()  # an earlier gateway may have died during a hash
 
     def _publish_revision(self) -> None:
-        self.view.counters.set(HASHING + self.view.number, self.job.lowest if self.job else 0)
+        slot = gateway_slot(HASHING, self.view.number)
+        self.view.counters.set(slot, self.job.lowest if self.job else 0)
 
     def add(
         self,

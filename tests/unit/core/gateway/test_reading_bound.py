@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from types import SimpleNamespace
 
-from kvnode._core.shared.counters import HASHING, READING
+from kvnode._core.shared.counters import HASHING, READING, gateway_slot
 from kvnode.base.limits import READING_SECONDS_MAX
 from kvnode.server.applier.gc_job import LongReadTracker
+from tests.unit.core.gateway.one_member import new_counters
 
 
 def long_reads(readings: dict[int, int], room_bytes: Callable[[], int] = int) -> LongReadTracker:
-    counters = SimpleNamespace(get=lambda slot: readings.get(slot - READING, 0))
+    """`readings` has the revision that each gateway is reading, by its number."""
+    counters = new_counters()
+    for gateway, revision in readings.items():
+        counters.set(gateway_slot(READING, gateway), revision)
     return LongReadTracker(counters, SimpleNamespace(now=100.0), 3, room_bytes, bool)  # type: ignore[arg-type]
 
 
@@ -21,20 +25,20 @@ def test_lowest_revision_across_gateways_is_used() -> None:
 
 
 def test_read_that_blocks_gc_too_long_is_ignored() -> None:
-    readings = {1: 50}
-    reads = long_reads(readings)
+    reads = long_reads({1: 50})
     assert reads.poll() == 50
     reads.loop.now += READING_SECONDS_MAX
     assert reads.poll() == 50
     reads.loop.now += 0.1
     assert reads.poll() is None
-    readings[1] = 60
+    reads.counters.set(gateway_slot(READING, 1), 60)
     assert reads.poll() == 60, "a new read must restart the timeout"
 
 
 def test_only_the_quota_ends_the_wait_for_a_hash() -> None:
     room = [1000]
-    reads = long_reads({0: 40, HASHING - READING + 2: 50}, lambda: room[0])
+    reads = long_reads({0: 40}, lambda: room[0])
+    reads.counters.set(gateway_slot(HASHING, 2), 50)
     assert reads.poll() == 40
     reads.loop.now += 1000 * READING_SECONDS_MAX
     assert reads.poll() == 50

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.shared.counters import HASHING
+from kvnode._core.shared.counters import HASHING, gateway_slot
 from kvnode._core.state.machine import Machine
 from kvnode.api.routes import NativeReply
 from kvnode.base.codes import Code
@@ -33,14 +33,14 @@ def test_hashes_wait_and_leave_with_their_callers() -> None:
         hashes.add(0 if caller is callers[0] else 2, False, caller, done, count_work=Mock())
     hashes.turn()
     assert hashes.job is not None
-    view.counters.set.assert_called_with(HASHING + 3, 1)
+    view.counters.set.assert_called_with(gateway_slot(HASHING, 3), 1)
     callers[50].on_disconnected()
     callers[0].on_disconnected()
     while hashes.wants_turn:
         hashes.check()
         hashes.turn()
     reader.close()
-    view.counters.set.assert_called_with(HASHING + 3, 0)
+    view.counters.set.assert_called_with(gateway_slot(HASHING, 3), 0)
     results = [call.args for call in done.call_args_list]
     assert [(code, result.revision) for code, result in results] == [(Code.OK, 2)] * 100
 
