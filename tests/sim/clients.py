@@ -11,12 +11,23 @@ connections does.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.base.codes import Code
-from tests.oracle.requests import Compact, Compare, Delete, Put, Range, Request, SessionOpen, Txn
+from tests.oracle.requests import (
+    Compact,
+    Compare,
+    Delete,
+    Put,
+    Range,
+    Request,
+    SessionOpen,
+    Txn,
+)
+from tests.sim.member_order import revision_of
 from tests.sim.world import MS, SECOND
 from tests.support.crc_collisions import with_same_crc
 
@@ -31,6 +42,7 @@ CREATE, VALUE, EQUAL = 2, 4, 0  # Compare.target, Compare.result
 LARGE_BYTES = 12 << 10  # more than the smallest memtable holds
 TIMEOUT_US = 900 * MS
 RETRY_US = 100 * MS
+STATUS_CHANCE = 0.3  # before each operation
 MOVE_CHANCE = 0.5  # of each attempt, that it may go to another gateway
 LOG_IN_AGAIN = -1
 """The response code for a request that the gateway dropped because it did not know the user."""
@@ -107,11 +119,13 @@ class Client:
             self.run(SessionOpen(self.session))
             return
         random = self.sim.world.random
+        if random.random() < STATUS_CHANCE:
+            self.send_beside(lambda gateway, sent_at_arrival: gateway.status(sent_at_arrival))
         roll = random.random()
         if roll < 0.35 or self.stays:
             key = random.choice([*KEYS, *COUNTERS])
             end = b"q" if key == b"p/1" and random.random() < 0.5 else b""
-            self.run(Range(key, end, stamps=bool(end)), serializable=random.random() < 0.15)
+            self.run(Range(key, end, stamps=bool(end)), serializable=random.random() < 0.3)
             return
         self.sequence += 1
         self.run(self.write(roll), sequence=self.sequence)
@@ -128,7 +142,8 @@ class Client:
         if roll < 0.70:
             return Delete(b"p/", b"p0")
         if roll < 0.72 and self.sim.revision > 60:
-            return Compact(self.sim.revision - random.randrange(1, 40))
+            # etcd's recipe for maintenance compacts at the current revision.
+            return Compact(self.sim.revision - random.choice([0, random.randrange(1, 40)]))
         if roll < 0.9:
             key = random.choice(COUNTERS)
             old = self.known.get(key)
@@ -169,7 +184,11 @@ class Client:
             self.gateway_number = sim.pick_gateway()
         attempt, member, number, token = self.attempt, self.member, self.gateway_number, self.token
 
-        def respond(gateway: Gateway, code: int, body: bytes) -> None:
+        def respond(gateway: Gateway, sent_at_arrival: int, code: int, body: bytes) -> None:
+            if not code and isinstance(operation.request, Range):
+                sim.member_order.on_read(member, "a read", revision_of(body), sent_at_arrival)
+            elif not code:
+                sim.member_order.on_response(member, revision_of(body))
             index = 0 if operation.sequence else gateway.served_index()
             sim.network.send(
                 member.id,
@@ -177,8 +196,8 @@ class Client:
                 lambda: self.on_response(operation, attempt, code, body, member.id, index),
             )
 
-        def read(gateway: Gateway) -> None:
-            gateway.request(operation, partial(respond, gateway), token)
+        def read(gateway: Gateway, sent_at_arrival: int) -> None:
+            gateway.request(operation, partial(respond, gateway, sent_at_arrival), token)
 
         def arrive() -> None:
             operation.last_arrival = sim.world.now
@@ -187,6 +206,11 @@ class Client:
         sim.checks.record(operation.request)
         sim.network.send(self.name, member.id, arrive)
         sim.world.after(TIMEOUT_US, lambda: self.on_timeout(operation, attempt))
+
+    def send_beside(self, read: Callable[[Gateway, int], None]) -> None:
+        """Sends a request that is no operation in the history. It is never repeated."""
+        member, number = self.member, self.gateway_number
+        self.sim.network.send(self.name, member.id, lambda: member.accept(number, read))
 
     def on_timeout(self, operation: Operation, attempt: int) -> None:
         if self.current is not operation or attempt != self.attempt:

@@ -13,11 +13,20 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from kvnode._core.shared.counters import COMMIT, SOLE, STORED_MAX
+from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, STORED_MAX
 from kvnode.base import failpoint
-from kvnode.base.codes import Code
-from kvnode.net.frames import Defragged, Frame, ProcessHello, ProcessRole, ReadIndex, ReadIndexOk
+from kvnode.base.codes import Code, Kind
+from kvnode.net.frames import (
+    Defragged,
+    Frame,
+    ProcessHello,
+    ProcessRole,
+    ReadIndex,
+    ReadIndexOk,
+)
 from kvnode.net.link import GONE, LinkMessage
+from kvnode.proto.rpc_pb2 import LeaseKeepAliveRequest
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.readiness import Readiness
@@ -276,12 +285,36 @@ class Gateway:
 
     def request(self, operation: Operation, reply: Reply, token: bytes) -> None:
         """Handles one attempt of a client's operation, as the native port would."""
+        self.admit(token, partial(self.execute, operation, reply), reply)
+
+    def keep_alive(self, lease: int, reply: Reply, token: bytes) -> None:
+        body = LeaseKeepAliveRequest(ID=lease).SerializeToString()
+        submit = partial(self.paths.leases.calls.submit, Kind.LEASE_KEEP_ALIVE, body, reply)
+        self.admit(token, submit, reply)
+
+    def status(self, sent_at_arrival: int) -> None:
+        """Opens the turn's snapshot, as `LocalMember.header` does for Status and other calls."""
+        reader = self.newest()
+        if not isinstance(reader, Code):
+            self.host.sim.member_order.on_read(
+                self.host, "Status", reader.revision, sent_at_arrival
+            )
+
+    def newest(self) -> RangeReader | Code:
+        """Replaces `Authenticator.newest`."""
+        if self.counters.get(QUARANTINE) or not self.has_database:
+            return Code.UNAVAILABLE
+        self.turns.soon()
+        return self.view.snapshot()
+
+    def admit(self, token: bytes, proceed: Callable[[int], None], reply: Reply) -> None:
+        """Calls `proceed` with the token's user, or replies with a refusal."""
         if self.paths.availability.closed:
             reply(TRY_AGAIN, b"")
         elif self.users is None:
-            self.execute(operation, reply, 0)
+            proceed(0)
         else:
-            self.users.admit(token, partial(self.execute, operation, reply), reply)
+            self.users.admit(token, proceed, reply)
 
     def execute(self, operation: Operation, reply: Reply, user: int) -> None:
         request, counters, checks = operation.request, self.counters, self.host.sim.checks

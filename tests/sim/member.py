@@ -320,15 +320,18 @@ class Member:
         while self.gateways:
             self.gateways.popitem()[1].exit()
 
-    def accept(self, number: int, read: Callable[[Gateway], None]) -> None:
+    def accept(self, number: int, read: Callable[[Gateway, int], None]) -> None:
         """Lets a gateway `read` a client's message. If gateway `number` is down, the client
-        reconnects to another. A gateway accepts no connection before its session is open."""
+        reconnects to another. A gateway accepts no connection before its session is open.
+
+        `read` also gets the highest revision that this member has sent so far (`member_order`).
+        """
         serving = [gateway for gateway in self.gateways.values() if gateway.is_serving]
         if serving:
             gateway = self.gateways.get(number % self.gateway_count)
             if gateway not in serving:
                 gateway = serving[number % len(serving)]
-            gateway.loop.on_input(partial(read, gateway))
+            gateway.loop.on_input(partial(read, gateway, self.sim.member_order.sent[self.id]))
 
     def begin(self, hello: object) -> None:
         """Starts consensus from the contents of the disk."""
@@ -370,7 +373,7 @@ class Member:
         self.resources.close()
 
     def start_parameters(self, number: int = 0) -> ProcessContext:
-        """Returns the start parameters that the supervisor would provide. `number` is a gateway's."""
+        """Returns the start parameters that the supervisor would give a process."""
         joined = self.id not in self.initial_members
         known = self.initial_members or tuple(self.sim.members)
         config = Config(

@@ -23,7 +23,9 @@ from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
 from tests.sim.faults import Faults
 from tests.sim.late_writes import LateWrites
+from tests.sim.leases import LeaseChecks
 from tests.sim.member import Member
+from tests.sim.member_order import MemberOrder
 from tests.sim.users import Accounts, Administrator, UserClient
 from tests.sim.watchers import WATCHERS, Watcher
 from tests.sim.world import MS, SECOND, Network, SafetyError, World
@@ -113,6 +115,8 @@ class Simulation:
         self.network = Network(self.world)
         self.checks = Checks(self)
         self.late_writes = LateWrites(self)
+        self.leases = LeaseChecks(self)
+        self.member_order = MemberOrder(self)
         self.slowest_rate = 1.0  # of any member's clock so far
         self.members: dict[MemberID, Member] = {}
         self.history: list[Operation] = []

@@ -156,7 +156,7 @@ class UserClient(Client):
                 self.member = self.sim.pick()
                 self.log_in()
 
-        def ask(gateway: Gateway) -> None:
+        def ask(gateway: Gateway, _: int) -> None:
             gateway.users.log_in(self.user_name, password, respond)
 
         number = self.sim.pick_gateway()

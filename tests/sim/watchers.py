@@ -66,6 +66,11 @@ class Hub:
         self.has_work = False
         self.streams: dict[int, tuple[Watcher, int]] = {}
         self.sent: dict[int, int] = {}
+        self.sent_at_arrival: dict[int, int] = {}  # see `member_order`
+        self.up_to_date: set[int] = set()
+        """The streams that had all events after the last turn, and have had no response since."""
+        self.turn_at = 0  # of the last turn
+        self.turn_clock_us = 0  # the same on the member's clock
 
     @property
     def has_streams(self) -> bool:
@@ -81,17 +86,18 @@ class Hub:
     def on_database_changed(self) -> None:
         self.has_work = True
 
-    def open(self, watcher: Watcher, stream: int, request: bytes) -> None:
+    def open(self, watcher: Watcher, stream: int, request: bytes, sent_at_arrival: int) -> None:
         if watcher.accepted >= stream:
             return  # the network duplicated the request
         watcher.accepted = stream
         handle = self.calls.open(self.watches)
         self.streams[handle] = (watcher, stream)
         self.sent[handle] = 0
+        self.sent_at_arrival[handle] = sent_at_arrival
         self.calls.message(handle, request)
         self.gateway.turns.soon()
 
-    def ask(self, watcher: Watcher, stream: int, request: bytes) -> None:
+    def ask(self, watcher: Watcher, stream: int, request: bytes, _: int) -> None:
         for handle, owner in self.streams.items():
             if owner == (watcher, stream):
                 self.calls.message(handle, request)
@@ -109,6 +115,14 @@ class Hub:
             more |= self.take()
             watches.check()
 
+    def check_response(self, handle: int, response: rpc_pb2.WatchResponse) -> None:
+        member, revision = self.member, response.header.revision
+        order = member.sim.member_order
+        if response.created:
+            order.on_read(member, "a new watch", revision, self.sent_at_arrival[handle])
+        else:
+            order.on_response(member, revision)
+
     def take(self) -> bool:
         """Sends the buffered responses, and returns whether that freed any space."""
         taken = False
@@ -121,6 +135,7 @@ class Hub:
             if watcher.slow:
                 continue
             for body in self.calls.take(handle):
+                self.check_response(handle, rpc_pb2.WatchResponse.FromString(body))
                 number = self.sent[handle]
                 self.sent[handle] = number + 1
                 network.send(
@@ -180,15 +195,15 @@ class Watcher:
         self.member, self.gateway_number = self.sim.pick(), self.sim.pick_gateway()
         self.send(Hub.open, self.request())
 
-    def send(self, handle: Callable[[Hub, Watcher, int, bytes], None], body: bytes) -> None:
+    def send(self, handle: Callable[[Hub, Watcher, int, bytes, int], None], body: bytes) -> None:
         """Sends a request on the current stream. Its gateway passes it to `handle`."""
         member, number, stream = self.member, self.gateway_number, self.stream
         assert member is not None
-        self.sim.network.send(
-            self.name,
-            member.id,
-            lambda: member.accept(number, lambda gateway: handle(gateway.hub, self, stream, body)),
-        )
+
+        def read(gateway: Gateway, sent_at_arrival: int) -> None:
+            handle(gateway.hub, self, stream, body, sent_at_arrival)
+
+        self.sim.network.send(self.name, member.id, lambda: member.accept(number, read))
 
     def request(self) -> bytes:
         spec = self.spec

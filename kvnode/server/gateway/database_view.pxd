@@ -8,7 +8,8 @@ cdef class DatabaseView:
     cdef list _former_readers
 
     cdef _follow_generation(self)
-    cpdef snapshot(self, bint newest=*)
+    cpdef snapshot(self)
+    cdef bint _is_outdated(self) except -1
     cpdef on_head(self)
     cpdef drop_flushed_tables(self)
     cpdef end_snapshot(self)

@@ -1,11 +1,13 @@
-"""A gateway's read access to the database. Each turn has one snapshot, which is taken on first use.
+"""A gateway's read access to the database. The requests of a turn share a snapshot if they can.
 
 A *turn* is one iteration of the event loop, and a *snapshot* is a read transaction. A *generation*
 is one file of the database. A defragmentation or a repair replaces it with the next.
 
 Invariants:
   1. A snapshot is released at the end of its turn, so an idle gateway pins no pages.
-  2. The applier commits before it responds, so a new snapshot has every acknowledged write.
+  2. `snapshot` and `begin_read` have every commit that any gateway of this member has seen, and so
+     every write that the member has acknowledged. Even within a turn, another gateway may
+     acknowledge a write, and its client may send its next request to this one.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from collections.abc import Callable
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import (
+    APPLYING,
     GENERATION,
     QUARANTINE,
     READING,
@@ -101,10 +104,13 @@ class DatabaseView:
         if store is not self.store and store not in self.borrowed.values():
             store.close()
 
-    def snapshot(self, newest: bool = False) -> RangeReader:
-        """Return this turn's snapshot. `newest` replaces it with a fresh one."""
+    def snapshot(self) -> RangeReader:
+        """Return this turn's snapshot, after renewing it if the database has changed.
+
+        The reader is renewed in place, so call this only between requests, never inside a read.
+        """
         assert self.reader is not None
-        if newest or not self.has_snapshot:
+        if not self.has_snapshot or self._is_outdated():
             self._follow_generation()
             try:
                 self.reader.refresh()
@@ -114,6 +120,17 @@ class DatabaseView:
             self.has_snapshot = True
             self._may_have_flushed_tables = False
         return self.reader
+
+    def _is_outdated(self) -> bool:
+        """Return whether a new snapshot might have more (invariant 2).
+
+        APPLIED would not do, because another gateway can read a commit before that is stored.
+        """
+        assert self.reader is not None
+        return (
+            self.counters.get(APPLYING) > self.reader.applied_index
+            or self.counters.get(GENERATION) > self.generation
+        )
 
     def begin_read(self) -> ReadTxn:
         """Start a read transaction that is independent of the turn's snapshot."""

@@ -142,15 +142,11 @@ class LocalMember:
         return found is not None and user_of_session(found) == user
 
     def header(self) -> rpcpb.ResponseHeader:
-        view = self.view
-        revision = 0
-        if view.reader is not None and not self.counters.get(QUARANTINE):
-            revision = view.snapshot(newest=True).revision
-            self.turns.soon()  # the end of a turn releases the snapshot
+        reader = self.snapshot()
         return rpcpb.ResponseHeader(
             cluster_id=self.cluster.id,
             member_id=self.member_id,
-            revision=revision,
+            revision=0 if isinstance(reader, Code) else reader.revision,
             raft_term=self.counters.get(TERM),
         )
 
@@ -158,10 +154,9 @@ class LocalMember:
         return self.users.newest()
 
     def history_start(self) -> tuple[int, int]:
-        if self.view.reader is None or self.counters.get(QUARANTINE):
+        reader = self.snapshot()
+        if isinstance(reader, Code):
             return 0, 0
-        reader = self.view.snapshot()
-        self.turns.soon()
         return max(reader.compact_revision, 1), oldest_time_ms(reader)
 
     def _count_leases(self) -> dict[Label, int]:

@@ -14,7 +14,14 @@ import pytest
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import meters
-from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, SharedCounters
+from kvnode._core.shared.counters import (
+    APPLYING,
+    AUTH_EPOCH,
+    COMMIT,
+    QUARANTINE,
+    SOLE,
+    SharedCounters,
+)
 from kvnode._core.state.machine import Machine
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.config.node_config import Config
@@ -62,7 +69,10 @@ class Applier:
         gateway.check()
         for batch in [proposal.batch for proposal in gateway.paths.proposals.open.values()]:
             entry = struct.pack("<QQII", machine.applied_index + 1, 1, 0, len(batch)) + batch
-            for _, answers in machine.apply(entry):
+            gateway.counters.set(APPLYING, machine.applied_index + 1)
+            results = machine.apply(entry)
+            gateway.counters.set(AUTH_EPOCH, machine.auth_epoch)
+            for _, answers in results:
                 gateway.paths.proposer.open_writes.on_results(answers)
         gateway.paths.proposals.forget_finished()
         gateway.pump()

@@ -56,7 +56,7 @@ class Member:
     def leader(self) -> int:
         return self.leader_id
 
-    def snapshot(self, newest: bool) -> RangeReader:
+    def snapshot(self) -> RangeReader:
         self.reader.refresh()
         return self.reader
 

@@ -81,7 +81,7 @@ class Authenticator(StoredUsers):
             return Code.QUARANTINED
         if self.view.reader is None:
             return Code.UNAVAILABLE
-        reader = self.view.snapshot(newest=True)
+        reader = self.view.snapshot()
         self.turns.soon()  # the end of a turn releases the snapshot
         return reader
 

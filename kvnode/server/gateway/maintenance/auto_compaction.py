@@ -50,7 +50,7 @@ class HistoryMeter:
             await asyncio.sleep(0)
             if view.reader is None:
                 return 0
-            reader = view.snapshot(newest=True)
+            reader = view.snapshot()
             self.member.turns.soon()  # the end of a turn releases the snapshot
             is_measured = self._measure(reader, last_revision)
         if is_collecting_garbage(reader):

@@ -80,9 +80,7 @@ class LinearizableReads:
                 return
             reader = self.view.snapshot()
             if reader.applied_index < self.index:
-                reader = self.view.snapshot(newest=True)
-                if reader.applied_index < self.index:
-                    return
+                return
             queue.set_term(self.counters.get(TERM))
             queue.serve_waiting(reader)
 

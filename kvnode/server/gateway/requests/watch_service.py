@@ -5,10 +5,7 @@ It does a bounded *step* of work in each *turn* of the event loop, so that a wat
 no other request for long. It gets a turn when the database has changed, requests have arrived, it
 has unfinished work, or progress notifications are due.
 
-Invariants:
-  1. A turn's snapshot is taken after the requests that it serves have arrived. With an older
-     one, a watch "from now" could deliver a write that was acknowledged before it was created.
-  2. Without open streams, a turn only checks a flag.
+Invariant: without open streams, a turn only checks a flag.
 """
 
 from __future__ import annotations
@@ -82,7 +79,7 @@ class WatchService:
 
     def turn(self) -> None:
         """Run the hub for one step. The database must be open."""
-        reader = self.view.snapshot(newest=self.calls.wants_turn)
+        reader = self.view.snapshot()
         self.hub.set_term(self.counters.get(TERM))
         self.hub_has_work = self.calls.turn(reader, monotonic_us())
         if self.hub_has_work:

@@ -1,4 +1,4 @@
-"""A gateway's view follows the applier to a new generation, before any frame announces it."""
+"""A gateway's view follows commits and new generations, before any frame announces them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode._core.mvcc.range_reader import RangeReader
-from kvnode._core.shared.counters import GENERATION, QUARANTINE, SharedCounters
+from kvnode._core.shared.counters import APPLYING, GENERATION, QUARANTINE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
 from kvnode.base.limits import MIB
@@ -21,8 +21,10 @@ from kvnode.server.gateway.database_view import DatabaseView
 from kvnode.storage import layout
 from kvnode.storage.disk import files
 from kvnode.storage.store import create_generation, open_for_write
+from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Put, Range
 from tests.support.in_memory.state_machine import run
+from tests.unit.core.gateway.one_member import new_counters
 
 QUOTA_BYTES = 16 * MIB
 
@@ -67,8 +69,9 @@ def test_a_separate_transaction_sees_all_writes(view: DatabaseView) -> None:
 def test_the_former_snapshot_stays_valid_until_the_turn_ends(
     view: DatabaseView, tmp_path: Path
 ) -> None:
-    former = view.snapshot()
-    assert keys_of(view.snapshot(newest=True)) == [b"new", b"newer"]
+    former = view.reader
+    assert former is not None
+    assert keys_of(view.snapshot()) == [b"new", b"newer"]
     assert keys_of(former) == [b"old"]
     view.end_snapshot()
     # The applier needs this lock to remove the former generation.
@@ -78,4 +81,17 @@ def test_the_former_snapshot_stays_valid_until_the_turn_ends(
 
 def test_a_quarantined_generation_is_not_opened(view: DatabaseView) -> None:
     view.counters.set(QUARANTINE, 1)
-    assert keys_of(view.snapshot(newest=True)) == [b"old"]
+    assert keys_of(view.snapshot()) == [b"old"]
+
+
+def test_a_snapshot_is_renewed_within_a_turn_only_if_the_applier_has_gone_on() -> None:
+    store = MemStore()
+    machine = Machine(store, 1, 9)
+    view = DatabaseView(Mock(), QUOTA_BYTES, new_counters(), 0)
+    view.reader = RangeReader(store)
+    assert keys_of(view.snapshot()) == []
+    run(machine, Put(b"new"))
+    assert keys_of(view.snapshot()) == [], "the requests of a turn share their snapshot"
+    view.counters.set(APPLYING, machine.applied_index)
+    assert keys_of(view.snapshot()) == [b"new"]
+    view.end_snapshot()

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.shared.counters import QUARANTINE, READING
+from kvnode._core.shared.counters import APPLYING, QUARANTINE, READING
 from kvnode.base.codes import STATUS, USER_NODE, Code, Grpc, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
@@ -202,6 +202,7 @@ def test_a_request_is_checked_against_users_that_changed_in_this_turn(
     for kind, change in changes:
         group = Group([UserChange(kind, change.SerializeToString())], user=USER_NODE)
         applier.machine.apply(encode_entry(applier.machine.applied_index + 1, 1, [group]))
+    gateway.counters.set(APPLYING, applier.machine.applied_index)
     after = Call(gateway, STATUS_PATH, b"")
     gateway.pump()
     gateway.pump()
