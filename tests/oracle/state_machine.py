@@ -223,7 +223,7 @@ class StateMachine:
         mvcc.budget.reset()
         mvcc.budget.stored_max = group.stored_max
         own = group.session == 0 or group.user == USER_NODE
-        refusal = Code.OK if own else self.users.may(group.user, request)
+        refusal = Code.OK if own else self.users.may(group.user, self.as_permitted(request))
         if refusal:
             raise Refused(refusal)
         mvcc.stamps.asked = self.stamp_of(group)
@@ -269,6 +269,12 @@ class StateMachine:
                 known = False
             raise Refused(Code.MALFORMED if known else Code.UNKNOWN_KIND)
         return sub(1, mvcc.head(mvcc.revision)), mvcc.outcome(request.kind, False)
+
+    def as_permitted(self, request: Request) -> Request:
+        """Returns a request that needs the same permissions. A revoke deletes the lease's keys."""
+        if isinstance(request, LeaseRevoke):
+            return Txn(success=tuple(map(Delete, self.mvcc.attached(request.lease))))
+        return request
 
     def stamp_of(self, group: Group) -> Stamp:
         for name, user in self.users.users.items():

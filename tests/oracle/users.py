@@ -2,7 +2,7 @@
 
 `change` executes an Auth request as it appears in the log, and `may` authorizes a user's request.
 Both return a code. Only the features that the simulator's clients use are modeled, which excludes
-leases and previous keys.
+previous keys, and a put on a lease whose other keys need other permissions.
 """
 
 from __future__ import annotations
@@ -13,7 +13,15 @@ from kvnode.base.codes import USER_NOBODY, Code, Kind
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from tests.oracle.grants import permits
-from tests.oracle.requests import Delete, Put, Range, Request, SessionOpen, Txn
+from tests.oracle.requests import (
+    Delete,
+    LeaseGrant,
+    Put,
+    Range,
+    Request,
+    SessionOpen,
+    Txn,
+)
 
 ROOT = "root"
 Right = tuple[int, bytes, bytes]  # type, key, range_end
@@ -51,7 +59,7 @@ class Users:
         if not found:
             return Code.INVALID_AUTH_TOKEN
         roles = found[0].roles
-        if ROOT in roles or isinstance(request, SessionOpen):
+        if ROOT in roles or isinstance(request, SessionOpen | LeaseGrant):
             return Code.OK
         rights = [
             (kind, key, end)

@@ -55,6 +55,7 @@ def summary(reports: list[Report]) -> str:
         f"{sum(r.faults.total() for r in reports) / n:.1f} faults, "
         f"{mean('reordered')} messages out of order, {mean('watch_streams')} watch streams "
         f"({mean('watch_compacted')} ended by compaction), "
+        f"{mean('expiries')} leases expired, "
         f"{mean('sole_reads')} sole-voter reads, "
         f"{mean('flushes')} flushes ({mean('stalls')} with writes waiting), "
         f"{mean('bypasses')} transactions too large for a memtable",

@@ -52,6 +52,7 @@ from tests.oracle.requests import (
     Alarm,
     Group,
     GroupResult,
+    LeaseRevoke,
     Range,
     Request,
     SessionOpen,
@@ -93,7 +94,7 @@ class Checks:
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
-        self.leaders: dict[int, int] = {}
+        self.leaders: dict[int, MemberID] = {}
         self.entries: dict[int, Entry] = {}
         self.majorities = Majorities(sim)
         self.last_applied = 0
@@ -272,6 +273,8 @@ class Checks:
             if entry.type == ENTRY_CONFIGURATION:
                 for row in decode_members(decode_change(entry.data).context):
                     self.published[row.id].append((entry.index, row.incarnation))
+            elif entry.type == ENTRY_NORMAL and entry.data:
+                self.sim.leases.on_first_apply(entry)
         if known != entry:
             self.fail(f"{member.id} applies a different entry {entry.index} than other members")
         self.last_applied = max(self.last_applied, entry.index)
@@ -442,6 +445,8 @@ class Checks:
         if kind == Kind.AUTOMATIC_ALARM:
             asked = pb.AlarmRequest.FromString(body)
             return Alarm(asked.action, asked.memberID, asked.alarm, Kind.AUTOMATIC_ALARM)
+        if kind == Kind.LEASE_REVOKE:
+            return LeaseRevoke(pb.LeaseRevokeRequest.FromString(body).ID)
         if kind == Kind.SESSION_OPEN:
             opening = kvnodepb.SessionOpen.FromString(body)
             return SessionOpen(opening.session, opening.gateway)

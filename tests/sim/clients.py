@@ -21,12 +21,15 @@ from tests.oracle.requests import (
     Compact,
     Compare,
     Delete,
+    LeaseGrant,
+    LeaseRevoke,
     Put,
     Range,
     Request,
     SessionOpen,
     Txn,
 )
+from tests.sim.leases import TTLS, Holder
 from tests.sim.member_order import revision_of
 from tests.sim.world import MS, SECOND
 from tests.support.crc_collisions import with_same_crc
@@ -104,6 +107,7 @@ class Client:
         self.stays_until = 0
         self.token = b""
         self.user = 0
+        self.holder: Holder | None = None  # of its latest lease
 
     def stay(self, member: Member, until: int) -> None:
         """Makes the client send only reads, all to `member`, until the given time."""
@@ -134,6 +138,8 @@ class Client:
         random = self.sim.world.random
         if roll < 0.352:
             return Put(random.choice(KEYS), with_same_crc(random.randbytes(LARGE_BYTES)))
+        if roll < 0.4:
+            return self.use_lease()
         if roll < 0.6:
             key, size = random.choice(KEYS), random.choice([0, 3, 30, 900])
             return Put(key, with_same_crc(random.randbytes(size)))
@@ -160,6 +166,18 @@ class Client:
             (Put(key, b"created"), Range(key)),
             (Delete(key),),
         )
+
+    def use_lease(self) -> Request:
+        """Returns the grant of a lease, a put that attaches a key to it, or its revoke."""
+        random, holder = self.sim.world.random, self.holder
+        if holder is None or not holder.is_alive:
+            grant = LeaseGrant(len(self.sim.leases.leases) + 1, random.choice(TTLS))
+            self.holder = Holder(self, grant)
+            return grant
+        if random.random() < 0.8:
+            return Put(random.choice(KEYS), b"leased", holder.grant.lease)
+        holder.is_alive = False
+        return LeaseRevoke(holder.grant.lease)
 
     def run(self, request: Request, sequence: int = 0, serializable: bool = False) -> None:
         self.current = operation = Operation(
@@ -259,6 +277,8 @@ class Client:
             self.ready = True
         else:
             self.sim.checks.on_response(operation, self.known)
+        if self.holder is not None and operation.request is self.holder.grant and not code:
+            self.holder.on_granted()
         random = self.sim.world.random
         pause = random.randrange(1, 250) * MS if random.random() < 0.9 else SECOND // 2
         if not self.sim.ended:

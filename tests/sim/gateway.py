@@ -24,6 +24,7 @@ from kvnode.net.frames import (
     ProcessRole,
     ReadIndex,
     ReadIndexOk,
+    split_deadline,
 )
 from kvnode.net.link import GONE, LinkMessage
 from kvnode.proto.rpc_pb2 import LeaseKeepAliveRequest
@@ -108,6 +109,10 @@ class Link:
         if kind == Frame.READ_INDEX:
             (number,) = ReadIndex.numbers.unpack(payload)
             self.applied_at_request[number] = self.gateway.host.sim.checks.last_applied
+        elif kind == Frame.KEEP_ALIVE:
+            self.gateway.host.sim.leases.on_keep_alives(split_deadline(payload)[1])
+        elif kind == Frame.PROPOSE:
+            self.gateway.host.sim.late_writes.on_proposed(self.gateway, split_deadline(payload)[1])
         self.connection.server.arrive(self.connection, kind, payload)
         return True
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.integer_types import MemberID
 from kvnode.net.link import GONE, LinkMessage, Peer
-from kvnode.net.peers.peer_frames import PeerFrame, StartAccepted
+from kvnode.net.peers.peer_frames import Forwarded, PeerFrame, StartAccepted
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.raft.codec import decode_message
@@ -138,6 +138,8 @@ class Net:
             raise self.member.sim.violated(f"{source.id} refuses {self.member.id}: {payload!r}")
         if verdict.kind == PeerFrame.MESSAGE:
             self.member.sim.checks.on_frame(self.member, source, verdict.incarnation, is_raft=True)
+        elif verdict.kind == PeerFrame.LEASE_REQUEST:
+            self.member.sim.leases.on_keep_alives(Forwarded.decode(payload).payload)
         self.inbox.append(ReceivedFrame(verdict.sender, verdict.kind, payload, b""))
         self.member.loop.ready(NET)
 

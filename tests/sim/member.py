@@ -16,7 +16,7 @@ from random import Random
 from typing import TYPE_CHECKING
 from unittest import mock
 
-from kvnode._core.shared.counters import SharedCounters
+from kvnode._core.shared.counters import DB_DISK_PRESSURE, WAL_DISK_PRESSURE, SharedCounters
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base import failpoint
@@ -24,6 +24,7 @@ from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.integer_types import MemberID
 from kvnode.base.system.system_calls import memfd_create
 from kvnode.base.system.thread_activity import Activity, ActivityMonitor
+from kvnode.base.trees import TREE_LEASES
 from kvnode.base.versions import FORMAT
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ProcessHello
@@ -253,6 +254,16 @@ class Member:
     @property
     def corrupt(self) -> bool:
         return self.corrupted or self.in_quarantine
+
+    @property
+    def lacks_space(self) -> bool:
+        """Whether a disk is full, or the node has not noticed yet that it has room again."""
+        pressure = self.counters.get(DB_DISK_PRESSURE) or self.counters.get(WAL_DISK_PRESSURE)
+        return self.disk_full or self.log_disk_full or bool(pressure)
+
+    def has_lease(self, lease: int) -> bool:
+        with self.observer.begin_read() as txn:
+            return txn.get(TREE_LEASES, lease.to_bytes(8, "big")) is not None
 
     # --- lifecycle ------------------------------------------------------------------------------
 

@@ -57,6 +57,7 @@ class Report:
     watch_events: int
     watch_streams: int
     watch_compacted: int
+    expiries: int
     sole_reads: int
     reordered: int
     old_detected: int
@@ -196,6 +197,7 @@ class Simulation:
         for watcher in self.watchers:
             world.after(world.random.randrange(SECOND, 5 * SECOND), watcher.begin)
         self.faults.plan()
+        self.leases.poll()
         for at in range(LOG_MATCHING_US, self.faulty_us, LOG_MATCHING_US):
             world.run(at)
             self.checks.log_matching()
@@ -209,7 +211,7 @@ class Simulation:
         return self.report()
 
     def converge(self) -> None:
-        """Stops all faults and waits until all members have the same state."""
+        """Stops all faults and waits until all leases have expired and the states are equal."""
         self.faults.stop()
         world = self.world
         for member in list(self.members.values()):
@@ -257,7 +259,7 @@ class Simulation:
         if any(m.corrupt or m.link is None for m in here if m.up):
             return False
         states = {(m.machine.applied_index, m.machine.state_hash) for m in here if m.up}
-        if len(states) != 1 or not all(m.up for m in here):
+        if len(states) != 1 or not all(m.up for m in here) or leader.machine.lease_count():
             return False
         table = leader.consensus.membership.applied.table.members
         known = {row.id: row.incarnation for row in table.values()}
@@ -334,6 +336,7 @@ class Simulation:
             self.watch_events,
             self.watch_streams,
             self.watch_compacted,
+            self.leases.expiries,
             self.sole_reads,
             self.network.reordered,
             self.old_detected,

@@ -51,7 +51,7 @@ cdef inline uint64_t to_ms(double seconds) noexcept:
 
 @cython.final
 cdef class WriteShares:
-    """The share of gateway `number`, of `gateways`. It clears the record of its predecessor."""
+    """The share of gateway `number`, of `gateways`."""
 
     def __cinit__(
         self,

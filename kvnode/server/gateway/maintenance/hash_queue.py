@@ -52,7 +52,6 @@ class HashQueue:
         self.job: HistoryHash | None = None
         """The computation for the first request. It reads through `reader`."""
         self.reader: RangeReader | None = None
-        self._publish_revision()  # an earlier gateway may have died during a hash
 
     def _publish_revision(self) -> None:
         slot = gateway_slot(HASHING, self.view.number)

@@ -175,7 +175,7 @@ def test_a_restarted_gateway_returns_its_scans(
 ) -> None:
     start_scans(gateways[0], OPEN_SCANS_MAX)
     (call,) = start_scans(gateways[1], 1)
-    OneMember(counters=counters, number=0, gateways=4)
+    counters.reset_gateway(0)
     gateways[1].run()
     assert call.status == 0
 

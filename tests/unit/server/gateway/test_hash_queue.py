@@ -27,7 +27,6 @@ def test_hashes_wait_and_leave_with_their_callers() -> None:
     reader.refresh()
     view = Mock(snapshot=lambda: reader, number=3)
     hashes, done = HashQueue(view, Mock()), Mock()
-    view.counters.set.assert_called_with(HASHING + 3, 0)
     callers = [NativeReply(Mock(), NO_CLIENT, Mock()) for _ in range(102)]
     for caller in callers:
         hashes.add(0 if caller is callers[0] else 2, False, caller, done, count_work=Mock())
