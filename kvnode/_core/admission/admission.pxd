@@ -6,6 +6,7 @@ from kvnode._core.auth.grants cimport Grants
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.mvcc.range_reader cimport RangeReader
 from kvnode._core.shared.codes cimport CODE_RAISED, USER_UNKNOWN, USER_UNRESOLVED, Code
+from kvnode._core.shared.counters cimport SharedCounters
 from kvnode._core.storage.store cimport Status
 
 
@@ -15,6 +16,7 @@ cdef inline bint is_unresolved(uint32_t user) noexcept:
 
 
 cdef class Admission:
+    cdef SharedCounters counters
     cdef Grants grants
     cdef uint64_t revision  # of the last snapshot
     cdef readonly bint auth_enabled  # in the last snapshot
@@ -26,6 +28,7 @@ cdef class Admission:
 
     # Bases all further decisions on the reader's snapshot.
     cpdef int use_snapshot(self, RangeReader reader) except -1
+    cdef int follow_epoch(self) except -1
     # Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd).
     cpdef Code admit(self, uint32_t user, int need) except CODE_RAISED
     cdef Code admit_credentials(self, uint32_t user, int need) except CODE_RAISED

@@ -2,6 +2,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.shared.counters import SharedCounters
 
 class Login:
     user: Final[int]
@@ -17,6 +18,7 @@ class Admission:
     user_of: Callable[[bytes, bytes], int] | None
     newest: Callable[[], RangeReader | int] | None
     on_change: Callable[[], None] | None
+    def __init__(self, counters: SharedCounters | None = None) -> None: ...
     def use_snapshot(self, reader: RangeReader | None) -> int: ...
     def attach(
         self, *, user_of: Callable[[bytes, bytes], int], newest: Callable[[], RangeReader | int]

@@ -11,11 +11,14 @@ Python provides three callbacks:
 - `on_change()` is called when users or roles have changed.
 
 Invariants:
-1. With authentication off, a message costs one flag test and a read two comparisons.
+1. With authentication off, a message costs a load of AUTH_EPOCH and a flag test, and a read two
+   comparisons more.
 2. This member's database may lag behind another's, so a refused request is checked again after a
    read index (`CallInput.park`). For example, a client logs in at one member, and at once uses the
    token at another, which has not applied the login yet. Until then the user is *unresolved*.
 3. A quarantined member cannot identify users. It reports its status to anyone and refuses the rest.
+4. No cached user or permission is older than a change that this member has acknowledged, through
+   whichever gateway (`follow_epoch`).
 """
 
 from libc.math cimport INFINITY
@@ -48,6 +51,7 @@ from kvnode._core.shared.codes cimport (
     USER_NOBODY,
     USER_NODE,
 )
+from kvnode._core.shared.counters cimport AUTH_EPOCH
 from kvnode._core.shared.work cimport STEP_WORK, WORK_PYTHON, count_work
 from kvnode._core.storage.store cimport STATUS_PAUSED
 
@@ -81,9 +85,10 @@ cdef class Login:
 
 
 cdef class Admission:
-    """Admits the requests of one gateway."""
+    """Admits the requests of one gateway. Without `counters`, only reads drop the caches."""
 
-    def __cinit__(self):
+    def __cinit__(self, SharedCounters counters=None):
+        self.counters = counters
         grants_init(&self.grants)
         self.grants.work_max = STEP_WORK
         grants_set_epoch(&self.grants, EPOCH_FIRST)
@@ -117,6 +122,21 @@ cdef class Admission:
                 self.on_change()
         return 0
 
+    cdef int follow_epoch(self) except -1:
+        """Drops the caches if users or roles have changed. Only then does it open a snapshot.
+
+        Reads drop them too, in `use_snapshot`. But a gateway whose clients only write opens none.
+        """
+        if self.counters is None or self.newest is None:
+            return 0
+        if self.counters.load(AUTH_EPOCH) <= self.grants.epoch:
+            return 0
+        count_work(WORK_PYTHON // 4)
+        reader_or_code = self.newest()
+        if isinstance(reader_or_code, RangeReader):
+            self.use_snapshot(reader_or_code)
+        return 0
+
     cpdef Code admit(self, uint32_t user, int need) except CODE_RAISED:
         cdef RangeReader reader
         if need in (NEED_KEYS, NEED_WATCH, NEED_TOKEN):
@@ -134,6 +154,7 @@ cdef class Admission:
         """Admits a request whose permissions are checked later, where it is executed."""
         if is_unresolved(user):
             return CODE_INVALID_AUTH_TOKEN
+        self.follow_epoch()
         if not self.auth_enabled:
             return CODE_OK
         if USER_NOBODY < user < USER_UNRESOLVED or user == USER_UNKNOWN or user == USER_NODE:
@@ -142,13 +163,6 @@ cdef class Admission:
             return CODE_OK
         if user == USER_INVALID and need == NEED_WATCH:
             return CODE_OK  # each watch is refused, but the stream stays open
-        # Authentication may have been turned off since the last read.
-        count_work(WORK_PYTHON // 4)
-        reader_or_code = self.newest() if self.newest is not None else CODE_UNAVAILABLE
-        if isinstance(reader_or_code, RangeReader):
-            self.use_snapshot(reader_or_code)
-            if not self.auth_enabled:
-                return CODE_OK
         return CODE_USER_EMPTY if user == USER_NOBODY else CODE_INVALID_AUTH_TOKEN
 
     cdef Code admit_read(
@@ -171,6 +185,7 @@ cdef class Admission:
     cdef uint32_t identify(self, bytes token, bytes name) noexcept:
         if self.user_of is None or not (token or name):
             return USER_NOBODY
+        self.follow_epoch()
         if not token:
             return self.user_of_name(name)
         cdef Login login = self.logins.get(token)

@@ -11,6 +11,7 @@ class Machine:
     applied_term: Final[int]
     revision: Final[int]
     compact_revision: Final[int]
+    auth_epoch: Final[int]
     freed_revision: Final[int]
     stored_bytes: Final[int]
     written_bytes: Final[int]

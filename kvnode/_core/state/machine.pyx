@@ -755,6 +755,11 @@ cdef class Machine:
         return self.state.executor.writer.compacted
 
     @property
+    def auth_epoch(self):
+        """It rises with each change to users or roles (base/auth_epoch)."""
+        return self.state.executor.grants.epoch
+
+    @property
     def freed_revision(self):
         """Reads below this revision may miss records."""
         return self.state.gc_progress.freed

@@ -28,6 +28,7 @@ cdef class Applier:
     cdef public object server, consensus, defrag, copier, scrub, flush_fd
 
     cpdef send_lease_changes(self)
+    cpdef publish_applied(self)
     @cython.locals(flusher=Flusher)
     cpdef try_apply(self)
     @cython.locals(started_us=cython.longlong, busy_us=cython.longlong)
