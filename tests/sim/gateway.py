@@ -192,7 +192,7 @@ class Gateway:
         self.world = host.sim.world
         self.context = context
         self.number = context.number
-        self.loop: Any = GatewayLoop(host, self.guard)
+        self.loop: Any = GatewayLoop(host, self.guard, stall_seconds=TIMEOUT_SECONDS + 0.01)
         self.incarnation = next(host.sim.gateway_incarnations)
         self.hello = ProcessHello(ProcessRole.GATEWAY, 1, self.incarnation, number=self.number)
         self.counters = host.counters

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 Callback = Callable[[], object]
 JOIN_CHANCE = 0.5
-PAUSE_CHANCE = 0.2
+PAUSE_CHANCE = 0.5
 SLOW_CALLBACK_US_MAX = 20 * MS
 
 
@@ -37,13 +37,21 @@ class Handle:
 
 
 class GatewayLoop:
-    """The loop of one run of a gateway, on its member's clock. `guard` runs each callback."""
+    """The loop of one run of a gateway, on its member's clock. `guard` runs each callback.
 
-    def __init__(self, host: Member, guard: Callable[[Callback], None]) -> None:
+    A longer time than `stall_seconds` between two callbacks is recorded in `stalled_until`.
+    """
+
+    def __init__(
+        self, host: Member, guard: Callable[[Callback], None], stall_seconds: float
+    ) -> None:
         self.host = host
         self.world = host.sim.world
         self.guard = guard
         self.is_stopped = self.is_paused = self.is_slow = False
+        self.stall_seconds = stall_seconds
+        self.stalled_until = 0  # in the world's time, or 0 if it has never stalled
+        self._ran_at = self.time()
         self._scheduled: list[Handle] = []
         self._inputs: list[Handle] = []
         self._iteration: deque[Handle] = deque()
@@ -78,10 +86,10 @@ class GatewayLoop:
         self.wake()
 
     def pause(self, duration_us: int) -> None:
-        """Stops the process after one of its next callbacks.
+        """Stops the process after one of the next callbacks that leave work for another.
 
         A simulated gateway is nearly always idle, so a pause at a random time would hardly ever
-        separate two callbacks of one iteration.
+        separate a request's arrival from its turn.
         """
         self._next_pause_us = duration_us
 
@@ -109,6 +117,9 @@ class GatewayLoop:
         self._will_step = False
         if not self.is_running:
             return
+        ran_at, self._ran_at = self._ran_at, self.time()
+        if self._ran_at - ran_at > self.stall_seconds:
+            self.stalled_until = self.world.now
         if not self._iteration:
             self.world.random.shuffle(self._inputs)
             self._iteration.extend(self._scheduled + self._inputs)
@@ -117,7 +128,7 @@ class GatewayLoop:
             if call := self._iteration.popleft().call:
                 self.guard(call)
                 break
-        if self._next_pause_us and self.world.chance(PAUSE_CHANCE):
+        if self._next_pause_us and self._scheduled and self.world.chance(PAUSE_CHANCE):
             self.is_paused = True
             self.world.after(self._next_pause_us, self.resume)
             self.world.log_step(f"a gateway of {self.host.id} pauses for {self._next_pause_us} us")

@@ -5,6 +5,11 @@ Such a history is linearizable, because a failed write may take effect at any la
 
  - No member forwards a write later than the request timeout after its gateway has last read it.
  - In the log, an abandoned write precedes every write that began long enough after its failure.
+
+A single member has no request timeout. Only this applies to it, and to all other members too:
+
+ - If one of several gateways stalls for longer than the timeout, it never proposes a write that had
+   reached it by the end of the stall.
 """
 
 from __future__ import annotations
@@ -32,9 +37,22 @@ class LateWrites:
         self.sim = sim
         self.read_at: dict[tuple[int, int, int], int] = {}
         """On the member's own clock, by gateway, session and sequence."""
+        self.writes: dict[tuple[int, int], Operation] = {}  # by session and sequence
+
+    def on_proposed(self, gateway: Gateway, batch: bytes) -> None:
+        stall_end = gateway.loop.stalled_until
+        if stall_end and gateway.host.gateway_count > 1:
+            for group in parse_batch(batch):
+                operation = self.writes.get((group["session"], group["sequence"]))
+                if operation is not None and operation.last_arrival < stall_end:
+                    raise self.sim.violated(
+                        f"a gateway of {gateway.host.id} proposes a write that has waited "
+                        f"{(self.sim.world.now - operation.last_arrival) / SECOND:.1f} s for it"
+                    )
 
     def on_read(self, gateway: Gateway, operation: Operation) -> None:
         attempt = gateway.incarnation, operation.session, operation.sequence
+        self.writes[operation.session, operation.sequence] = operation
         self.read_at[attempt] = gateway.host.own_clock()
         if not gateway.cluster.has_peers:
             operation.has_deadline = False

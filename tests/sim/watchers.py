@@ -6,6 +6,9 @@ opens a new stream at a random member and resumes after its last complete revisi
 At the end, `check` compares the events with the model's history. Each matching event must arrive
 exactly once, in order and with the right fields, and no revision may be split. No event may be
 missing up to a response's revision, and none at all once the cluster has converged.
+
+`Hub` checks that a compaction cancels no watch that was up to date, unless its gateway has paused
+for long, or its member has lacked space or installed a snapshot.
 """
 
 from __future__ import annotations

@@ -13,15 +13,23 @@ the gateway has read the request. Two cases need more care:
   - A request has waited in one of the gateway's queues. If results kept arriving, the cluster is
     only busy, and the timeout counts from the last result. Otherwise the end of a burst that takes
     20 s would time out on a healthy cluster.
+
+A single member has no timeout, so that its writes survive a slow disk. But if one of its gateways
+stalls, clients give up there and write through the others. So a *long stall* expires all requests
+that have reached the gateway, whatever their deadlines, and whether it has read them or not.
 """
 
 cimport cython
+from libc.math cimport INFINITY
 
 from kvnode._core.shared.work cimport work_done
 
 from kvnode._core.shared.connection_errors import log
 
 STANDSTILL_SECONDS = 2.0  # a running gateway calls `tick` twice in this time
+# An infinite timeout is replaced with these 30 years. A deadline then still tells when its request
+# arrived, which a long stall needs to know.
+cdef double TIMEOUT_SECONDS_MAX = 1e9
 
 cdef enum:
     BACKLOG_SECONDS_MIN = 1  # libzmq's thread, and the clients' kernels, deliver what they hold
@@ -31,34 +39,53 @@ cdef enum:
 
 @cython.final
 cdef class Deadlines:
-    """`clock` and `call_later` are the event loop's. `timeout` is in seconds, or infinite."""
+    """`clock` and `call_later` are the event loop's. `timeout` is in seconds, or infinite.
 
-    def __cinit__(self, clock, call_later, double timeout):
+    A stall of more than `stall_seconds_max` is a long one.
+    """
+
+    def __cinit__(self, clock, call_later, double timeout, double stall_seconds_max=INFINITY):
         self.clock = clock
         self.call_later = call_later
-        self.timeout = timeout
+        self.stall_seconds_max = stall_seconds_max
         self.running_at = clock()
+        self.set_timeout(timeout)
 
     def set_timeout(self, double timeout) -> None:
-        self.timeout = timeout
+        timeout = min(timeout, TIMEOUT_SECONDS_MAX)
+        if timeout != self.timeout:
+            self.timeout = timeout
+            self.expired_until = -INFINITY  # new deadlines can't be compared with it
 
     cpdef double current(self) except? -1:
         """Returns the deadline of the request that the gateway is handling now."""
         if self.resumed is not None:
             return self.resumed
         self.tick()
-        return self.running_at + (self.timeout - self.backlog_age)
+        cdef double deadline = self.running_at + (self.timeout - self.backlog_age)
+        if self.backlog_age > self.stall_seconds_max:
+            return min(deadline, self.expired_until)
+        return deadline
+
+    cpdef bint has_expired(self, double deadline) except -1:
+        """Returns whether a request with this deadline may no longer be passed on."""
+        self.tick()
+        return deadline <= max(self.running_at, self.expired_until)
 
     cpdef tick(self):
         """Notices if the gateway has stalled. Call it at least once a second."""
         cdef double now = self.clock()
-        if now - self.running_at > <double> STANDSTILL_SECONDS:
-            self.expect_backlog(age=now - self.running_at)
+        cdef double stall_seconds = now - self.running_at
+        if stall_seconds > <double> STANDSTILL_SECONDS:
+            self.expect_backlog(age=stall_seconds)
+            if stall_seconds > self.stall_seconds_max:
+                # This is the deadline of a request that arrived `stall_seconds_max` ago.
+                self.expired_until = now - self.stall_seconds_max + self.timeout
         self.running_at = now
 
     def expect_backlog(self, double age) -> None:
         """Records that the next requests may have been in the sockets for `age` seconds."""
-        if age > max(self.backlog_age, self.timeout / 2):
+        if age > max(self.backlog_age, min(self.timeout / 2, self.stall_seconds_max)):
             log.warning(
                 "writes may time out for up to %d s: this member has not read its clients' "
                 "requests for %.1f s, and can't tell new writes from those whose callers gave up",
@@ -89,6 +116,8 @@ cdef class Deadlines:
 
     def on_result(self, double now) -> None:
         """Records that the cluster has executed a write of this gateway."""
+        if now - self.running_at > <double> STANDSTILL_SECONDS:
+            self.tick()  # or this result would extend the deadlines that the stall has ended
         if now - self.last_result_at > self.timeout:
             self.results_since = now
         self.last_result_at = now
@@ -105,7 +134,7 @@ cdef class Deadlines:
         19, it stays 7: the request has expired during that outage, and its caller may have moved
         on.
         """
-        if deadline < self.results_since:
+        if deadline < self.results_since or deadline <= self.expired_until:
             return deadline
         return max(deadline, self.last_result_at + self.timeout)
 

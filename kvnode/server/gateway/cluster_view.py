@@ -47,7 +47,7 @@ class ClusterView:
         return 0 if stalled else self.reported_leader
 
     def request_timeout(self) -> float:
-        """Return `timeout`, or infinity for a single member, whose clients have nowhere to go."""
+        """Return `timeout`, or infinity for a single member, whose writes wait for a slow disk."""
         return self.timeout if self.has_peers else inf
 
     def leads_elsewhere(self) -> bool:

@@ -41,9 +41,12 @@ class AdminRequests:
         token = self.changes.add(done)
         request = ChangeMember.of(token, op, member, row, author)
         now = self.turns.loop.time()
+        write_deadline = self.deadlines.current()
         # Unlike a write, a change of members also times out on a single member.
-        deadline = min(self.deadlines.current(), now + self.cluster.timeout)
-        if self.consensus.send(Frame.CHANGE_MEMBER, DEADLINE.pack(deadline), request.encode()):
+        deadline = min(write_deadline, now + self.cluster.timeout)
+        if self.deadlines.has_expired(write_deadline):
+            self._time_out_change(token)
+        elif self.consensus.send(Frame.CHANGE_MEMBER, DEADLINE.pack(deadline), request.encode()):
             self.turns.loop.call_later(deadline - now, self._time_out_change, token)
         else:
             self.changes.finish(token, Code.UNAVAILABLE, b"")

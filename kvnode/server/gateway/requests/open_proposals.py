@@ -114,7 +114,7 @@ class OpenProposals:
         """Send an open proposal, or end it if invariant 2 forbids that."""
         proposal = self.open[number]
         is_abandoned = proposal.repeated and not self.proposer.open_writes.is_wanted(proposal.batch)
-        if is_abandoned or self.turns.loop.time() >= proposal.deadline:
+        if is_abandoned or self.proposer.deadlines.has_expired(proposal.deadline):
             self._end(number, Code.TIMEOUT)
         else:
             self.consensus.send(_PROPOSE, _encode_deadline(proposal.deadline), proposal.batch)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from math import inf
+from typing import Any
+
 import pytest
 
 from kvnode._core.gateway.deadlines import Deadlines
@@ -86,3 +89,43 @@ def test_a_login_after_a_pause_has_the_whole_timeout_and_extends_no_write(kind: 
     member.front.propose(2, kind, b"")
     member.put()
     assert [deadline for _, _, deadline in member.front.take_proposals()] == [107, 115, 107]
+
+
+def single_member(stall_seconds_max: float) -> tuple[Deadlines, Any]:
+    loop = OneMember().loop
+    return Deadlines(loop.time, loop.call_later, inf, stall_seconds_max), loop
+
+
+@pytest.mark.parametrize(
+    ("stall_seconds_max", "seconds", "expires"), [(7, 7.5, True), (7, 6.5, False), (inf, 99, False)]
+)
+def test_a_long_stall_expires_the_writes_of_a_single_member(
+    stall_seconds_max: float, seconds: float, expires: bool
+) -> None:
+    deadlines, loop = single_member(stall_seconds_max)
+    queued = deadlines.current()
+    loop.advance(seconds)
+    deadlines.on_result(loop.now)  # results extend the deadlines of queued writes
+    loop.now += 0.9
+    unread = deadlines.current()
+    loop.advance(1)
+    new = deadlines.current()
+    ended = [deadlines.has_expired(deadlines.after_wait(write)) for write in (queued, unread, new)]
+    assert ended == [expires, expires, False]
+
+
+def test_a_single_member_waits_for_its_disk_however_long() -> None:
+    deadlines, loop = single_member(stall_seconds_max=7)
+    write = deadlines.current()
+    for _ in range(100):
+        loop.advance(1)
+        assert not deadlines.has_expired(write)
+
+
+def test_a_stall_of_a_single_member_expires_nothing_once_it_has_peers() -> None:
+    deadlines, loop = single_member(stall_seconds_max=7)
+    loop.advance(8)
+    deadlines.tick()
+    loop.advance(1)
+    deadlines.set_timeout(7)
+    assert not deadlines.has_expired(deadlines.current())
