@@ -204,6 +204,8 @@ class Member:
         self.gateway_count = sim.draw_gateway_count()
         self.gateways: dict[int, Gateway] = {}  # by number, without those that have exited
         self.leader_seen_at = 0
+        self.history_lost_at = 0
+        """When the applier was last allowed to drop records that a watch still needed."""
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
         self.sync_us = 0  # is added to each write of the WAL

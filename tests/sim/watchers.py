@@ -36,6 +36,7 @@ WATCHERS = 3
 POLL_US = 500 * MS
 GAP_US = 2 * SECOND
 PROGRESS_US = 3 * SECOND
+PAUSE_US_MAX = 2 * SECOND  # of a gateway whose watches survive a compaction
 STREAM_BYTES = 3000
 SPECS = [
     WatchSpec(b"\0", b"\0"),
@@ -65,7 +66,7 @@ class Hub:
             progress_us=PROGRESS_US,
         )
         self.hub.identify(1, member.id)
-        self.watches = WatchCalls(self.hub)
+        self.watches = WatchCalls(self.hub, counters=gateway.counters, gateway=gateway.number)
         self.has_work = False
         self.streams: dict[int, tuple[Watcher, int]] = {}
         self.sent: dict[int, int] = {}
@@ -112,11 +113,13 @@ class Hub:
         member, watches = self.member, self.watches
         more, self.has_work = self.has_work or watches.wants_turn, False
         while more:
-            more = watches.turn(
-                self.gateway.view.snapshot(newest=watches.wants_turn), member.sim.world.now
-            )
+            more = watches.turn(self.gateway.view.snapshot(), member.sim.world.now)
             more |= self.take()
             watches.check()
+        self.turn_at, self.turn_clock_us = member.sim.world.now, member.own_clock()
+        self.up_to_date = {
+            handle for handle in self.streams if not (self.hub.slow or self.calls.pending(handle))
+        }
 
     def check_response(self, handle: int, response: rpc_pb2.WatchResponse) -> None:
         member, revision = self.member, response.header.revision
@@ -125,6 +128,14 @@ class Hub:
             order.on_read(member, "a new watch", revision, self.sent_at_arrival[handle])
         else:
             order.on_response(member, revision)
+        if response.compact_revision and handle in self.up_to_date:
+            paused_us = member.own_clock() - self.turn_clock_us
+            if paused_us < PAUSE_US_MAX and member.history_lost_at < self.turn_at:
+                raise member.sim.violated(
+                    f"a compaction cancels a watch on {member.id} that was up to date "
+                    f"{paused_us / SECOND:.3f} s before"
+                )
+        self.up_to_date.discard(handle)
 
     def take(self) -> bool:
         """Sends the buffered responses, and returns whether that freed any space."""

@@ -3,11 +3,18 @@ from typing import Final
 from kvnode._core.admission.admission import Admission
 from kvnode._core.http2.calls import MethodHandler
 from kvnode._core.mvcc.range_reader import RangeReader
+from kvnode._core.shared.counters import SharedCounters
 from kvnode._core.watch.watch_hub import WatchHub
 
 class WatchCalls(MethodHandler):
     hub: Final[WatchHub]
-    def __init__(self, hub: WatchHub, admission: Admission | None = None) -> None: ...
+    def __init__(
+        self,
+        hub: WatchHub,
+        admission: Admission | None = None,
+        counters: SharedCounters | None = None,
+        gateway: int = 0,
+    ) -> None: ...
     @property
     def wants_turn(self) -> bool: ...
     @property

@@ -7,7 +7,7 @@ cdef int BUSY_PART
 
 cdef class GcJob:  # in the order of the dataclass
     cdef public StateWriter state
-    cdef public object loop, reads, records_max, on_done, small_write_at, steps
+    cdef public object loop, reads, watches, records_max, on_done, small_write_at, steps
     cdef public WorkBacklog time_backlog
     cdef public object step_us
 

@@ -16,12 +16,13 @@ goes before the next batch while either is over its budget:
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from kvnode._core.shared.counters import HASHING, READING, SharedCounters
-from kvnode.base.limits import READING_SECONDS_MAX
+from kvnode._core.shared.counters import HASHING, READING, WATCHING, SharedCounters
+from kvnode.base.limits import READING_SECONDS_MAX, WATCHING_SECONDS_MAX
 from kvnode.server.applier.state_writer import WAIT_POLL_SECONDS, FlushNeededError, StateWriter
 from kvnode.server.loop import Loop
 from kvnode.state.backlog import WorkBacklog
@@ -86,9 +87,42 @@ class LongReadTracker:
             return lowest or None
         return hashing if hashing and not self.needs_space() else None
 
-    def _lowest_in(self, first_slot: int) -> int:
-        revisions = map(self.counters.get, range(first_slot, first_slot + self.gateway_count))
-        return min(filter(None, revisions), default=0)
+    def _lowest_in(self, slot: int) -> int:
+        return min(self.counters.of_gateways(slot, self.gateway_count), default=0)
+
+
+@dataclass
+class WatchTracker:
+    """Makes GC wait briefly for the events that up-to-date watches have not been sent yet.
+
+    Suppose that a client writes revisions 51 and 52, and compacts at 52. A gateway whose watches
+    need 51 may not have run in between. etcd keeps such watches, because it hands them each event
+    while it writes. So each gateway publishes that revision in WATCHING.
+
+    Each compaction waits for at most WATCHING_SECONDS_MAX, so a frozen gateway delays GC by no more
+    than that, however often the store is compacted.
+    """
+
+    counters: SharedCounters
+    loop: Loop
+    gateway_count: int
+    needs_space: Callable[[], bool]
+    recent: deque[tuple[int, float]] = field(default_factory=deque)
+    """The revision of each compaction that may still wait, and when its time is up."""
+    overdue_revision: int = 0  # of the last compaction whose time is up
+    is_waiting: bool = False  # as of the last poll
+
+    def poll(self, compact_revision: int) -> int | None:
+        """Returns the lowest revision that GC must keep for watches, if it has to wait for any."""
+        latest_revision = self.recent[-1][0] if self.recent else self.overdue_revision
+        if compact_revision > latest_revision:
+            self.recent.append((compact_revision, self.loop.now + WATCHING_SECONDS_MAX))
+        while self.recent and self.recent[0][1] <= self.loop.now:
+            self.overdue_revision, _ = self.recent.popleft()
+        cursors = self.counters.of_gateways(WATCHING, self.gateway_count) if self.recent else []
+        lowest = min(cursors, default=compact_revision)
+        self.is_waiting = lowest < compact_revision and not self.needs_space()
+        return max(lowest, self.overdue_revision) if self.is_waiting else None
 
 
 @dataclass(eq=False, repr=False)
@@ -98,6 +132,7 @@ class GcJob:
     state: StateWriter
     loop: Loop
     reads: LongReadTracker
+    watches: WatchTracker
     records_max: int
     on_done: Callable[[], None]
     small_write_at: float = -BUSY_SECONDS
@@ -133,6 +168,9 @@ class GcJob:
         more = self.run_step(THROTTLED_RECORDS if throttled else RECORDS)
         if more and throttled:
             self.loop.after(max(THROTTLED_PAUSE_SECONDS, self.step_us / 1e6), self.loop.want_idle)
+        elif not more and self.watches.is_waiting:
+            # A gateway sends no frame when it has caught up, and a physical compaction may wait.
+            self.loop.after(WAIT_POLL_SECONDS, self.loop.want_idle)
         return more and not throttled
 
     def run_step(self, records: int = RECORDS) -> bool:
@@ -140,8 +178,10 @@ class GcJob:
         database = self.state.database
         commits = database.store.commits
         started_us = self.loop.clock_us()
+        needed = (self.reads.poll(), self.watches.poll(self.state.machine.compact_revision))
+        lowest_needed = min((revision for revision in needed if revision is not None), default=None)
         try:
-            more = self.state.free(min(records, self.records_max), self.reads.poll())
+            more = self.state.free(min(records, self.records_max), lowest_needed)
         except (FlushNeededError, DiskFullError):
             return True  # the next step waits for the flusher
         self.step_us = self.loop.clock_us() - started_us

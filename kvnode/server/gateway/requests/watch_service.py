@@ -61,7 +61,7 @@ class WatchService:
             progress_us=int(progress_seconds(config.watch_progress_notify_interval) * 1e6),
         )
         self.hub.identify(cluster.id, cluster.member)
-        self.calls = WatchCalls(self.hub, admission)
+        self.calls = WatchCalls(self.hub, admission, self.counters, view.number)
         self.hub_has_work = False
         self.timer_due_us: int | None = None
         http2.routes.add(WATCH, self.calls, number=0, client_streams=True, server_streams=True)

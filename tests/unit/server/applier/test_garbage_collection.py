@@ -9,10 +9,10 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kvnode._core.shared.counters import DB_DISK_PRESSURE, HASHING, WAL_DISK_PRESSURE
+from kvnode._core.shared.counters import DB_DISK_PRESSURE, HASHING, WAL_DISK_PRESSURE, WATCHING
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
-from kvnode.base.limits import READING_SECONDS_MAX
+from kvnode.base.limits import READING_SECONDS_MAX, WATCHING_SECONDS_MAX
 from kvnode.net.frames import Frame, Install
 from kvnode.server.applier import defrag
 from kvnode.storage.disk.files import DiskFullError
@@ -125,7 +125,8 @@ def test_gc_continues_after_a_full_disk(busy: Busy) -> None:
     busy.compact()
     busy.loop.now += 60  # recent writes would throttle it
     state, machine = busy.applier.state, busy.machine
-    state.machine = Mock(free_some=Mock(side_effect=DiskFullError("full")))
+    free_some = Mock(side_effect=DiskFullError("full"))
+    state.machine = Mock(compact_revision=machine.compact_revision, free_some=free_some)
     assert busy.applier.garbage_collection.on_idle()
     state.machine = machine
     assert busy.machine.freed_revision < busy.machine.revision
@@ -175,3 +176,45 @@ def test_a_long_hash_does_not_keep_a_store_full(
     assert applier.garbage_collection.reads.poll() == 1
     busy.loop.now += READING_SECONDS_MAX + 1
     assert applier.garbage_collection.reads.poll() == (1 if waits else None)
+
+
+def compact_and_collect(busy: Busy) -> int:
+    """Writes two revisions, compacts at the second, and returns it once GC has stopped."""
+    busy.write([Put(b"k"), Put(b"k")])
+    busy.compact()
+    while busy.applier.garbage_collection.on_idle():
+        pass
+    return busy.machine.compact_revision
+
+
+def test_gc_waits_until_the_watches_have_their_events(busy: Busy) -> None:
+    counters, gc = busy.applier.counters, busy.applier.garbage_collection
+    counters.set(WATCHING, 2)
+    compacted = compact_and_collect(busy)
+    assert busy.machine.freed_revision == 2 < compacted
+    assert busy.loop.want_idle in busy.soon, "nothing else tells GC that the gateway has run"
+    counters.set(WATCHING, compacted + 1)
+    busy.soon.clear()
+    assert not gc.on_idle() and busy.machine.freed_revision == compacted
+    assert busy.loop.want_idle not in busy.soon
+
+
+def test_frequent_compactions_do_not_prolong_the_wait_for_a_frozen_gateway(busy: Busy) -> None:
+    busy.applier.counters.set(WATCHING, 2)
+    compacted = [2, 2]
+    for _ in range(5):
+        compacted.append(compact_and_collect(busy))
+        assert busy.machine.freed_revision == compacted[-3]
+        busy.loop.now += WATCHING_SECONDS_MAX / 2
+
+
+@pytest.mark.parametrize("slots", [{}, {WATCHING: 2, DB_DISK_PRESSURE: 1}])
+def test_gc_does_not_wait_without_watches_or_without_space(
+    busy: Busy, slots: dict[int, int]
+) -> None:
+    busy.write([Put(b"k"), Put(b"k")])
+    busy.compact()
+    for slot, value in slots.items():
+        busy.applier.counters.set(slot, value)
+    assert not busy.applier.garbage_collection.on_idle()
+    assert busy.machine.freed_revision == busy.machine.compact_revision
