@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from math import inf
 
-from kvnode._core.shared.counters import CONSENSUS_LIVENESS, SharedCounters
+from kvnode._core.shared.counters import CONSENSUS_LIVENESS, LEADER_ID, SharedCounters
 from kvnode.base.limits import STALLED_SECONDS
 from kvnode.base.system.clock import monotonic_us
 from kvnode.base.versions import FORMAT_FIRST
@@ -25,7 +25,6 @@ class ClusterView:
         self.member = context.member
         self.counters = counters
         self.has_peers = len(context.initial_members) > 1  # a single member never loses a message
-        self.reported_leader = 0  # 0 if there is none or consensus is down
         self.last_leader: Leader | None = None
         """The last report that named a leader."""
         self.consensus_has_reported = False
@@ -37,6 +36,15 @@ class ClusterView:
         """This member is waiting to become a voter, or does not know its role yet."""
         self.stall_us = context.config.stall_seconds * 1e6
         self.timeout = context.config.request_seconds
+
+    @property
+    def reported_leader(self) -> int:
+        """The leader's id, or 0 if there is none or consensus is down.
+
+        It comes from shared memory, because a client can be faster than a LEADER frame: it moves
+        the leadership through one gateway, and at once asks another for the status.
+        """
+        return self.counters.get(LEADER_ID) if self.consensus_has_reported else 0
 
     def leader(self) -> int:
         """Return the leader's id, or 0 if there is none. Also return 0 if this member's consensus
@@ -56,13 +64,11 @@ class ClusterView:
 
     def on_leader(self, leader: Leader) -> None:
         """Handle a LEADER frame from consensus."""
-        self.reported_leader = leader.member
         self.consensus_has_reported = True
         if leader.member:
             self.last_leader = leader
 
     def on_consensus_down(self) -> None:
-        self.reported_leader = 0
         self.consensus_has_reported = False
 
     def on_members(self, payload: bytes) -> None:

@@ -6,12 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvnode._core.shared.counters import CONSENSUS_LIVENESS
+from kvnode._core.shared.counters import CONSENSUS_LIVENESS, LEADER_ID
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
 from kvnode.config.node_config import Config
+from kvnode.net.frames import Leader
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.server.gateway.gateway import Gateway
@@ -115,7 +116,8 @@ def test_a_client_is_told_not_to_resend_its_backlog(
     send(gateway, client, *puts(range(3)))
     applier.turn()
     assert client.answer(1).code == Code.OK
-    gateway.cluster.reported_leader = 1
+    gateway.counters.set(LEADER_ID, 1)
+    gateway.cluster.on_leader(Leader(1, term=1))
     gateway.counters.set(CONSENSUS_LIVENESS, 2 * monotonic_us())
     gateway.ports.native.sockets.recount()
     gateway.ports.native.messages.reassure_writers()
