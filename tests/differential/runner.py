@@ -26,8 +26,8 @@ from kvnode.base.codes import Kind
 from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2 as pb
 from tests.differential.generator import Generator, Op, Step
+from tests.support.clients.channel_pool import open_pool
 from tests.support.clients.outcomes import start_all
-from tests.support.clients.watch_stream import open_channel
 
 RESPONSES = {
     Kind.PUT: pb.PutResponse,
@@ -77,7 +77,7 @@ class EtcdTarget:
     def __init__(self, endpoint: str, tls: Credentials | None = None) -> None:
         self._errors = grpc.RpcError
         limit = 64 << 20
-        self._channel = open_channel(
+        self._channel = open_pool(
             endpoint,
             tls,
             options=[

@@ -51,8 +51,8 @@ from kvnode.client.messages import (
 from kvnode.client.results import decode
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.support.checkers.events import EventReader, wrong_events
+from tests.support.clients.channel_pool import open_pool
 from tests.support.clients.outcomes import start_all, wait_all
-from tests.support.clients.watch_stream import open_channel
 from tests.support.servers.etcd import find
 from tests.support.waiting import wait_until
 
@@ -121,7 +121,7 @@ class GrpcCaller:
         timeout: float,
         tls: Credentials | None = None,
     ) -> None:
-        self.channels = [open_channel(host, tls, OPTIONS) for host in hosts]
+        self.channels = [open_pool(host, tls, OPTIONS) for host in hosts]
         self.at = first
         self.timeout = timeout
 

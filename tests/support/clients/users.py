@@ -11,7 +11,7 @@ from kvnode.api.rpc_table import RPCS
 from kvnode.client.credentials import Credentials
 from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
-from tests.support.clients.watch_stream import open_channel
+from tests.support.clients.watch_stream import OWN_CONNECTION, open_channel
 
 SECONDS = 20
 E = "/etcdserverpb."
@@ -25,7 +25,7 @@ class Server:
         self, port: int, tokens: dict[str, str] | None = None, tls: Credentials | None = None
     ) -> None:
         """Pass `tokens` to share logins with the connections to other members."""
-        self.channel = open_channel(f"127.0.0.1:{port}", tls)
+        self.channel = open_channel(f"127.0.0.1:{port}", tls, [OWN_CONNECTION])
         self.tokens = {} if tokens is None else tokens
         self.tokens |= {"": "", "?": "abcdefghijklmnop.12"}
 

@@ -13,13 +13,15 @@ import grpc
 from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2
 
+OWN_CONNECTION = ("grpc.use_local_subchannel_pool", 1)
+"""Without this option, channels with equal options share one connection."""
 OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 20),
     # This is also the timeout of a connection attempt.
     ("grpc.min_reconnect_backoff_ms", 5000),
     ("grpc.max_reconnect_backoff_ms", 100),
     ("grpc.max_receive_message_length", -1),
-    ("grpc.use_local_subchannel_pool", 1),
+    OWN_CONNECTION,
 ]
 Ended = grpc.RpcError
 """Raised by `WatchStream.get` once the stream has ended. It has code() and details()."""
