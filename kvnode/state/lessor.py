@@ -113,6 +113,7 @@ class Lessor:
         self.loaded = False
         self.expired = 0  # counts the revokes that were proposed
         self._paused_us = 0  # the sum of all pauses
+        self._paused_until = 0  # the end of the latest one
         self._ticked_at: int | None = None
         self._grace_until = 0
         self._stalls = 0  # in a row
@@ -132,8 +133,9 @@ class Lessor:
     def tick(self, now: int, heartbeats: Iterable[int] = ()) -> None:
         """Detects pauses. Call it before `take_work`, with the last heartbeat of each gateway that
         carries keep-alives."""
-        before = now if self._ticked_at is None else self._ticked_at
-        self._ticked_at = now
+        if self._ticked_at is None:
+            self._ticked_at = self._paused_until = now  # no lease has used any time before
+        before, self._ticked_at = self._ticked_at, now
         passed = now - before
         if passed > STALL_US:
             if before >= self._resumed_at + CALM_US:
@@ -141,27 +143,34 @@ class Lessor:
             self._stalls += 1
             self._resumed_at = now
             if self._stalls <= STALLS_MAX:
-                self._pause(now, passed, length=passed)
+                self._pause(before, now)
                 return
-            self._paused_us += passed - STALL_US
+            self._exclude(before, now - STALL_US)
             before = now - STALL_US
-            passed = STALL_US
         silent = max((now - at for at in heartbeats if now - at < SILENT_US_MAX), default=0)
         if silent > SILENT_US:
             if self._stalled_since is None:
                 # The pause started with the silence, because no keep-alive has arrived since.
                 self._stalled_since = now - silent
-                passed = silent
-            self._pause(now, passed, length=now - self._stalled_since)
+            self._pause(self._stalled_since, now)
             return
         self._stalled_since = None
         if before < self._grace_until:
-            self._paused_us += min(now, self._grace_until) - before
+            self._exclude(before, min(now, self._grace_until))
 
-    def _pause(self, now: int, passed: int, length: int) -> None:
-        """Takes `passed` microseconds out of lease time. `length` is the whole pause so far."""
-        self._paused_us += passed
-        self._grace_until = max(self._grace_until, now + min(length, GRACE_US))
+    def _pause(self, start: int, now: int) -> None:
+        """Takes the time since `start` out of lease time, and extends the grace period."""
+        self._exclude(start, now)
+        self._grace_until = max(self._grace_until, now + min(now - start, GRACE_US))
+
+    def _exclude(self, start: int, end: int) -> None:
+        """Takes a period out of lease time, except for what has been taken out already.
+
+        Pauses overlap. If the whole machine freezes for 30 s, this process has stalled for that
+        long, and the gateways have been silent for the same 30 s.
+        """
+        self._paused_us += max(0, end - max(start, self._paused_until))
+        self._paused_until = max(end, self._paused_until)
 
     # --- the table
 

@@ -419,3 +419,23 @@ def test_a_listing_has_the_leases_of_its_start(seed: int) -> None:
         assert clock.list_some(5) is None  # this one is abandoned
         expected = sorted(ttls, key=lambda lease: (ttls[lease], lease % 2**64))
         assert listed(clock, grant_and_revoke) == expected
+
+
+def test_a_freeze_of_the_whole_node_pauses_lease_time_only_once() -> None:
+    """After it, consensus ticks twice before the gateway's next heartbeat."""
+    world = World()
+    world.grant(7, 3)
+    last_seen = world.now
+    world.tick(signs=(last_seen,))
+    world.now += 30 * SECOND
+    for _ in range(2):
+        world.tick(signs=(last_seen,))
+    assert [lease for _ in range(45) for lease in world.tick(signs=(world.now,))] == [7]
+
+
+def test_the_silence_of_a_gateway_before_the_first_tick_extends_no_lease() -> None:
+    lessor = Lessor(lambda leases, _: len(leases))
+    lessor.tick(50 * SECOND)
+    loaded_at = lessor.time(50 * SECOND)
+    lessor.tick(50 * SECOND + TICK, heartbeats=[SECOND])
+    assert lessor.time(50 * SECOND + TICK) == loaded_at
