@@ -604,6 +604,11 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     login_survives_a_new_password: aim(20, "transfer", users=True),
     users_forgotten_in_a_snapshot: {**LAGGING, "users": True},
     read_allowed_after_revocation: aim(20, "transfer", users=True),
+    gateway_bugs.heartbeat_of_a_dead_gateway_stays: aim(15, "kill_gateway"),
+    gateway_bugs.turn_reuses_an_old_snapshot: aim(30, "pause_gateway", initial_members=1),
+    gateway_bugs.single_member_ignores_a_long_stall: aim(20, "pause_gateway", initial_members=1),
+    gateway_bugs.gc_does_not_wait_for_watches: aim(30, "pause_gateway"),
+    gateway_bugs.keep_alive_renews_too_little: aim(10, "transfer", initial_members=1),
 }
 
 

@@ -6,42 +6,42 @@ Release 0.5 had the first four.
 from __future__ import annotations
 
 import math
-from typing import Any
 
 from pytest import MonkeyPatch as Patch
 
 from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, gateway_slot
 from kvnode.server.applier.gc_job import WatchTracker
-from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.readiness import Readiness
 from kvnode.server.gateway.requests import paths
+from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
 from kvnode.state.lessor import Lessor
 
 
 def heartbeat_of_a_dead_gateway_stays(patch: Patch) -> None:
     """A new gateway keeps its predecessor's GATEWAY_LIVENESS, so the lessor goes on pausing."""
-    original = Gateway.__init__
+    original = Readiness._on_session
 
-    def create(gateway: Gateway, **parts: Any) -> None:
-        view = parts["view"]
-        slot = gateway_slot(GATEWAY_LIVENESS, view.number)
-        heartbeat = view.counters.get(slot)
-        original(gateway, **parts)
-        view.counters.set(slot, heartbeat)
+    def on_session(readiness: Readiness, code: int, body: bytes) -> None:
+        counters = readiness.cluster.counters
+        slot = gateway_slot(GATEWAY_LIVENESS, readiness.context.number)
+        heartbeat = counters.get(slot)
+        original(readiness, code, body)
+        counters.set(slot, heartbeat)
 
-    patch.setattr(Gateway, "__init__", create)
+    patch.setattr(Readiness, "_on_session", on_session)
 
 
 def turn_reuses_an_old_snapshot(patch: Patch) -> None:
-    """A turn serves from the snapshot that Status has opened before it. Status gets a new one."""
-    original = Gateway.pump
+    """Serializable reads are served from the snapshot that Status has opened before the turn."""
+    original = LinearizableReads.serve
 
-    def pump(gateway: Gateway) -> None:
-        with Patch.context() as during_turn:
-            during_turn.setattr(gateway.view, "_is_outdated", lambda: False)
-            original(gateway)
+    def serve(reads: LinearizableReads) -> None:
+        if reads.view.reader is not None and reads.view.has_snapshot:
+            reads.queue.serve_serializable(reads.view.reader)
+        original(reads)
 
-    patch.setattr(Gateway, "pump", pump)
+    patch.setattr(LinearizableReads, "serve", serve)
 
 
 def single_member_ignores_a_long_stall(patch: Patch) -> None:

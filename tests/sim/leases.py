@@ -176,7 +176,7 @@ class LeaseChecks:
         sim, leader = self.sim, self.sim.leader()
         if leader is None or leader.link is None or not leader.link.on_time():
             return None
-        running = [gateway for gateway in leader.gateways.values() if gateway.loop.is_running]
+        running = [g for g in leader.gateways.values() if g.loop.is_running and g.is_serving]
         is_committing = sim.ended or sim.world.now - sim.written_at < COMMITTING_US
         if len(running) < leader.gateway_count or not is_committing or leader.lacks_space:
             return None

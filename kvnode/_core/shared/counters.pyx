@@ -95,7 +95,7 @@ cdef class SharedCounters:
         return [value for value in values if value]
 
     def reset_gateway(self, int gateway) -> None:
-        """Clears all that a previous gateway with this number has published.
+        """Clears the record that a previous gateway with this number has left.
 
         A gateway can die at any moment, so it is its successor that cleans up. This clears the
         whole record, so a slot that is added later needs no cleanup of its own.
@@ -103,4 +103,3 @@ cdef class SharedCounters:
         cdef int first = gateway_slot(FIRST_GATEWAY_SLOT, gateway)
         for slot in range(first, first + GATEWAY_SLOTS):
             self.set(slot, 0)
-        self.set_bit(WAITING, gateway, False)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode._core.shared import counters as slots
-from kvnode._core.shared.counters import READING, WAITING, gateway_slot
+from kvnode._core.shared.counters import READING, gateway_slot
 from tests.unit.core.gateway.one_member import new_counters
 
 GATEWAYS_MAX = 64
@@ -13,11 +13,9 @@ RECORD = range(READING, gateway_slot(READING, 1))
 def test_a_reset_clears_the_whole_record_of_one_gateway() -> None:
     counters = new_counters()
     for gateway in range(GATEWAYS_MAX):
-        counters.set_bit(WAITING, gateway, True)
         for slot in RECORD:
             counters.set(gateway_slot(slot, gateway), gateway + 1)
     counters.reset_gateway(2)
-    assert counters.get(WAITING) == (1 << GATEWAYS_MAX) - 1 - (1 << 2)
     for slot in RECORD:
         assert counters.of_gateways(slot, GATEWAYS_MAX) == [1, 2, *range(4, GATEWAYS_MAX + 1)]
 
