@@ -80,7 +80,7 @@ cdef class EventBatch:
     cdef size_t memory_bytes(self) noexcept
     cdef size_t bytes_of(self, const Interest *interest, bint prevs) noexcept
     cdef Status add(
-        self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t compacted
+        self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t oldest_readable
     ) except STATUS_RAISED nogil
     cdef Status add_stamp(
         self, StoreTxn txn, const Record *rec, EventVersion *version

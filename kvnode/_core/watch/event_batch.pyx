@@ -144,14 +144,14 @@ cdef class EventBatch:
     # --- reading --------------------------------------------------------------------------------
 
     cdef Status add(
-        self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t compacted
+        self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t oldest_readable
     ) except STATUS_RAISED nogil:
         """Adds a record as an event, also with prev_kv or stamps if wanted."""
         cdef Record before
         cdef BatchEvent event
         cdef bint has_prev = False
         cdef Status rc = finish_record(txn, rec, &self.scratch)
-        if rc == STATUS_OK and prevs and <int64_t> rec.main - 1 >= compacted:
+        if rc == STATUS_OK and prevs and <int64_t> rec.main - 1 >= oldest_readable:
             rc = read_before(txn, rec, &before, &self.scratch_prev, &has_prev)
         if rc != STATUS_OK:
             return rc

@@ -96,7 +96,7 @@ class WatchTracker:
     """Makes GC wait briefly for the events that up-to-date watches have not been sent yet.
 
     Suppose that a client writes revisions 51 and 52, and compacts at 52. A gateway whose watches
-    need 51 may not have run in between. etcd keeps such watches, because it hands them each event
+    are at 50 may not have run in between. etcd keeps such watches, because it hands them each event
     while it writes. So each gateway publishes that revision in WATCHING.
 
     Each compaction waits for at most WATCHING_SECONDS_MAX, so a frozen gateway delays GC by no more
@@ -119,8 +119,8 @@ class WatchTracker:
             self.recent.append((compact_revision, self.loop.now + WATCHING_SECONDS_MAX))
         while self.recent and self.recent[0][1] <= self.loop.now:
             self.overdue_revision, _ = self.recent.popleft()
-        cursors = self.counters.of_gateways(WATCHING, self.gateway_count) if self.recent else []
-        lowest = min(cursors, default=compact_revision)
+        watched = self.counters.of_gateways(WATCHING, self.gateway_count) if self.recent else []
+        lowest = min(watched, default=compact_revision)
         self.is_waiting = lowest < compact_revision and not self.needs_space()
         return max(lowest, self.overdue_revision) if self.is_waiting else None
 

@@ -193,7 +193,7 @@ def test_gc_waits_until_the_watches_have_their_events(busy: Busy) -> None:
     compacted = compact_and_collect(busy)
     assert busy.machine.freed_revision == 2 < compacted
     assert busy.loop.want_idle in busy.soon, "nothing else tells GC that the gateway has run"
-    counters.set(WATCHING, compacted + 1)
+    counters.set(WATCHING, compacted)
     busy.soon.clear()
     assert not gc.on_idle() and busy.machine.freed_revision == compacted
     assert busy.loop.want_idle not in busy.soon
