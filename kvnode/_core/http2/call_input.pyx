@@ -322,6 +322,10 @@ cdef class CallInput:
         """Passes a message to its method if it is admitted, and parks it otherwise."""
         cdef Route *route = stream.route
         stream.has_started = True
+        if route.client_streams:
+            # A new password gives the user a new number, but a certificate stays valid. A stream of
+            # keep-alives may have been opened long before that.
+            self.streams.identify_by_certificate(stream)
         self.accounts.load.count_request(
             &stream.account.client, stream.user, route.kind, kv_slice(p, n)
         )

@@ -51,6 +51,7 @@ cdef class Streams(CallTransport):
     cdef int request_flush(self) except -1
     # The start of a call.
     cdef int open_call(self, Stream *stream) except -1
+    cdef void identify_by_certificate(self, Stream *stream) noexcept
     cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept
     cdef int on_held(self, Stream *stream) except -1
     # Output.

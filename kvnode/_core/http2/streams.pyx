@@ -269,13 +269,17 @@ cdef class Streams(CallTransport):
         """Starts a call whose headers are complete and whose route is known."""
         RPCS_STARTED.add(1, stream.route.series)
         stream.opened = True
-        if stream.name != NULL and not stream.has_token and len(<bytes> stream.name):
-            stream.user = self.admission.identify(token=b"", name=<bytes> stream.name)
+        self.identify_by_certificate(stream)
         if stream.needs_leader and not self.has_leader:
             return self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
         if self.closed_status and not stream.route.always_open:
             return self.refuse(stream, self.closed_status, self.closed_text)
         return (<MethodHandler> stream.route.methods).on_open(stream.call, stream.route.method)
+
+    cdef void identify_by_certificate(self, Stream *stream) noexcept:
+        """Sets the user of a call that has a certificate with a common name, and no token."""
+        if stream.name != NULL and not stream.has_token and len(<bytes> stream.name):
+            stream.user = self.admission.identify(token=b"", name=<bytes> stream.name)
 
     cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept:
         self.deadlines_us[stream.call.number] = stream.started_us + timeout_us

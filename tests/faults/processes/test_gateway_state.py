@@ -6,6 +6,7 @@ The tests follow the table "What each gateway keeps for itself" in docs/internal
 from __future__ import annotations
 
 import os
+import queue
 import random
 import signal
 import time
@@ -23,7 +24,7 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.cluster.nemesis import suspended
 from tests.faults.processes.health import metric
 from tests.support.clients.users import FLAGS, Server, both
-from tests.support.clients.watch_stream import WatchStream
+from tests.support.clients.watch_stream import WatchStream, dial
 from tests.support.servers.authority import Authority
 from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.cluster import Cluster, serving
@@ -61,7 +62,7 @@ def put(server: Server, user: str = "") -> int:
 
 def watch(server: Server) -> WatchStream:
     stream = WatchStream(server.channel)
-    stream.create(key=b"k")
+    stream.create(key=b"k", prev_kv=True)
     assert next_response(stream).created
     return stream
 
@@ -70,6 +71,14 @@ def next_response(stream: WatchStream) -> pb.WatchResponse:
     response = stream.get(60)
     assert response is not None
     return response
+
+
+def keep_alive_method(channel: grpc.Channel) -> grpc.StreamStreamMultiCallable:
+    return channel.stream_stream(
+        "/etcdserverpb.Lease/LeaseKeepAlive",
+        pb.LeaseKeepAliveRequest.SerializeToString,
+        pb.LeaseKeepAliveResponse.FromString,
+    )
 
 
 def restart_gateway(node: Node, title: str) -> None:
@@ -131,6 +140,29 @@ def test_a_certificate_outlives_the_password_of_its_user(tmp_path: Path, gateway
             admin.done("Auth/UserDelete", pb.AuthUserDeleteRequest(name="client"))
             assert writer.call("KV/Put", PUT) == Code.PERMISSION_DENIED.status
             admin.make_user("client", role="client")
+
+
+def test_the_keep_alives_of_a_certificate_outlive_the_password(tmp_path: Path) -> None:
+    """The stream was opened before the change."""
+    tls = ClientTls(Authority(tmp_path))
+    node = tls.configure(Node(tmp_path / "data", *FLAGS, TWO))
+    with node, connections(node, tls.credentials) as (admin, holder):
+        admin.make_user("client", both(b"k"))
+        admin.start_auth()
+        lease = holder.done("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=60), "").ID
+        requests: queue.SimpleQueue[pb.LeaseKeepAliveRequest | None] = queue.SimpleQueue()
+        responses = keep_alive_method(holder.channel)(iter(requests.get, None), 20)
+        try:
+            requests.put(pb.LeaseKeepAliveRequest(ID=lease))
+            assert next(responses).TTL > 0
+            change = pb.AuthUserChangePasswordRequest(name="client", password="new")
+            admin.done("Auth/UserChangePassword", change)
+            put(holder)  # a new call works
+            requests.put(pb.LeaseKeepAliveRequest(ID=lease))
+            assert next(responses).TTL > 0
+        finally:
+            requests.put(None)
+            responses.cancel()
 
 
 def test_each_change_of_permissions_holds_at_once_on_every_gateway(tmp_path: Path) -> None:
@@ -202,6 +234,7 @@ def write_other_key() -> pb.TxnRequest:
 def test_a_short_pause_cancels_no_watch_at_a_compaction(tmp_path: Path) -> None:
     with Node(tmp_path, TWO) as node, connections(node) as (writer, watcher):
         for _ in range(20):
+            before = put(writer)
             with closing(watch(watcher)) as stream:
                 began = time.monotonic()
                 with suspended(node, "gateway-1"):
@@ -211,6 +244,8 @@ def test_a_short_pause_cancels_no_watch_at_a_compaction(tmp_path: Path) -> None:
                 first = next_response(stream)
                 if time.monotonic() - began < 2:  # a busy machine can prolong the pause
                     assert [event.kv.mod_revision for event in first.events] == revisions[:1]
+                    # Without prev_kv, Kubernetes would end the watch itself.
+                    assert first.events[0].prev_kv.mod_revision == before
                     return
         pytest.fail("the machine is too busy for a short pause")
 
@@ -242,6 +277,23 @@ def test_leases_expire_after_the_exit_of_a_gateway_with_keep_alives(
         query = pb.LeaseTimeToLiveRequest(ID=lease)
         # With its predecessor's heartbeat, the new gateway would pause all leases for a minute.
         wait_until(lambda: other.done("Lease/LeaseTimeToLive", query).TTL == -1, seconds=45)
+
+
+def test_a_lease_lasts_until_a_successor_can_serve_its_holder(tmp_path: Path) -> None:
+    """A gateway serves only once its session is applied, which can take long on a slow disk."""
+    with Node(tmp_path, "--gateways=1") as node, closing(dial(node.address)) as channel:
+        with connections(node) as (server,):
+            lease = server.done("Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=4)).ID
+
+        def keep_alive() -> int:
+            requests = iter([pb.LeaseKeepAliveRequest(ID=lease)])
+            return int(next(keep_alive_method(channel)(requests, 60, wait_for_ready=True)).TTL)
+
+        assert keep_alive() == 4
+        with suspended(node, "applier"):
+            restart_gateway(node, "gateway-0")
+            time.sleep(6)
+        assert keep_alive() == 4
 
 
 def test_the_gauges_of_a_dead_gateway_are_reset(tmp_path: Path) -> None:
