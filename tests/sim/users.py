@@ -22,7 +22,7 @@ from kvnode.proto import auth_pb2 as authpb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.auth.simple_tokens import SimpleTokens
 from kvnode.server.gateway.auth.stored_users import StoredUsers
-from tests.oracle.requests import Compact, Range, Request, UserChange
+from tests.oracle.requests import Compact, Request, UserChange
 from tests.sim.clients import LOG_IN_AGAIN, TIMEOUT_US, TRY_AGAIN, Client, Operation
 from tests.sim.world import MS, SECOND
 
@@ -35,7 +35,6 @@ NAMES = ["al", "bo", "cy"]  # each has a role of the same name
 ALL = b"\0"
 READ, BOTH = authpb.Permission.READ, authpb.Permission.READWRITE
 TOKEN_SECONDS = 6.0
-ANY_KEY = Range(ALL).encode()
 
 
 class Users:
@@ -86,17 +85,17 @@ class Users:
             proceed(user)
             return True
 
-        def caught_up(code: int, _: bytes) -> None:
+        def caught_up(code: int) -> None:
             if code or not known():
                 reply(TRY_AGAIN if code else LOG_IN_AGAIN, b"")
 
         if not known():
-            self.gateway.paths.own.read(ANY_KEY, caught_up)
+            self.gateway.paths.own.wait_read_index(caught_up)
 
     def log_in(self, name: str, password: bytes, done: Callable[[int, str, int], None]) -> None:
         """Checks the password after a read index, then calls `done(code, token, user)`."""
 
-        def caught_up(code: int, _: bytes) -> None:
+        def caught_up(code: int) -> None:
             found = None if code else self.stored.user(name)
             if found is None or found.record.password != password:
                 done(Code.AUTH_FAILED, "", 0)
@@ -104,7 +103,7 @@ class Users:
             number = found.number
             self.tokens.issue(number, name, lambda code, token: done(code, token, number))
 
-        self.gateway.paths.own.read(ANY_KEY, caught_up)
+        self.gateway.paths.own.wait_read_index(caught_up)
 
 
 class Accounts:
