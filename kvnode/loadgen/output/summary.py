@@ -26,6 +26,8 @@ COLUMNS = ("p50", "p99", "p99.9", "max")
 PRODUCT_COLOURS = {"etcd": "#1f77b4", "kvnode": "#ff7f0e"}
 GAPS_SHOWN = 3
 UNSENT_PART_MAX = 0.01
+ROUNDS_MIN = 6
+"""One of two equal targets wins all of 3 rounds in 25% of the runs, of 5 in 6%, and of 6 in 3%."""
 CHECKS = {
     "writes": ("writes", "order and effect"),
     "reads": ("reads", "contents, and freshness unless serializable"),
@@ -299,7 +301,7 @@ def notes(run: Run) -> list[str]:
         if len(case.measurements) > 1 and not case.load and _has_single_round(case):
             text = (
                 "A single round shows no spread, so a difference may be chance. "
-                "Measure with --rounds 3 or more."
+                f"Measure with --rounds {ROUNDS_MIN} or more."
             )
             places.setdefault(text, {})[title(run, case)] = None
     return [f"{text} ({'; '.join(where)})" for text, where in places.items()] + _many_unsent(run)
@@ -424,7 +426,10 @@ def _describe_peak(run: Run, cases: Sequence[Case], target: str) -> str:
 
 
 def _describe_ratios(run: Run, cases: Sequence[Case], target: str, baseline: str) -> str:
+    """Compares the throughput of two targets, and says where the difference may be noise."""
     parts: list[str] = []
+    undecided = []  # the concurrency levels whose range includes 1
+    round_counts = []
     for case in cases:
         rates, _ = _measures(case.measurements.get(target, []), ALL)
         base_rates, _ = _measures(case.measurements.get(baseline, []), ALL)
@@ -432,9 +437,19 @@ def _describe_ratios(run: Run, cases: Sequence[Case], target: str, baseline: str
             level = run.level(case)
             where = f" with {describe_clients(level)}" if level else ""
             what = "" if parts else f" the throughput of {baseline}"
-            parts.append(f"{figure(float(np.median(values)))} ×{what}{where}")
-    basis = "" if all(map(_has_single_round, cases)) else " (the median over the rounds)"
-    return f"{target} had {', '.join(parts)}{basis}." if parts else ""
+            parts.append(f"{spread(values, '×')}{what}{where}")
+            round_counts.append(min(len(rates), len(base_rates)))
+            if min(values) <= 1 <= max(values):
+                undecided.append(where)
+    if not parts:
+        return ""
+    basis = " (the median and the range over the rounds)" if max(round_counts) > 1 else ""
+    text = f"{target} had {', '.join(parts)}{basis}."
+    if undecided:
+        text += f" The range includes 1, so no difference was shown{' or'.join(undecided)}."
+    if min(round_counts) < ROUNDS_MIN:
+        text += f" With fewer than {ROUNDS_MIN} rounds, equal targets can differ by chance."
+    return text
 
 
 def conclusions(run: Run) -> list[Statement]:

@@ -296,6 +296,37 @@ def test_saved_runs_are_compared_at_each_level(
     assert all(ratio in headlines(run)[0].text for ratio in expected.values())
 
 
+@pytest.mark.parametrize(
+    ("rates", "ratio", "shows_none", "has_few"),
+    [
+        ([7], "0.7 × the", False, True),
+        ([4, 6, 9], "0.6 × [0.4-0.9] the", False, True),
+        ([9, 12, 13, 14, 15], "1.3 × [0.9-1.5] the", True, True),
+        ([10, 12, 12, 12, 12, 13], "1.2 × [1-1.3] the", True, False),
+        ([11, 12, 12, 12, 12, 13], "1.2 × [1.1-1.3] the", False, False),
+    ],
+)
+def test_a_headline_tells_noise_from_a_result(
+    rates: list[int], ratio: str, shows_none: bool, has_few: bool
+) -> None:
+    rounds = {
+        "a": [measurement([100] * 10)] * len(rates),
+        "b": [measurement([100] * rate) for rate in rates],
+    }
+    [(text, _)] = headlines(Run(targets={"a": "", "b": ""}, cases=[Case(PUT, rounds)]))
+    assert f"b had {ratio} throughput of a" in text
+    assert ("no difference was shown" in text) == shows_none
+    assert ("by chance" in text) == has_few
+
+
+def test_a_headline_names_the_levels_without_a_difference() -> None:
+    old, new = levels_of({1: 10, 5: 10}), levels_of({1: 10, 5: 30})
+    assert (
+        "no difference was shown with 1 client."
+        in headlines(merge_runs({"a": old, "b": new}))[0].text
+    )
+
+
 def test_the_levels_of_an_overview_share_its_bytes() -> None:
     def written(*levels: int) -> int:
         workloads = overview(1, 1, [{"clients": level} for level in levels])
