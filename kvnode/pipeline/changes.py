@@ -58,7 +58,7 @@ class Summary:
     deleted: int = 0
     """The number of deleted keys."""
     first_keys: list[tuple[Action, bytes]] = field(default_factory=list, repr=False)
-    """The first 100 of these keys."""
+    """Up to 100 of these keys. If there are more, the deleted ones come first."""
 
     @property
     def total(self) -> int:
@@ -99,8 +99,15 @@ def count_changes(summary: Summary, changes: list[Change]) -> None:
     summary.added += len(changes) - len(replaced)
     summary.changed += len(replaced) - deleted
     summary.deleted += deleted
-    room = FIRST_KEYS_MAX - len(summary.first_keys)
-    summary.first_keys += [(change.action, change.key) for change in changes[:room]]
+    summary.first_keys += [(change.action, change.key) for change in changes]
+    summary.first_keys = shorten_keys(summary.first_keys, FIRST_KEYS_MAX)
+
+
+def shorten_keys(keys: list[tuple[Action, bytes]], count: int) -> list[tuple[Action, bytes]]:
+    """Returns at most `count` keys. If some must be left out, the deleted ones come first."""
+    if len(keys) <= count:
+        return keys
+    return sorted(keys, key=lambda item: item[0] != "deleted")[:count]
 
 
 def changes_between(

@@ -33,6 +33,7 @@ from kvnode.pipeline import (
     Usage,
     stamp_text,
 )
+from kvnode.pipeline.changes import shorten_keys
 from kvnode.pipeline.keys import printable
 
 _COLOURS = {"+": 32, "~": 33, "-": 31}
@@ -218,7 +219,7 @@ class Display(ProgressBar):
         values: Sequence[Change] = (),
         shown: ShownKeys = None,
     ) -> None:
-        for (action, key), change in zip_longest(summary.first_keys[:count], values):
+        for (action, key), change in zip_longest(shorten_keys(summary.first_keys, count), values):
             self._write_signed(SIGNS[action], printable(key), indent)
             if change:
                 if change.previous is None and action != "added":

@@ -21,7 +21,14 @@ from kvnode.base.text.times import When, just_before
 from kvnode.client.client import Client
 from kvnode.client.messages import Data, as_bytes, as_folder, key_range
 from kvnode.client.results import Event, KeyValue, Stamp
-from kvnode.pipeline.changes import FIRST_KEYS_MAX, Action, Change, Summary, changes_between
+from kvnode.pipeline.changes import (
+    FIRST_KEYS_MAX,
+    Action,
+    Change,
+    Summary,
+    changes_between,
+    shorten_keys,
+)
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_when
 from kvnode.pipeline.keys import Exclusions, common_length
 from kvnode.pipeline.planning.comparison import Comparison, Target
@@ -349,12 +356,12 @@ def _action_of(event: Event) -> Action:
 
 def _summarize(revision: int, events: list[Event]) -> Revision:
     actions = [_action_of(event) for event in events]
-    keys = [event.kv.key for event in events[:FIRST_KEYS_MAX]]
+    keys = [event.kv.key for event in events]
     return Revision(
         revision=revision,
         stamp=events[0].kv.stamp,
         added=actions.count("added"),
         changed=actions.count("changed"),
         deleted=actions.count("deleted"),
-        first_keys=list(zip(actions, keys, strict=False)),
+        first_keys=shorten_keys([*zip(actions, keys, strict=True)], FIRST_KEYS_MAX),
     )

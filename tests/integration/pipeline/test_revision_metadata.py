@@ -267,6 +267,23 @@ def test_a_time_pasted_from_history_is_explained(store: StoreUnderTest) -> None:
 
 
 @on_one_store
+def test_a_long_summary_lists_deletions_first(store: StoreUnderTest) -> None:
+    gone = [f"/p/z{number:02}" for number in range(57)]
+    store.client.publish(dict.fromkeys(gone, "1"))
+    Path("a.env").write_text("".join(f"a{number:03}=1\n" for number in range(89)))
+    added = [f"+ /p/a{number:03}" for number in range(43)]
+    expected = [*(f"- {key}" for key in gone), *added]
+    printed = store.run("import a.env --prefix /p/ --prune --max-deletes 57")
+    assert printed.splitlines()[:101] == [*expected, "... and 46 more"]
+    assert re.findall("(?m)^  ([-+] .*)", store.run("history --limit 1 --show-values")) == expected
+
+    Path("a.env").write_text("".join(f"a{number:03}=2\n" for number in range(88)))
+    printed = store.run("import a.env --prefix /p/ --prune")
+    assert printed.splitlines()[87:89] == ["~ /p/a087", "- /p/a088"]  # a whole list stays sorted
+    assert "  - /p/a088\n  ~ /p/a000" in store.run("history --limit 1")
+
+
+@on_one_store
 def test_a_key_is_not_taken_for_an_unchanged_folder(store: StoreUnderTest) -> None:
     before = store.client.put("/f/a", "1").revision
     store.client.put("/f/a", "2")
