@@ -75,7 +75,6 @@ _OTHER_FORMS = (
     ("history", "follow watch f", "`kvnode watch --prefix PREFIX` prints changes as they happen"),
     ("render", "cache", "--allow-stale keeps the files while the store is down"),
     ("get", "archive", "`kvnode export --archive PLACE --prefix PREFIX` reads a backup archive"),
-    ("ls", "prefix folder dir path", "give the folder as an argument: `kvnode ls /shop/`"),
     ("ls", "r R recursive recurse", "`kvnode get --prefix PREFIX --keys-only` lists all levels"),
     ("ls", "l la long", "`kvnode blame --prefix PREFIX` lists keys with their last change"),
     ("ls", _POINT_IN_TIME, "`kvnode get --prefix PREFIX --keys-only --at WHEN` lists old keys"),
@@ -89,9 +88,6 @@ _OTHER_FORMS = (
 """A command, the guesses that none of its flags replaces, and what to type instead."""
 
 _FOR_AN_ARGUMENT = {
-    "du": "use --prefix PREFIX, or --snapshot FILE",
-    "export": "use --prefix PREFIX and --output PATH",
-    "rollback": "use --prefix PREFIX and --at WHEN",
     "cert create": "use --members NAME=HOST and --users NAMES",
     "backup list": "use --archive PLACE",
     "migrate": "use --source-data-dir OLD --data-dir NEW",

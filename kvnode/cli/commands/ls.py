@@ -8,11 +8,12 @@ from functools import partial
 from kvnode.base.codes import Code
 from kvnode.base.errors import RequestError
 from kvnode.base.text.key_names import key_of, name_of
-from kvnode.cli.flags import Args, positional
+from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import acting_user, client_command, connect, output
 from kvnode.cli.output.formats import print_json
 from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import is_terminal, report, write_line
+from kvnode.cli.pipeline.flags import PREFIX, single_argument
 from kvnode.cli.pipeline.undo_hint import command_line
 from kvnode.client.client import Client
 from kvnode.client.messages import as_folder, prefix_range
@@ -27,7 +28,7 @@ from kvnode.client.reads.readable_keys import (
 _PAGE_KEYS = 2000
 
 
-@client_command("[FOLDER]")
+@client_command("[FOLDER]", PREFIX)
 def ls(args: Args) -> None:
     r"""Lists the keys and subfolders of a folder.
 
@@ -47,7 +48,7 @@ def ls(args: Args) -> None:
     doubled. FOLDER is spelled in the same way. To list all levels, use `kvnode get --prefix /shop/
     --keys-only`.
     """
-    path = key_of("".join(positional(args, 0, "ls takes one folder", optional=1)))
+    path = key_of(single_argument(args)) or as_folder(args.prefix)
     out = output(args, unsupported=["fields", "protobuf", "table"])
     with_counts = is_terminal()
     is_empty = True

@@ -10,12 +10,19 @@ from kvnode.cli.flags import Args, Flag, switch, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.responses import FORMATS
 from kvnode.cli.output.stdio import report
-from kvnode.cli.pipeline.flags import EXACT, LISTS, TARGET_FLAGS, WHEN_HELP, exclude_patterns
+from kvnode.cli.pipeline.flags import (
+    EXACT,
+    LISTS,
+    TARGET_FLAGS,
+    WHEN_HELP,
+    exclude_patterns,
+    folder,
+)
 from kvnode.cli.pipeline.resources import open_cluster_or_archive
 
 
 @client_command(
-    "",
+    "[FOLDER/]",
     *TARGET_FLAGS,
     Flag(
         "format",
@@ -51,6 +58,7 @@ def export(args: Args) -> None:
     """
     from kvnode import pipeline
 
+    prefix = folder(args, "to write a file, use --output PATH")
     if args.write_out and args.write_out not in FORMATS:
         raise Fault(
             "-w formats only the summary", EXIT_ARGS, "choose with --format, as in --format yaml"
@@ -60,7 +68,7 @@ def export(args: Args) -> None:
         exported = pipeline.export(
             store,
             sys.stdout.buffer if args.output == "-" else args.output,
-            prefix=args.prefix,
+            prefix=prefix,
             format=args.format,
             revision=args.at,
             exclude=exclude_patterns(args),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.limits import REQUEST_BYTES_CEILING, REQUEST_BYTES_DEFAULT
 from kvnode.cli.fault import EXIT_ARGS, Fault
-from kvnode.cli.flags import Args, Flag, choice, number, refuse_both, size, switch, when
+from kvnode.cli.flags import Args, Flag, choice, number, positional, refuse_both, size, switch, when
 from kvnode.cli.message_flag import MESSAGE
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS
 
@@ -32,6 +32,35 @@ def parse_documents(text: str | None) -> str | list[int] | None:
     if not re.fullmatch(r"[0-9]{1,9}(,[0-9]{1,9})*", text):
         raise Fault("--documents must be all, or numbers such as 1,3", EXIT_ARGS)
     return [*map(int, text.split(","))]
+
+
+def single_argument(args: Args) -> str:
+    """Returns the argument that a command takes in place of --prefix, or "". Errors: Fault."""
+    argument = "".join(positional(args, 0, "give only one key or folder", optional=1))
+    if argument and args.prefix:
+        raise Fault("give either an argument or --prefix, not both", EXIT_ARGS)
+    return argument
+
+
+def key_or_folder(args: Args) -> tuple[bytes, bytes]:
+    """Returns the key and the prefix that were given. At most one is set. Errors: Fault.
+
+    An argument is a folder only if it ends with a slash. The key /shop/ is in the folder /shop/.
+    """
+    argument = os.fsencode(single_argument(args))
+    return (b"", argument) if argument.endswith(b"/") else (argument, args.prefix)
+
+
+def folder(args: Args, hint: str) -> bytes:
+    """Returns the prefix for a command that takes no key. Errors: Fault, with `hint`."""
+    key, prefix = key_or_folder(args)
+    if key:
+        raise Fault(
+            "the argument must be a folder, which ends with a slash, such as /shop/",
+            EXIT_ARGS,
+            hint,
+        )
+    return prefix
 
 
 def exclude_patterns(args: Args) -> list[bytes]:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS
 from kvnode.cli.fault import Fault
-from kvnode.cli.flags import Args, Flag, number, positional, when
+from kvnode.cli.flags import Args, Flag, number, when
 from kvnode.cli.global_flags import client_command, output
 from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.flags import (
@@ -15,6 +14,7 @@ from kvnode.cli.pipeline.flags import (
     VALUE_FLAGS,
     WHEN_HELP,
     exclude_patterns,
+    key_or_folder,
     shown_keys,
 )
 from kvnode.cli.pipeline.resources import open_cluster, open_cluster_or_archive
@@ -23,7 +23,7 @@ _HISTORY_ON_TERMINAL = 20  # revisions
 
 
 @client_command(
-    "[KEY]",
+    "[KEY|FOLDER/]",
     *TARGET_FLAGS,
     number(
         "limit",
@@ -61,16 +61,16 @@ def history(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    key = "".join(positional(args, 0, "history takes one key", "use --prefix for more", optional=1))
-    shown = shown_keys(args, args.prefix)
+    key, prefix = key_or_folder(args)
+    shown = shown_keys(args, prefix)
     with open_cluster_or_archive(args) as (store, display):
         limit = args.limit
         if limit is None and sys.stdout.isatty() and output(args).name == "simple":
             limit = _HISTORY_ON_TERMINAL
         listing = pipeline.history(
             store,
-            prefix=args.prefix,
-            key=os.fsencode(key),
+            prefix=prefix,
+            key=key,
             exclude=exclude_patterns(args),
             limit=limit,
             since=args.since,
@@ -82,9 +82,7 @@ def history(args: Args) -> None:
         filtered = args.since or args.until or args.author is not None
         nothing = "matches the filters" if filtered else "was found"
         values = pipeline.history_values(store, listing) if shown else None
-        display.history(
-            listing, values, shown, f"no revision {nothing}{_scope_hint(key, args.prefix)}"
-        )
+        display.history(listing, values, shown, f"no revision {nothing}{_scope_hint(key, prefix)}")
     reached_limit = bool(limit) and len(listing.revisions) == limit
     if reached_limit and args.limit is None:
         report(f"Note: on a terminal the list stops after {limit} revisions; --limit 0 lists all")
@@ -100,7 +98,7 @@ def history(args: Args) -> None:
         )
 
 
-@client_command("[KEY]", *TARGET_FLAGS, when("at", f"Read at {WHEN_HELP}"))
+@client_command("[KEY|FOLDER/]", *TARGET_FLAGS, when("at", f"Read at {WHEN_HELP}"))
 def blame(args: Args) -> None:
     """Lists each key with the revision, time, author and message of its last change.
 
@@ -114,23 +112,23 @@ def blame(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    key = "".join(positional(args, 0, "blame takes one key", "use --prefix for more", optional=1))
+    key, prefix = key_or_folder(args)
     # On a terminal, a bar would mix with the list.
     with open_cluster(args, allows_bar=not sys.stdout.isatty()) as (client, display):
         keys = pipeline.blame(
             client,
-            prefix=args.prefix,
-            key=os.fsencode(key),
+            prefix=prefix,
+            key=key,
             exclude=exclude_patterns(args),
             revision=args.at,
             warn=False,
             progress=display.progress,
         )
-        display.blame(keys, if_empty=f"no key matches{_scope_hint(key, args.prefix)}")
+        display.blame(keys, if_empty=f"no key matches{_scope_hint(key, prefix)}")
 
 
-def _scope_hint(key: str, prefix: bytes) -> str:
+def _scope_hint(key: bytes, prefix: bytes) -> str:
     """A key that was given as a folder matches nothing, and so does a folder given as a key."""
     if key:
-        return "; for a folder, use --prefix"
+        return "; for a folder, add a final slash"
     return "" if not prefix or prefix.endswith(b"/") else "; for one key, leave out --prefix"

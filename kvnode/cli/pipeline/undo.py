@@ -12,7 +12,7 @@ from kvnode.cli.flags import Args, Flag, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.apply_plan import apply_plan
-from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, exclude_patterns
+from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, exclude_patterns, folder
 from kvnode.cli.pipeline.resources import open_cluster
 
 
@@ -72,7 +72,7 @@ def _parse_revisions(text: str) -> range:
 
 
 @client_command(
-    "", when("at", f"Return to {WHEN_HELP}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS
+    "[FOLDER/]", when("at", f"Return to {WHEN_HELP}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS
 )
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.
@@ -91,10 +91,11 @@ def rollback(args: Args) -> None:
     """
     from kvnode import pipeline
 
+    prefix = folder(args, REVERT_OR_ROLLBACK)
     with open_cluster(args) as (client, display):
         plan = pipeline.plan_rollback(
             client,
-            prefix=args.prefix,
+            prefix=prefix,
             to=args.at,
             exclude=exclude_patterns(args),
             archive=open_source(args, display.progress),

@@ -267,6 +267,25 @@ def test_a_time_pasted_from_history_is_explained(store: StoreUnderTest) -> None:
 
 
 @on_one_store
+def test_a_folder_is_an_argument_or_a_prefix(store: StoreUnderTest) -> None:
+    before = store.revision
+    store.put({"/f": "1", "/f/": "2", "/f/a": "3", "/f2/a": "4"})
+    since = f"history --since {before + 1}"
+    rollback = f"rollback --at {before} --allow-empty --dry-run"
+    for command in since, f"{since} --show-values-of a", "blame", "export", "du", rollback, "ls":
+        printed = store.run(f"{command} /f/")
+        assert (
+            printed == store.run(f"{command} --prefix /f/") == store.run(f"{command} --prefix /f")
+        )
+        assert re.search('/f/a|"a"', printed) and "/f2" not in printed
+        assert "not both" in store.refused(f"{command} /f/ --prefix /f/", 128)
+        store.refused(f"{command} /f/ /f2/", 128)
+    assert re.findall(r"(?m)^/\S*", store.run("blame /f/")) == ["/f/", "/f/a"]
+    for command in "export", "du", rollback:
+        assert "ends with a slash" in store.refused(f"{command} /f", 128)
+
+
+@on_one_store
 def test_a_long_summary_lists_deletions_first(store: StoreUnderTest) -> None:
     gone = [f"/p/z{number:02}" for number in range(57)]
     store.client.publish(dict.fromkeys(gone, "1"))
@@ -289,7 +308,7 @@ def test_a_key_is_not_taken_for_an_unchanged_folder(store: StoreUnderTest) -> No
     store.client.put("/f/a", "2")
     store.client.compact(before)
     for command in ("history", "blame"):
-        assert "for a folder, use --prefix" in store.run(f"{command} /f/")
+        assert "for a folder, add a final slash" in store.run(f"{command} /f")
         assert "for one key, leave out --prefix" in store.run(f"{command} --prefix /f/a")
     assert "no key under /f/a/" in store.refused(f"rollback --prefix /f/a --at {before}")
     store.run(f"rollback --prefix /none/ --at {before} --allow-empty")

@@ -246,7 +246,7 @@ def test_etcdctl_commands_keep_their_rules(bare: Run) -> None:
         ("history -w yaml", "use -w"),
         ("history a --prefix b", "not both"),
         ("history --since 5 --until 3", "swap"),
-        ("du /shop/", "use --prefix"),
+        ("du backup.db", "--snapshot FILE"),
         ("rollback --to 3", "mean --at?"),
         ("rollback 3", "--at WHEN"),
         ("rollback --at 3", "needs a --prefix"),

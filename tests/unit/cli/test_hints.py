@@ -213,7 +213,14 @@ def dead_ends(text: str) -> list[str]:
 
 
 def test_the_search_finds_dead_ends() -> None:
-    wrong = ["tree", "lease ls", "get a --recurse", "du /a", "del --prefix a b c", "serve --typo"]
+    wrong = [
+        "tree",
+        "lease ls",
+        "get a --recurse",
+        "du /a/ /b/",
+        "del --prefix a b c",
+        "serve --typo",
+    ]
     assert dead_ends(" or ".join(f"`kvnode {line}`" for line in [*wrong, "ls /a"])) == wrong
 
 
