@@ -131,7 +131,6 @@ def plan(
     )
     if exact and isinstance(source, Mapping):
         contents = _with_stored_numbers(contents, client, prefix, revision)
-    _warn_of_doubled_prefix(contents, prefix)
     new_plan = Plan(client, contents, target, revision, progress)
     is_new_prefix = (
         new_plan.summary.added == new_plan.summary.total > 0
@@ -169,17 +168,6 @@ def _kept_keys(client: Client, target: Target, revision: int) -> Iterator[bytes]
         ).kvs:
             if not target.prune or stored.lease or stored.key in target.exclusions:
                 yield stored.key
-
-
-def _warn_of_doubled_prefix(contents: SourceContents, prefix: bytes) -> None:
-    if not prefix or not contents.records.item_count:
-        return
-    doubled = prefix + prefix
-    if all(record.key.startswith(doubled) for record in contents.records):
-        contents.warnings.append(
-            f"all keys go to {printable(doubled)}, because the names in the source already start "
-            "with the prefix"
-        )
 
 
 def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:

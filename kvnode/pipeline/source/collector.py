@@ -74,8 +74,6 @@ class SourceContents:
     """The numbers of the files in YAML, JSON, TOML, env or properties."""
     table_files: set[int] = field(default_factory=set)
     """The numbers of the files that were read with a key template."""
-    template_files: set[int] = field(default_factory=set)
-    """The numbers of the files that say that their templates are intended."""
 
     def settings(self) -> Iterator[Record]:
         """Yields the records of `settings_files`."""
@@ -266,11 +264,9 @@ class Collector:
         """Notes that a part of the source comes from a pipe."""
         self.contents.piped = True
 
-    def mark_settings(self, keeps_templates: bool) -> None:
+    def mark_settings(self) -> None:
         """Notes that the current file has the names of settings, and not whole keys."""
         self.contents.settings_files.add(self.file)
-        if keeps_templates:
-            self.contents.template_files.add(self.file)
 
     def mark_table(self) -> None:
         """Notes that the values of the current file are rows in JSON."""

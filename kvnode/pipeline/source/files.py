@@ -41,7 +41,6 @@ from kvnode.pipeline.source.shape import (
     ignore_matcher,
     make_shape,
 )
-from kvnode.pipeline.source.unfinished_values import KEEP_TEMPLATES, template_hint
 
 PathName = str | os.PathLike[str]
 """The path of a file or a directory."""
@@ -183,12 +182,10 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
         out.contents.paths.append(os.path.realpath(path))
     if files.format != "files":
         _flatten_layers(shape, out)
-        if out.override and len(files.paths) == 1 and shape.file_names is not False:
-            mistakes.warn_of_separate_files(out)
     mistakes.warn_of_unused_ignores(files.shape.ignore, finder.ignored, out)
-    if shape.key_template:
-        mistakes.report_unused_template(out, is_error=bool(files.shape.key_template))
-    mistakes.warn_of_unused_shape(shape, out)
+    # A template in OPTIONS_FILE may stay unused: one file can be imported without the tables.
+    if files.shape.key_template:
+        mistakes.reject_unused_template(out)
 
 
 def _read_folder_options(
@@ -321,10 +318,10 @@ class _FileReader:
             self._parse(data, format, name)
         if format in _DUMPS:
             return
-        out.mark_settings(keeps_templates=KEEP_TEMPLATES.encode() in data)
+        out.mark_settings()
         hint = mistakes.format_hint(data, format)
         if len(out.contents.problems) > problems_before:
-            if hint := hint or table_hint(data, format) or template_hint(data):
+            if hint := hint or table_hint(data, format) or mistakes.template_hint(data):
                 out.add_hint(hint)
         elif hint:
             out.warn(0, hint)
@@ -419,6 +416,6 @@ class _FileReader:
                 assignments.read_properties(data, b"", scratch)
             elif format == "jsonl":
                 jsonl.check_syntax(data, scratch)
-        if scratch.contents.problems and (hint := template_hint(data)):
+        if scratch.contents.problems and (hint := mistakes.template_hint(data)):
             scratch.add_hint(hint)
         self._out.add_problems_of(scratch)

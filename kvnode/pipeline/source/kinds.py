@@ -22,19 +22,14 @@ from kvnode.pipeline.errors import OptionError, check_switches
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.prefix_counts import no_keys_text
 from kvnode.pipeline.recorded_past import RecordedPast
+from kvnode.pipeline.source import mistakes
 from kvnode.pipeline.source.collector import Collector, SourceContents
 from kvnode.pipeline.source.collisions import collision_warnings
 from kvnode.pipeline.source.files import Files, PathName, read_files, read_nested
-from kvnode.pipeline.source.mistakes import (
-    order_warnings,
-    round_trip_warnings,
-    schema_file_warnings,
-)
 from kvnode.pipeline.source.python_data import ROWS_ADVICE, refuse_data_frame
 from kvnode.pipeline.source.schema import Schema, check_schema, load_schema
 from kvnode.pipeline.source.schema_coverage import SchemaCoverage
 from kvnode.pipeline.source.shape import NO_OPTIONS, Shape, make_shape
-from kvnode.pipeline.source.unfinished_values import unfinished_value_warnings
 from kvnode.pipeline.store_reader import open_reader
 
 
@@ -92,13 +87,12 @@ def read_source(
     )
     _read(source, shape, exclusions, out)
     contents = out.finish()
-    allow_encrypted = isinstance(source, Files) and source.allow_encrypted
-    contents.warnings.extend(unfinished_value_warnings(out, allow_encrypted))
+    if not (isinstance(source, Files) and source.allow_encrypted):
+        contents.warnings.extend(mistakes.encrypted_value_warnings(out))
     contents.warnings.extend(collision_warnings(out))
-    contents.warnings.extend(order_warnings(out))
-    contents.warnings.extend(round_trip_warnings(out))
+    contents.warnings.extend(mistakes.order_warnings(out))
     if isinstance(schema, str | os.PathLike):
-        contents.warnings.extend(schema_file_warnings(schema, out))
+        contents.warnings.extend(mistakes.schema_file_warnings(schema, out))
     if not (contents.records.item_count or contents.problems or isinstance(source, Store)):
         contents.warnings.append("the source has no keys")
     if validator is not None:

@@ -1,6 +1,8 @@
-"""Warns of valid files and options that have another effect than their author is likely to expect.
+"""Warns of valid files and options that would give a wrong value, or lose one.
 
-Each check must stay quiet on ordinary input. `python -m tools.real_trees` tries that.
+A warning does not guess at what the author meant. For example, `{{ name }}` in a value gets none,
+because Grafana and Prometheus expect it. Each check must stay quiet on ordinary input, and
+`python -m tools.real_trees` tries that.
 """
 
 from __future__ import annotations
@@ -13,11 +15,11 @@ from pathlib import Path
 
 import msgspec
 
-from kvnode.client.recipes.nested_data import exact_fault, tree_faults
-from kvnode.pipeline.errors import one_line
+from kvnode.pipeline.errors import one_line, place
 from kvnode.pipeline.formats.tables import json_fields
 from kvnode.pipeline.source.collector import Collector
-from kvnode.pipeline.source.shape import OPTIONS_FILE, Shape, ignore_matcher
+from kvnode.pipeline.source.shape import OPTIONS_FILE, ignore_matcher
+from kvnode.pipeline.warning_lines import WarningLines
 
 _EXTRACT_ROWS = "if the rows are inside a document, extract them first, as with `jq .items`"
 _OTHER_FORMAT = {
@@ -31,12 +33,30 @@ _OTHER_FORMAT = {
         "this is read as JSON, but looks like JSONL; for that, give --format jsonl",
     ),
 }
+_TEMPLATE = re.compile(rb"\{\{[^{}]++\}\}|\{%[^{}%]++%\}")
+"""An action of a Go template, as Traefik and Helm run them, or of Jinja."""
+_COMMENT = re.compile(rb"(?<!\S)(?:#|//).*")
+_ENCRYPTED = re.compile(rb"""(?:\A|["'])(?:\{cipher\}|ENC\[\w+,|ENC\(|\$ANSIBLE_VAULT;)""")
+"""A value or a list's item from Spring Cloud Config, hiera-eyaml, Jasypt or Ansible Vault."""
 
 
 def format_hint(data: bytes, format: str) -> str:
     """Returns advice if a file seems to have another format, or ""."""
     pattern, text = _OTHER_FORMAT.get(format, (None, ""))
     return text if pattern and pattern.search(data) else ""
+
+
+def template_hint(data: bytes) -> str:
+    """Returns advice if a file that is not valid seems to be a template, or ""."""
+    data = _COMMENT.sub(b"", data)
+    action = _TEMPLATE.search(data)
+    if not action:
+        return ""
+    line = data.count(b"\n", 0, action.start()) + 1
+    return (
+        f"line {line} looks like a Go or Jinja template, which kvnode does not run; "
+        "import the rendered file"
+    )
 
 
 def warn_of_unread_options(folder: str, out: Collector) -> None:
@@ -68,32 +88,10 @@ def warn_of_unused_ignores(
         )
 
 
-def warn_of_unused_shape(shape: Shape, out: Collector) -> None:
-    """Reports options for settings, if the source has only whole keys."""
-    has_tables = bool(out.contents.table_files)
-    used = Shape(
-        exact=shape.exact if has_tables else None,
-        key_template=shape.key_template,
-        ignore=shape.ignore,
-    )
-    if shape != used and out.record_count and not out.contents.settings_files:
-        out.contents.warnings.append(
-            "of the options that shape keys, only --key-template and --exact apply to tables"
-            if has_tables
-            else "the options that shape keys, such as --exact and --lists, have no effect on "
-            "JSONL, dumps and --format files"
-        )
-
-
-def report_unused_template(out: Collector, is_error: bool) -> None:
-    """Reports a key template if the source has keys, but no table.
-
-    For a template from OPTIONS_FILE that is no error, because one file of a folder may be imported
-    without the folder's tables.
-    """
+def reject_unused_template(out: Collector) -> None:
+    """Reports a key template if the source has keys, but no table."""
     if out.record_count and not out.contents.table_files:
-        report = out.reject_file if is_error else out.warn
-        report(
+        out.reject_file(
             0,
             f"--key-template needs a table: CSV, JSONL or a JSON array of objects; {_EXTRACT_ROWS}",
         )
@@ -105,16 +103,6 @@ def warn_of_nested_rows(data: bytes, key_fields: list[str], out: Collector) -> N
         values = map(bytes, msgspec.json.decode(data, type=dict[str, msgspec.Raw]).values())
         if any(text.startswith(b"[") and {*key_fields} <= {*json_fields(text)} for text in values):
             out.warn(0, f"this is read as settings, and not as a table; {_EXTRACT_ROWS}")
-
-
-def warn_of_separate_files(out: Collector) -> None:
-    """Reports --override for one folder, whose file names are in the keys."""
-    file_count = len(out.contents.settings_files) - len(out.contents.empty_files)
-    if file_count > 1 and not out.overridden_files():
-        out.contents.warnings.append(
-            "--override does not merge the files of one folder, because their names are in the "
-            "keys; name the files in order"
-        )
 
 
 def schema_file_warnings(schema: str | os.PathLike[str], out: Collector) -> list[str]:
@@ -138,14 +126,14 @@ def order_warnings(out: Collector) -> list[str]:
     return []
 
 
-def round_trip_warnings(out: Collector) -> list[str]:
-    """Warns if an exact import creates keys that an exact export will refuse.
-
-    If a.yml holds only `{}`, it becomes the key a. A folder a/ beside it gives keys below a/. But
-    in the exported document, a name can't be both a value and a map.
-    """
-    if not (out.exact and out.contents.settings_files):
-        return []
-    pairs = ((record.key, record.value) for record in out.contents.records)
-    faults = tree_faults(pairs, out.prefix, exact_fault)
-    return [f"an exact export will refuse {faults[0]}"] if faults else []
+def encrypted_value_warnings(out: Collector) -> list[str]:
+    """Finds ciphertext in the records, so comments and overridden values don't count."""
+    warnings = WarningLines()
+    for record in out.contents.settings():
+        if _ENCRYPTED.search(record.value):
+            warnings.add(
+                place(out.file_names[record.file], record.line),
+                "this value is encrypted, as with Spring's {cipher}, and kvnode does not decrypt "
+                "it; if your program does, add --allow-encrypted",
+            )
+    return warnings.lines()

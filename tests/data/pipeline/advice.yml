@@ -141,13 +141,6 @@
   repair: sed -i 's/yes/true/; s/0644/"&"/' a.yml
   expected: {b: "true", c: '"0644"'}
 
-- advice: are in the keys; name the files in order
-  files: {c/a.yml: "d: x", c/b.yml: "d: z"}
-  arguments: c --override
-  status: 0
-  new_arguments: c/a.yml c/b.yml --override
-  expected: {d: z}
-
 - advice: is read later; name the files in order
   files: {a.yml: "d: x", a-prod.yml: "d: z"}
   arguments: a-prod.yml a.yml --override

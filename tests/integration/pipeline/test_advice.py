@@ -26,7 +26,6 @@ CONSUL_LINE = '{"key": "a", "flags": 0, "value": "MQ=="}'
 ETCDCTL = '{"header": {"cluster_id": 1}, "kvs": [{"key": "YQ==", "value": "MQ=="}], "count": 1}'
 RECORD = '{"key": "a", "value": "1"}\n'
 GZIP_RECORD = gzip.compress(RECORD.encode(), mtime=0)
-KEEP = "# kvnode: keep templates"
 CSV = "sku,b\n007,NA\n"
 ROW = '{"sku":"007","b":"NA"}'
 TEMPLATE = "--key-template {sku}"
@@ -87,8 +86,7 @@ def test_a_flag(
         ("x.yml", "<<: 1", 3, "needs a map", "<<: {a: 1}", "1"),
         ("x.yml", "a: [1]\na: [2]", 3, "move all items", "a: [1, 2]", "[1,2]"),
         ("x.yml", "a: {{b}}", 3, "the rendered file", "a: 1", "1"),
-        ("x.yml", "a: {{b}}", 3, "needs quotes", f"a: '{{{{b}}}}' {KEEP}", "{{b}}"),
-        ("x.yml", "a: '{% b %}'", 0, KEEP, "a: '{% b %}' " + KEEP, "{% b %}"),
+        ("x.yml", "a: {{b}}", 3, "needs quotes", "a: '{{b}}'", "{{b}}"),
         ("x.env", "a=é".encode("utf-16"), 3, "as UTF-8", "a=é", "é"),
         ("x.env", 'a="1', 3, "the quotes", 'a="1"', "1"),
         ("x.properties", r"a=c:\users", 3, r"as \\", r"a=c:\\users", r"c:\users"),

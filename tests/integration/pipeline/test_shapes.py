@@ -172,8 +172,6 @@ def test_a_dump_has_whole_keys(store: StoreUnderTest) -> None:
     )
     for name in ("consul.json", "etcd.json"):
         store.run(f"diff {name} --prefix traefik/ --prune")
-    store.run("export -o all.jsonl")
-    assert "all keys go to traefik/traefik/" in store.run("diff all.jsonl --prefix traefik/", 1)
 
 
 @on_one_store

@@ -39,7 +39,7 @@ def test_names_of_different_variables_do_not_collide() -> None:
     assert not validate("a.yml").warnings
 
 
-@pytest.mark.parametrize("text", ["a.b: 1\na_b: 1", "a/b: 1", "a: '{{ b }}'", "a: '{cipher}b'"])
+@pytest.mark.parametrize("text", ["a.b: 1\na_b: 1", "a/b: 1", "a: '{cipher}b'"])
 def test_each_kind_gets_one_line(text: str) -> None:
     write_files("c", {f"{number}.yml": text for number in range(30)})
     [warning] = validate("c").warnings
@@ -90,20 +90,16 @@ def test_a_name_with_a_slash(override: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "text"),
+    ("name", "text", "override"),
     [
-        ("a.yml", 'rule: Host(`{{ env "secret" }}`)'),
-        ("a.yml", "router{{ $i }}: 1"),
-        ("a.toml", "rule = '{{ .secret }}'"),
+        ("dashboard.json", '{"targets": [{"legendFormat": "{{instance}}"}]}', False),
+        ("alerts.yml", "summary: '{{ $labels.job }} is down'", False),
+        ("repeated.env", "a=1\na=2", True),
     ],
 )
-def test_a_template_that_parses(name: str, text: str) -> None:
-    Path(name).write_text(f"\n{text}")
-    [warning] = validate(name).warnings
-    assert f"{name}:2: this looks like a Go" in warning and "secret" not in warning
-    assert not validate(Files(name, format="files")).warnings
-    Path(name).write_text(f"{warning.split('`')[1]}\n{text}")
-    assert not validate(name).warnings
+def test_no_guess_at_an_intention(name: str, text: str, override: bool) -> None:
+    write_files("c", {name: text, "other.yml": "a: 1"})
+    assert not validate("c", override=override).warnings
 
 
 @pytest.mark.parametrize("format", [None, "files"])
@@ -193,8 +189,6 @@ ROW = '{"key": "a", "value": "1"}\n'
         ({"a.properties": '{"a": 1}'}, Files("c"), "looks like another format"),
         ({"a.toml": "[db]\na=1"}, Files("c", format="properties"), "looks like another format"),
         ({"a.json": ROW}, Files("c"), "looks like JSONL"),
-        ({"a.jsonl": ROW}, Files("c", exact=True), "no effect on JSONL"),
-        (PROFILES, Files("c", format="files", file_names=False), "no effect on JSONL"),
         ({"a.yml": "a: []\nb: [1]"}, Files("c", lists="numbered"), "an empty list gets no key"),
         ({"a.yml": "/data: 1"}, Files("c"), "the slash in the name /data"),
     ],
@@ -209,8 +203,6 @@ def test_likely_mistakes(files: dict, source: Files, expected: str) -> None:
 def test_profiles_in_a_folder(extension: str) -> None:
     base, profile = f"c/app.{extension}", f"c/app-prod.{extension}"
     write_files(".", {base: "a: 1", profile: "a: 2"})
-    [warning] = validate("c", override=True).warnings
-    assert "does not merge the files of one folder" in warning
     [warning] = validate(Files("c", file_names=False), override=True).warnings
     assert warning.startswith(f"{base} overrides {profile}")
     assert not validate([base, profile], override=True).warnings

@@ -12,7 +12,13 @@ import yaml
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvnode.client.recipes.nested_data import LIST_FORMS, decode_exact, looks_exact
+from kvnode.client.recipes.nested_data import (
+    LIST_FORMS,
+    decode_exact,
+    exact_fault,
+    looks_exact,
+    tree_faults,
+)
 from kvnode.pipeline import Files, validate
 from kvnode.pipeline.formats.document_writer import encode_document
 from kvnode.pipeline.source.collector import SourceContents
@@ -98,5 +104,5 @@ def test_which_values_look_exact(values: bytes, expected: bool) -> None:
 )
 def test_a_source_that_will_not_come_back(tmp_path: Path, files: dict, expected: str) -> None:
     write_files(tmp_path, files)
-    [warning] = validate(Files(tmp_path, exact=True)).warnings
-    assert warning.startswith("an exact export will refuse") and expected in warning
+    [fault] = tree_faults(pairs(read(Files(tmp_path, exact=True))).items(), b"", exact_fault)
+    assert expected in fault

@@ -170,7 +170,7 @@ def test_a_folder() -> None:
     assert "in quotes" in refusal(Files("c"))
     Path("c/.kvnode.yml").write_text("key-template: '{sku}'")
     assert records(Files("c")) == {"1": '{"sku":"1"}', "b/port": "80"}
-    assert "needs a table" in validate("c/b.json").warnings[0]
+    assert validate("c/b.json").keys == 1
 
 
 def test_a_schema_sees_the_fields() -> None:
