@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def safeguard_options(args: Args) -> dict[str, Any]:
-    """Converts SAFEGUARD_FLAGS to the arguments of `Plan.check` and `Plan.apply`."""
+    """Converts the safeguards' flags to the arguments of `Plan.check` and `Plan.apply`."""
     return {
         "atomic": not args.no_atomic,
         "max_deletes": args.max_deletes,

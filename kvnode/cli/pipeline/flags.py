@@ -202,8 +202,12 @@ SAFEGUARD_FLAGS = (
         metavar="LIMIT",
         parse=_parse_max_deletes,
     ),
-    switch("allow-empty", "Let a source without any key prune the whole prefix"),
     switch("no-atomic", "Write in several revisions, which allows changes of any size"),
+)
+ALLOW_EMPTY_PARTS = switch(
+    "allow-empty",
+    "Accept CSV, TSV and JSONL files without rows, and prune their former rows. "
+    "A source without any key also needs --max-deletes",
 )
 WRITE_FLAGS = (
     MESSAGE,

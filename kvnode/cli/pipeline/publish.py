@@ -17,6 +17,7 @@ from kvnode.cli.global_flags import GLOBAL, client_command, connect
 from kvnode.cli.output.stdio import report, report_warnings, write_line
 from kvnode.cli.pipeline.apply_plan import apply_plan, safeguard_options
 from kvnode.cli.pipeline.flags import (
+    ALLOW_EMPTY_PARTS,
     EXCLUDE,
     FILE_FLAGS,
     PREFIX,
@@ -73,6 +74,7 @@ def validate(args: Args) -> None:
     "[PATH|-]...",
     *TARGET_FLAGS,
     *SOURCE_FLAGS,
+    ALLOW_EMPTY_PARTS,
     *SAFEGUARD_FLAGS,
     *VALUE_FLAGS,
     when("at", f"Compare with the prefix as it was at {WHEN_HELP}"),
@@ -139,6 +141,7 @@ def diff(args: Args) -> int:
     "[PATH|-]...",
     *TARGET_FLAGS,
     *SOURCE_FLAGS,
+    ALLOW_EMPTY_PARTS,
     *WRITE_FLAGS,
     REJECTS,
     Flag(

@@ -8,18 +8,21 @@ from kvnode.base.text.times import format_iso
 from kvnode.cli.archive_flags import ARCHIVE_FLAGS, open_source
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flag_suggestions import REVERT_OR_ROLLBACK
-from kvnode.cli.flags import Args, Flag, when
+from kvnode.cli.flags import Args, Flag, switch, when
 from kvnode.cli.global_flags import client_command
 from kvnode.cli.output.stdio import report
 from kvnode.cli.pipeline.apply_plan import apply_plan
 from kvnode.cli.pipeline.flags import TARGET_FLAGS, WHEN_HELP, WRITE_FLAGS, exclude_patterns, folder
 from kvnode.cli.pipeline.resources import open_cluster
 
+_ALLOW_EMPTY = switch("allow-empty", "Let a source without any key prune the whole prefix")
+
 
 @client_command(
     "REVISION|FIRST-LAST...",
     *TARGET_FLAGS,
     *WRITE_FLAGS,
+    _ALLOW_EMPTY,
     *ARCHIVE_FLAGS,
     Flag(
         "digest",
@@ -72,7 +75,12 @@ def _parse_revisions(text: str) -> range:
 
 
 @client_command(
-    "[FOLDER/]", when("at", f"Return to {WHEN_HELP}"), *TARGET_FLAGS, *WRITE_FLAGS, *ARCHIVE_FLAGS
+    "[FOLDER/]",
+    when("at", f"Return to {WHEN_HELP}"),
+    *TARGET_FLAGS,
+    *WRITE_FLAGS,
+    _ALLOW_EMPTY,
+    *ARCHIVE_FLAGS,
 )
 def rollback(args: Args) -> None:
     """Returns a prefix to an earlier revision or time, by writing a new revision.

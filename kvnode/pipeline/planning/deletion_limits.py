@@ -7,11 +7,9 @@ be nearly all of them. So a large prune is refused until the user allows it with
 from __future__ import annotations
 
 import re
-import shlex
 from fractions import Fraction
 
-from kvnode.base.text.long_lists import first_lines
-from kvnode.pipeline.errors import PipelineError, place
+from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.source.collector import SourceContents
 
 MaxDeletes = int | str | None
@@ -40,21 +38,21 @@ def check_limit(deleted: int, existing: int, max_deletes: int | str) -> None:
         raise _refusal(deleted, existing, f"--max-deletes is {max_deletes}")
 
 
-def check_prune(
-    deleted: int, existing: int, source: SourceContents, max_deletes: MaxDeletes, allow_empty: bool
-) -> None:
-    """Raises PipelineError if a prune looks like an accident."""
-    if deleted and source.unread_files:
-        raise _unread_files_refusal(deleted, existing, source)
-    is_empty = not source.records.item_count
-    if deleted and is_empty and not allow_empty:
+def check_empty_source(deleted: int, allow_empty: bool, needs_limit: bool) -> None:
+    """Raises PipelineError unless a source without keys may delete all keys of its prefix."""
+    missing = [] if allow_empty else ["--allow-empty"]
+    if needs_limit:
+        missing.append(f"--max-deletes {deleted}")
+    if missing:
         raise PipelineError(
             f"the source is empty, so all {deleted:,} keys would be deleted; "
-            "if that is intended, add --allow-empty"
+            f"if that is intended, add {' and '.join(missing)}"
         )
-    if max_deletes is not None or is_empty:
-        return
-    if deleted and source.piped:
+
+
+def check_default_limit(deleted: int, existing: int, source: SourceContents) -> None:
+    """Raises PipelineError if a prune without a limit of its own looks like an accident."""
+    if source.piped:
         raise _refusal(deleted, existing, "a pipe that breaks looks like a shorter source")
     limit = _default_limit(existing)
     if deleted > limit:
@@ -69,18 +67,6 @@ def _default_limit(existing: int) -> int:
     """
     for_small_prefix = min(_FEW_KEYS, existing // 2)
     return max(existing // 5, for_small_prefix)
-
-
-def _unread_files_refusal(deleted: int, existing: int, source: SourceContents) -> PipelineError:
-    heading = (
-        f"{deleted:,} of {existing:,} keys would be deleted, but their rows may be in a file that "
-        "was left out for its format; replace it with a .csv or .jsonl file"
-    )
-    lines = (
-        f"{place(path)}: if it is not a part of the table, add --ignore {shlex.quote(pattern)}"
-        for path, pattern in source.unread_files.items()
-    )
-    return PipelineError("\n".join([heading, *first_lines(lines)]))
 
 
 def _refusal(deleted: int, existing: int, reason: str) -> PipelineError:

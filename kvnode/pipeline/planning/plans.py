@@ -46,8 +46,13 @@ from kvnode.pipeline.errors import (
 )
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.comparison import Comparison, Target
-from kvnode.pipeline.planning.deletion_limits import MaxDeletes, check_limit, check_prune
-from kvnode.pipeline.planning.empty_files import check_empty_files, empty_file_warnings
+from kvnode.pipeline.planning.deletion_limits import (
+    MaxDeletes,
+    check_default_limit,
+    check_empty_source,
+    check_limit,
+)
+from kvnode.pipeline.planning.empty_files import empty_file_warnings
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
@@ -93,7 +98,8 @@ def plan(
         read like the same JSON file. NaN is refused. Write a data frame to a JSONL file first, and
         pass `Files` with a `key_template`.
     prefix: the folder that the keys go to. A missing final slash is added.
-    prune: delete the keys under the prefix that the source lacks, except leased keys.
+    prune: delete the keys under the prefix that the source lacks, except leased keys. `apply`
+        refuses to delete a key that a file may have held, if that file gave no keys.
     exclude: patterns of keys that prune leaves alone, such as "team/**".
     skip_existing: keep the value of each key that exists.
     override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
@@ -200,18 +206,17 @@ def plan_rollback(
     Errors: PipelineError, also if the revision is compacted, and the client's errors.
     """
     to = check_when("to", to)
-    if not as_folder(prefix) or (isinstance(to, int) and to < 1):
+    prefix = as_folder(prefix)
+    if not prefix or (isinstance(to, int) and to < 1):
         raise OptionError(
             "a rollback needs a --prefix, and a revision or a time for --at; "
             "`kvnode history` lists the revisions"
         )
-    rollback = plan(
-        client,
-        Store(archive or client, revision=to),
-        prefix=prefix,
-        prune=True,
-        exclude=exclude,
-        progress=progress,
+    target = Target(prefix, Exclusions(prefix, exclude), prune=True, skip_existing=False)
+    collector = Collector(prefix, progress)
+    read_store(Store(archive or client, revision=to), target.exclusions, collector)
+    rollback = Plan(
+        client, collector.finish(), target, revision=0, progress=progress, is_rollback=True
     )
     if rollback.is_empty:  # this replaces the warning about the empty source
         hint = prefix_hint(client, rollback.prefix)
@@ -310,7 +315,9 @@ class Plan:
         progress: Progress,
         comparison_type: type[Comparison] = Comparison,
         review: ReviewedState | None = None,
+        is_rollback: bool = False,
     ) -> None:
+        self._is_rollback = is_rollback
         self._review = review  # of a plan that was saved
         self._is_past = bool(revision) or isinstance(client, RecordedPast)
         self._comparison_type = comparison_type
@@ -428,7 +435,8 @@ class Plan:
         max_deletes: the limit on deleted keys: a number, or a percentage such as "25%". By default
             a prune may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys.
             If the source is a pipe, the default is 0.
-        allow_empty_source: let a source without any key prune the whole prefix.
+        allow_empty_source: accept CSV, TSV and JSONL files without rows, and prune their former
+            rows. A source without any key also needs `max_deletes`, except in a rollback.
         if_revision: write only if the compared keys are as they were at this revision. Pass
             `plan.revision` to write exactly the changes of this plan, or none. The revision must
             not be compacted yet, so use `save` for a lengthy review.
@@ -559,7 +567,7 @@ class Plan:
     def _check_deletions(
         self, comparison: Comparison, safeguards: _Safeguards, deleted_before: int
     ) -> None:
-        """Raises PipelineError if too many keys would be deleted.
+        """Raises PipelineError if the deletions look like an accident.
 
         `deleted_before` counts what earlier attempts of this `apply` have deleted. Without it, each
         retry after a conflict could use up the whole limit again.
@@ -569,9 +577,23 @@ class Plan:
         existing = self._contents.records.item_count
         if self._target.prune:
             existing = deleted_before + comparison.prunable
-        if self._target.prune and not self._review:
-            check_empty_files(self._contents, comparison)
-            check_prune(deleted, existing, self._contents, limit, safeguards.allow_empty_source)
+        if deleted and self._target.prune and not self._review:
+            is_empty = not self._contents.records.item_count
+            allow_empty = safeguards.allow_empty_source
+            self._contents.keyless_files.check_prune(
+                (
+                    change.key.removeprefix(self.prefix)
+                    for change in comparison.changes
+                    if change.action == "deleted"
+                ),
+                allow_empty or is_empty,  # the next check then names all flags that are missing
+            )
+            if is_empty:
+                # A nightly job always allows empty parts, so that flag alone confirms nothing.
+                needs_limit = limit is None and not self._is_rollback
+                check_empty_source(deleted, allow_empty, needs_limit)
+            elif limit is None:
+                check_default_limit(deleted, existing, self._contents)
         if limit is not None:
             check_limit(deleted, existing, limit)
 

@@ -27,6 +27,7 @@ from kvnode.client.recipes.nested_data import escape_name
 from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
+from kvnode.pipeline.source.keyless_files import KeylessFiles
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.warning_lines import WarningLines
 
@@ -66,10 +67,9 @@ class SourceContents:
     """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
-    empty_files: dict[str, bytes] = field(default_factory=dict)
-    """The path of each empty file, and the key that its name stands for, or b"" for none."""
-    unread_files: dict[str, str] = field(default_factory=dict)
-    """The files of a table's folder that have an unknown format, each with a pattern to ignore."""
+    keyless_files: KeylessFiles = field(default_factory=KeylessFiles)
+    empty_files: dict[bytes, str] = field(default_factory=dict)
+    """With the format `files`: the path of each empty file, by its key."""
     settings_files: set[int] = field(default_factory=set)
     """The numbers of the files in YAML, JSON, TOML, env or properties."""
     table_files: set[int] = field(default_factory=set)
@@ -281,13 +281,8 @@ class Collector:
         self.contents.problems += other.contents.problems
 
     def mark_empty(self, name: bytes) -> None:
-        """Notes that the file is empty. `name` is where its keys would be, or b"" if anywhere."""
-        key = key_below(self.prefix, name) if name else b""
-        self.contents.empty_files[self.file_names[self.file]] = key
-
-    def mark_unread(self, path: str, pattern: str) -> None:
-        """Notes a file that was left out, but may have rows. `pattern` would ignore it."""
-        self.contents.unread_files[path] = pattern
+        """Notes that the current file is empty, and is the value of the key with this name."""
+        self.contents.empty_files[key_below(self.prefix, name)] = self.file_names[self.file]
 
     def reject(self, line: int, reason: str, text: bytes = b"") -> None:
         """Reports an invalid record. `reason` must not show its value.

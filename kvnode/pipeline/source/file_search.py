@@ -20,7 +20,8 @@ from pathlib import Path
 from kvnode.base.files.folders import LOST_AND_FOUND
 from kvnode.pipeline.formats import binary_files, detection
 from kvnode.pipeline.source.collector import Collector
-from kvnode.pipeline.source.shape import OPTIONS_FILE, ignore_pattern
+from kvnode.pipeline.source.keyless_files import KeylessFiles
+from kvnode.pipeline.source.shape import OPTIONS_FILE
 
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
 _LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
@@ -99,7 +100,9 @@ class FileFinder:
         own_folder = Path(os.path.realpath(written.parent))
         return self._admit_link({own_folder, *self._roots}, path)
 
-    def files_in(self, folder: str, ignores: Callable[[str], bool], with_tables: bool) -> list[str]:
+    def files_in(
+        self, folder: str, ignores: Callable[[str], bool], keyless: KeylessFiles, with_tables: bool
+    ) -> list[str]:
         """Returns the paths to read. `ignores` gets paths below the folder."""
         left_out: list[str] = []
         paths = []
@@ -111,7 +114,11 @@ class FileFinder:
         if left_out and not paths:
             self._report_no_files(folder, unexpected, with_tables)
         for path in unexpected:
-            self._report_left_out(folder, path, with_tables)
+            reason = "left out (hidden)"
+            if not os.path.basename(path).startswith("."):
+                reason = f"left out ({_explain_unread(path)})"
+                keyless.note_left_out(path, os.path.relpath(path, folder), reason)
+            self._out.warn_of_path(path, reason)
         listed = set(paths)
         for path in paths:
             plain_path = detection.without_gzip_suffix(path)
@@ -133,16 +140,6 @@ class FileFinder:
             if not detection.is_csv(path) and (reason := _explain_binary(path)):
                 self._out.unreadable(path, reason)
                 break
-
-    def _report_left_out(self, folder: str, path: str, with_tables: bool) -> None:
-        if with_tables and not os.path.basename(path).startswith("."):
-            self._out.mark_unread(path, ignore_pattern(os.path.relpath(path, folder)))
-            reason = _explain_binary(path) or "unknown extension"
-        elif detection.is_csv(path) and not with_tables:
-            reason = "CSV needs --key-template"
-        else:
-            reason = "hidden, or unknown extension"
-        self._out.warn_of_path(path, f"left out ({reason})")
 
     def _walk(
         self,
@@ -247,6 +244,12 @@ class FileFinder:
             path, "a link leads out of the source; if you trust it, add --allow-links"
         )
         return False
+
+
+def _explain_unread(path: str) -> str:
+    if detection.is_csv(path):
+        return "CSV needs --key-template"
+    return _explain_binary(path) or "unknown extension"
 
 
 def _explain_binary(path: str) -> str:

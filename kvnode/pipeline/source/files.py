@@ -8,7 +8,6 @@ the prefix. A file that is named by itself gives only port. Records, faults and 
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Iterable, Mapping
 from io import BytesIO
@@ -33,6 +32,7 @@ from kvnode.pipeline.formats.tree_to_records import flatten
 from kvnode.pipeline.source import gzip_input, mistakes, python_data
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.file_search import FileFinder, report_if_unreadable
+from kvnode.pipeline.source.keyless_files import KeylessFiles
 from kvnode.pipeline.source.shape import (
     NO_OPTIONS,
     OPTIONS_FILE,
@@ -48,8 +48,6 @@ T = TypeVar("T")
 
 _STDIN = "-"
 _BUFFER_BYTES = 256 << 10
-_EMPTY = re.compile(rb"(?:\s|#[^\r\n]*|---|null)*+")
-"""What a program without any data writes, perhaps below a comment."""
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
 FORMATS = ("jsonl", "csv", *_TREES, "env", "properties", "files", *_DUMPS)
@@ -134,9 +132,9 @@ def read_nested(data: Mapping[Any, Any], out: Collector, shape: Shape) -> None:
     text = python_data.encode_nested(data, bool(shape.exact))
     if shape.exact:
         out.mark_exact()
-    _FileReader(Files(format="json"), shape, out).read(
-        BytesIO(text), python_data.DATA_NAME, name=""
-    )
+    # The data is no file, so the source does not keep what KeylessFiles learns about it.
+    reader = _FileReader(Files(format="json"), shape, KeylessFiles(), out)
+    reader.read(BytesIO(text), python_data.DATA_NAME, name="")
     _flatten_layers(shape, out)
 
 
@@ -157,7 +155,8 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
     if shape.exact:
         out.mark_exact()
     matchers = {folder: ignore_matcher(patterns) for folder, patterns in ignored.items()}
-    reader = _FileReader(files, shape, out)
+    keyless = out.contents.keyless_files = KeylessFiles(shape)
+    reader = _FileReader(files, shape, keyless, out)
     for path in finder.paths:
         if path == _STDIN:
             out.mark_piped()
@@ -167,7 +166,7 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
             continue
         if os.path.isdir(path):
             for file_path in finder.files_in(
-                path, matchers[path], with_tables=bool(shape.key_template)
+                path, matchers[path], keyless, with_tables=bool(shape.key_template)
             ):
                 reader.read_file(file_path, os.path.relpath(file_path, path).replace(os.sep, "/"))
         else:
@@ -226,8 +225,9 @@ def _read_options(path: str) -> Shape:
 
 
 class _FileReader:
-    def __init__(self, files: Files, shape: Shape, out: Collector) -> None:
+    def __init__(self, files: Files, shape: Shape, keyless: KeylessFiles, out: Collector) -> None:
         self._files = files
+        self._keyless = keyless
         self._shape = shape
         self._template = KeyTemplate(shape.key_template) if shape.key_template else None
         self._out = out
@@ -277,7 +277,7 @@ class _FileReader:
         elif data.startswith(detection.UTF16_BOMS):
             out.reject(1, "not UTF-8 text: save the file as UTF-8")
         elif is_table or format == "jsonl":
-            self._read_rows(data.removeprefix(detection.BOM), file, format)
+            self._read_rows(data.removeprefix(detection.BOM), file, format, path, name)
         elif format == "csv":
             out.reject_file(1, f"CSV has no keys; {table_hint(data + read_sample(file), format)}")
         elif out.is_compressed:
@@ -287,7 +287,7 @@ class _FileReader:
                 "decompress this file with `gzip -dc FILE > OUTPUT`",
             )
         else:
-            self._read_text(data.removeprefix(detection.BOM), format, name)
+            self._read_text(data.removeprefix(detection.BOM), format, path, name)
 
     def _detect(self, path: str, start: bytes) -> tuple[str | None, bool]:
         """Returns a file's format, if it is known, and whether the file is read as a table."""
@@ -299,24 +299,37 @@ class _FileReader:
             return table_format, True
         return format, False
 
-    def _read_rows(self, start: bytes, file: BinaryIO, format: str) -> None:
+    def _read_rows(self, start: bytes, file: BinaryIO, format: str, path: str, name: str) -> None:
         out = self._out
         count_before = out.record_count
         if self._template:
             tables.TableReader(self._template, out).read(start, file, format)
         else:
             jsonl.read_jsonl(start, file, out)
+        self._keyless.note_whole_keys()
         if out.record_count == count_before:
-            out.mark_empty(b"")
+            advice = "" if format == "json" else "; if that is intended, add --allow-empty"
+            self._keyless.note_no_keys(path, name, format, f"it has no rows{advice}")
 
-    def _read_text(self, data: bytes, format: str, name: str) -> None:
+    def _read_text(self, data: bytes, format: str, path: str, name: str) -> None:
         out = self._out
         if not self._files.format and format in ("yaml", "json"):
             format = detection.by_content(data) or format
         problems_before = len(out.contents.problems)
+        gave_keys = False
         with out.parsing(data):
-            self._parse(data, format, name)
+            gave_keys = self._parse(data, format, name)
+        if format == "json" and self._template:  # such as an API's error, saved as a part
+            out.warn(0, mistakes.NOT_A_TABLE)
+            self._keyless.note_no_keys(path, name, format, mistakes.NOT_A_TABLE)
+        elif format == "json" and data.lstrip().startswith(b"[") and not gave_keys:
+            self._keyless.note_no_keys(path, name, "consul", mistakes.EMPTY_LIST)
+        elif not gave_keys:
+            self._keyless.note_no_keys(path, name, format, "it has no keys")
+        elif format not in _DUMPS:
+            self._keyless.note_settings(path, name)
         if format in _DUMPS:
+            self._keyless.note_whole_keys()
             return
         out.mark_settings()
         hint = mistakes.format_hint(data, format)
@@ -325,17 +338,15 @@ class _FileReader:
                 out.add_hint(hint)
         elif hint:
             out.warn(0, hint)
-        elif self._template and format == "json":
-            mistakes.warn_of_nested_rows(data, self._template.fields, out)
 
-    def _parse(self, data: bytes, format: str, name: str) -> None:
+    def _parse(self, data: bytes, format: str, name: str) -> bool:
+        """Returns whether the file gave keys. `{}` and `[]` don't count, even if stored."""
         out = self._out
+        count_before = out.record_count
         stem = name.rpartition(".")[0].removesuffix("/")
         if self._shape.file_names is False:
             stem = ""
         folder = os.fsencode(stem + "/") if stem else b""
-        if _EMPTY.fullmatch(data):
-            out.mark_empty(os.fsencode(stem))
         if format in _DUMPS:
             _DUMPS[format](data, out)
         elif format == "env":
@@ -344,9 +355,16 @@ class _FileReader:
             for line, part in self._chosen(assignments.split_properties(data)):
                 assignments.read_properties(part, folder, out, line)
         else:
-            roots = documents.parse(data, format, out)
-            for _, root in self._chosen([(root.line, root) for root in roots]):
+            roots = self._chosen([(root.line, root) for root in documents.parse(data, format, out)])
+            for _, root in roots:
                 self._add_document(root, stem.split("/") if stem else [])
+            if not any(
+                isinstance(root.value, tree.Map) and root.value.entries for _, root in roots
+            ):
+                return False
+            if out.override:  # its records come later, when all documents are merged
+                return True
+        return out.record_count > count_before
 
     def _chosen(self, parts: list[tuple[int, T]]) -> list[tuple[int, T]]:
         """Returns the documents to read. Each comes with its first line."""

@@ -10,18 +10,22 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Iterable
-from contextlib import suppress
 from pathlib import Path
 
-import msgspec
-
 from kvnode.pipeline.errors import one_line, place
-from kvnode.pipeline.formats.tables import json_fields
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.shape import OPTIONS_FILE, ignore_matcher
 from kvnode.pipeline.warning_lines import WarningLines
 
 _EXTRACT_ROWS = "if the rows are inside a document, extract them first, as with `jq .items`"
+NOT_A_TABLE = (
+    f"this is a JSON document, and not a table; {_EXTRACT_ROWS}; "
+    "if it holds settings, rename it to end in .yml"
+)
+EMPTY_LIST = (
+    "it is an empty list, as Consul exports for a wrong prefix; "
+    "if it is a setting, rename it to end in .yml"
+)
 _OTHER_FORMAT = {
     # Any text is valid as properties. These are JSON or XML, a section of INI or TOML, and YAML.
     "properties": (
@@ -95,14 +99,6 @@ def reject_unused_template(out: Collector) -> None:
             0,
             f"--key-template needs a table: CSV, JSONL or a JSON array of objects; {_EXTRACT_ROWS}",
         )
-
-
-def warn_of_nested_rows(data: bytes, key_fields: list[str], out: Collector) -> None:
-    """Reports a JSON document such as {"items": [ROW, ...]}, which may be a part of the table."""
-    with suppress(msgspec.DecodeError):  # such as a file with comments
-        values = map(bytes, msgspec.json.decode(data, type=dict[str, msgspec.Raw]).values())
-        if any(text.startswith(b"[") and {*key_fields} <= {*json_fields(text)} for text in values):
-            out.warn(0, f"this is read as settings, and not as a table; {_EXTRACT_ROWS}")
 
 
 def schema_file_warnings(schema: str | os.PathLike[str], out: Collector) -> list[str]:

@@ -35,11 +35,35 @@
   expected: {x: '{"a":"x"}'}
 
 - advice: CSV needs --key-template
-  files: {c/a.csv: "a\nx", c/b.json: '{"c": [{"d": 1}]}'}
+  files: {c/a.csv: "a\nx", c/b.yml: "c: 1"}
   arguments: c
   status: 0
   new_arguments: c --key-template {a}
-  expected: {x: '{"a":"x"}', b/c: '[{"d":1}]'}
+  expected: {x: '{"a":"x"}', b/c: "1"}
+
+- advice: if it holds settings, rename it to end in .yml
+  files: {c/a.csv: "a\nx", c/b.json: '{"c": [{"d": 1}]}'}
+  stored: {/p/gone: x, /p/x: x}
+  arguments: c --key-template {a} --prefix /p --prune
+  status: 1
+  repair: mv c/b.json c/b.yml
+  expected: {/p/x: '{"a":"x"}', /p/b/c: '[{"d":1}]'}
+
+- advice: if it is a setting, rename it to end in .yml
+  files: {c/b.json: "[]"}
+  stored: {/p/gone: x, /p/b: x}
+  arguments: c --prefix /p --prune
+  status: 1
+  repair: mv c/b.json c/b.yml
+  expected: {/p/b: "[]"}
+
+- advice: if that is intended, add --allow-empty
+  files: {c/a.csv: "a\nx", c/b.csv: a}
+  stored: {/p/gone: x, /p/x: x}
+  arguments: c --key-template {a} --prefix /p --prune
+  status: 1
+  new_arguments: c --key-template {a} --prefix /p --prune --allow-empty
+  expected: {/p/x: '{"a":"x"}'}
 
 - advice: field names in braces
   files: {a.csv: "a\nx"}
@@ -191,7 +215,7 @@
   new_arguments: a.env --prefix shop/
   expected: {shop/d: x}
 
-- advice: delete the file to confirm
+- advice: Deleting or ignoring it lets its keys be deleted
   files: {c/a.env: d=x, c/b.env: ""}
   stored: {/p/a/d: x, /p/b/d: x}
   arguments: c --prefix /p --prune

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvnode import pipeline
 from kvnode.client.messages import Data
 from tests.integration.pipeline.store import StoreUnderTest, on_one_store
 from tests.support.files.pipeline_sources import DATA, write_files
@@ -165,7 +164,7 @@ def test_the_safeguards(store: StoreUnderTest) -> None:
     store.run(command)
     assert store.contents() == {"/p/a": "1"}
     assert "--allow-empty" in store.refused("import empty.jsonl --prefix /p --prune")
-    store.run("import empty.jsonl --prefix /p --prune --allow-empty")
+    store.run("import empty.jsonl --prefix /p --prune --allow-empty --max-deletes 1")
     assert not store.contents()
 
 
@@ -265,16 +264,11 @@ def test_a_file_that_was_left_out_blocks_a_prune(store: StoreUnderTest, name: st
     flags = f"t --prefix /p --prune {TEMPLATE} --max-deletes 100% --allow-empty"
     assert "zstd -dc" in store.refused(f"import {flags}", 6)
     write_files("t", {"a.csv.gz": gzip.compress(CSV.encode())})
-    plan = pipeline.plan(
-        store.client, pipeline.Files("t", key_template="{sku}"), prefix="/p", prune=True
-    )
     assert f"t/{name}: left out" in store.run(f"import {flags}")  # it deletes nothing
     store.put({"/p/b": "1"})
-    with pytest.raises(pipeline.PipelineError, match="left out"):
-        plan.apply()  # the deletion appears only when it compares again
-    assert "--ignore" in store.refused(f"diff {flags} --save a.plan", 2)
-    assert not Path("a.plan").exists()
-    [(path, advice)] = re.findall("(t/.*): if .* (--ignore .*)", store.refused(f"import {flags}"))
+    [(path, advice)] = re.findall(
+        "(?m)^(t/.*): left out .* (--ignore .*)", store.refused(f"import {flags}")
+    )
     assert path == f"t/{name}"
     store.run(f"import {flags} {advice}")
     assert store.contents() == {"/p/007": ROW}

@@ -81,13 +81,13 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
         ("import 4.env --prefix /p/ --prune", 1, "6 of 10 keys"),
         ("import 4.env --prefix /p/ --prune --dry-run", 1, "--max-deletes 6"),
         ("diff 4.env --prefix /p/ --prune", 2, "would refuse this: 6 of 10 keys"),
-        ("diff 0.env --prefix /p/ --prune --max-deletes 100%", 2, "the source is empty"),
+        ("diff 0.jsonl --prefix /p/ --prune --max-deletes 100%", 2, "the source is empty"),
         ("import 8.env --prefix /p/ --prune --max-deletes 1", 1, "--max-deletes is 1"),
         ("import 8.env --prefix /p/ --prune --max-deletes 19.9%", 1, "2 of 10 keys"),
         ("import 8.env --prefix /p/ --prune --max-deletes 0.2", 128, "such as 25%"),
         ("import 8.env --prefix /p/ --prune --yes", 128, "unknown flag"),
-        ("import 0.env --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty"),
-        ("import 0.env --prefix /p/ --prune --allow-empty --max-deletes 9", 1, "10 of 10"),
+        ("import 0.jsonl --prefix /p/ --prune --max-deletes 100%", 1, "--allow-empty"),
+        ("import 0.jsonl --prefix /p/ --prune --allow-empty --max-deletes 9", 1, "10 of 10"),
         ("import 4.env --prefix /p/ --prune --allow-empty", 1, "6 of 10"),
         ("import . --override --on-error skip --rejects r.jsonl", 128, "outside the source"),
         ("revert", 128, "expected a revision"),
@@ -95,7 +95,7 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
         ("revert 5..9", 128, "such as 42-57"),
         ("revert 0", 128, "no revision 0"),
         ("revert 2-99999999999999", 1, "does not exist yet"),
-        ("import 0.env --prefix /p/ --prune", 1, "the source is empty"),
+        ("import 0.jsonl --prefix /p/ --prune", 1, "the source is empty"),
         ("import - --format env --prefix /p/ --prune", 1, "pipe"),
         ("import - --prefix /p/", 6, "--format"),
         ("import 8.env typo --prefix /p/ --prune", 6, "typo: no such file"),
@@ -118,11 +118,12 @@ def test_an_invalid_source_writes_nothing_and_leaves_no_state(store: StoreUnderT
     ],
 )
 def test_refusals(store: StoreUnderTest, command: str, status: int, text: str) -> None:
-    write_files(".", {f"{count}.env": env(count) for count in (0, 4, 8, 10)})
+    write_files(".", {f"{count}.env": env(count) for count in (4, 8, 10)} | {"0.jsonl": ""})
     store.run("import 10.env --prefix /p/")
     assert text in store.refused(command, status, stdin=env(9))
     assert "2 deleted" in store.run("import 8.env --prefix /p/ --prune")
-    assert "8 deleted" in store.run("import 0.env --prefix /p/ --prune --allow-empty")
+    store.run("import 0.jsonl --prefix /p/ --prune --allow-empty --max-deletes 8")
+    assert not store.contents()
 
 
 @on_one_store
@@ -153,7 +154,7 @@ def test_a_forgotten_source_is_not_an_empty_one(store: StoreUnderTest) -> None:
     store.run("import --prefix /p/ --format env", stdin="a=1")
     assert "no source" in store.refused("import --prefix /p/ --prune --allow-empty", 128)
     assert "is empty" in store.refused("import - --prefix /p/ --prune --max-deletes 100%")
-    assert "1 deleted" in store.run("import - --prefix /p/ --prune --allow-empty")
+    assert "1 deleted" in store.run("import - --prefix /p/ --prune --allow-empty --max-deletes 1")
 
 
 def test_an_excluded_key_that_is_replaced_can_be_restored(store: StoreUnderTest) -> None:

@@ -36,8 +36,10 @@ def test_keys_of_a_document_go_below_its_path(tmp_path: Path) -> None:
         b"/p/db/hosts": b'["x"]',
         b"/p/own": b"3",
     }
-    [warning] = contents.warnings
-    assert ".old.yml and 1 more: left out" in warning
+    assert contents.warnings == [
+        f"{tmp_path}/.old.yml: left out (hidden)",
+        f"{tmp_path}/notes.txt: left out (unknown extension)",
+    ]
 
 
 def test_one_key_in_two_files(tmp_path: Path) -> None:

@@ -169,8 +169,8 @@ def test_a_folder() -> None:
     Path("c/.kvnode.yml").write_text("key-template: {sku}")
     assert "in quotes" in refusal(Files("c"))
     Path("c/.kvnode.yml").write_text("key-template: '{sku}'")
-    assert records(Files("c")) == {"1": '{"sku":"1"}', "b/port": "80"}
-    assert validate("c/b.json").keys == 1
+    assert pairs(read(Files("c"))) == {b"1": b'{"sku":"1"}', b"b/port": b"80"}
+    assert "a JSON document, and not a table" in validate("c/b.json").warnings[0]
 
 
 def test_a_schema_sees_the_fields() -> None:

@@ -1,0 +1,350 @@
+"""A prune deletes no key that a file may have held, if that file is there and gave no keys."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import re
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from contextlib import chdir
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import kvnode
+from kvnode import pipeline
+from tests.integration.pipeline.store import StoreUnderTest, on_one_store
+from tests.support.files.pipeline_sources import write_files
+from tests.support.servers.node import Node
+
+# --- generated sources, against a model -----------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Format:
+    """How to write some names into a file, and the contents of such a file without keys."""
+
+    extension: str
+    write: Callable[[list[str]], str]
+    blanks: tuple[str, ...]
+
+
+def lines(pattern: str, head: str = "") -> Callable[[list[str]], str]:
+    return lambda names: head + "".join(pattern.replace("NAME", name) + "\n" for name in names)
+
+
+def consul(names: list[str]) -> str:
+    return json.dumps([{"key": name, "flags": 0, "value": "MQ=="} for name in names])
+
+
+def etcdctl(names: list[str]) -> str:
+    return json.dumps({"kvs": [{"key": b64encode(name.encode()).decode()} for name in names]})
+
+
+ERROR = '{"error": "rate limit exceeded"}'
+NESTED_ROWS = '{\n"items": [{"sku": "x"}]}'
+SETTINGS = {
+    "yaml": Format(
+        ".yml", lines("NAME: 1"), ("", "\ufeff# generated\n---\n", "~", "{}", "{}\n...")
+    ),
+    "toml": Format(".toml", lines("NAME = 1"), ("", "# NAME = 1")),
+    "env": Format(".env", lines("NAME=1"), ("\n", "# NAME=1")),
+    "properties": Format(".properties", lines("NAME=1"), ("", "! NAME=1")),
+}
+WITHOUT_TEMPLATE = SETTINGS | {
+    "json": Format(".json", lambda names: json.dumps(dict.fromkeys(names, 1)), ("null", "{ }")),
+    "records": Format(".jsonl", lines('{"key": "NAME", "value": "1"}'), ("", "\n")),
+    "consul": Format(".json", consul, ("[]", "[\n]\n")),
+    "etcdctl": Format(".json", etcdctl, ('{"header": {"cluster_id": 1}}',)),
+}
+WITH_TEMPLATE = SETTINGS | {
+    "csv": Format(".csv", lines("NAME,1", "sku,n\n"), ("", "sku,n\n")),
+    "tsv": Format(".tsv", lines("NAME\t1", "sku\tn\n"), ("sku\tn\r\n\r\n",)),
+    "rows": Format(".ndjson", lines('{"sku": "NAME"}'), ("",)),
+    "array": Format(
+        ".json",
+        lambda names: json.dumps([{"sku": name} for name in names]),
+        ("[]", "{}", ERROR, NESTED_ROWS),
+    ),
+}
+FORMATS = WITHOUT_TEMPLATE | WITH_TEMPLATE
+STEMS = "db", "eu/web", "app.v1", "a~b"
+SUFFIXES = ".zst", ".j2", ".TMPL", ".2027-01-05.bak", "~", "c"
+LAYOUTS = {
+    "folder": {},
+    "exact": {"exact": True},
+    "no file names": {"file_names": False},
+    "named files": {},
+}
+EXEMPT = {"README.md": "", "LICENSE": "", ".db.yml.swp": "", "eu/_SUCCESS": ""}
+
+
+@dataclass(frozen=True)
+class File:
+    """A file of the source, and what has happened to it since the last import."""
+
+    stem: str
+    format: str
+    is_new: bool
+    has_lost_a_key: bool  # on purpose
+    blank: str | None  # has replaced its contents
+    suffix: str  # was added to its name, so that it is left out
+
+    @property
+    def path(self) -> str:
+        return self.stem + FORMATS[self.format].extension
+
+    @property
+    def names(self) -> list[str]:
+        return [f"k{STEMS.index(self.stem)}{letter}" for letter in "ab"]
+
+    @property
+    def is_settings(self) -> bool:
+        return self.format in (*SETTINGS, "json")
+
+    @property
+    def gave_keys(self) -> bool:
+        return self.blank is None and not self.suffix
+
+    @property
+    def text(self) -> str:
+        names = self.names[:1] if self.has_lost_a_key else self.names
+        return FORMATS[self.format].write(names) if self.blank is None else self.blank
+
+
+@dataclass(frozen=True)
+class Case:
+    """An import with --prune."""
+
+    files: list[File]
+    layout: str
+    has_template: bool
+    override: bool
+    allow_empty: bool
+
+    @property
+    def has_file_names(self) -> bool:
+        return self.layout in ("folder", "exact")
+
+    def folder(self, file: File) -> str:
+        return (file.stem.replace("~", "~0") if self.layout == "exact" else file.stem) + "/"
+
+    def keys(self, file: File) -> list[str]:
+        folder = self.folder(file) if file.is_settings and self.has_file_names else ""
+        return [folder + name for name in file.names]
+
+    def deleted(self) -> list[str]:
+        old = [file for file in self.files if not file.is_new]
+        intended = [self.keys(file)[1] for file in old if file.gave_keys and file.has_lost_a_key]
+        return intended + [key for file in old if not file.gave_keys for key in self.keys(file)]
+
+    def may_have_held(self, file: File, key: str) -> bool:
+        """The rule, as docs/reference/import.md states it."""
+        read = [other for other in self.files if not other.suffix]
+        has_dump = any(
+            other.format == "etcdctl" or (other.format == "consul" and other.gave_keys)
+            for other in read
+        )
+        has_records = any(other.format == "records" for other in read)
+        only_settings = not (self.has_template or has_dump or has_records)
+        if not self.has_file_names or file.format == "records":
+            return True
+        if file.format == "consul" and only_settings and not file.suffix:
+            return not key.startswith(tuple(self.folder(good) for good in read if good.gave_keys))
+        if file.format in SETTINGS or only_settings:
+            return key.startswith(self.folder(file))
+        return True
+
+    def blocks(self, file: File) -> bool:
+        is_empty_part = file.format in ("csv", "tsv", "rows", "records") and not file.suffix
+        if file.gave_keys or (is_empty_part and self.allow_empty):
+            return False
+        return any(self.may_have_held(file, key) for key in self.deleted())
+
+
+@st.composite
+def cases(draw: st.DrawFn) -> Case:
+    """The first file is intact, and so the source is never empty."""
+    has_template = draw(st.booleans())
+    layout = draw(st.sampled_from([*LAYOUTS]))
+    formats = [*(WITH_TEMPLATE if has_template else WITHOUT_TEMPLATE)]
+    files: list[File] = []
+    for stem in draw(st.lists(st.sampled_from(STEMS), min_size=2, unique=True)):
+        needs_table = has_template and not files
+        format = draw(st.sampled_from(formats[len(SETTINGS) :] if needs_table else formats))
+        damages: list[tuple[str | None, str]] = [(None, "")]
+        if files:
+            damages += [(blank, "") for blank in FORMATS[format].blanks]
+        if files and layout != "named files":
+            damages.append((None, draw(st.sampled_from(SUFFIXES))))
+        blank, suffix = draw(st.sampled_from(damages))
+        files.append(File(stem, format, draw(st.booleans()), draw(st.booleans()), blank, suffix))
+    return Case(files, layout, has_template, draw(st.booleans()), draw(st.booleans()))
+
+
+@pytest.fixture(scope="module")
+def client(node: Node) -> Iterator[kvnode.Client]:
+    with kvnode.connect(node.endpoint, timeout=60) as client:
+        yield client
+
+
+@settings(max_examples=300)
+@given(cases())
+def test_a_prune_follows_the_model(client: kvnode.Client, case: Case) -> None:
+    client.delete("/p/", prefix=True)
+    stored = [key for file in case.files if not file.is_new for key in case.keys(file)]
+    client.publish({f"/p/{key}": "1" for key in stored})
+    texts = {f"c/{file.path}{file.suffix}": file.text for file in case.files}
+    source = pipeline.Files(
+        *(texts if case.layout == "named files" else ["c"]),
+        key_template="{sku}" if case.has_template else None,
+        **LAYOUTS[case.layout],
+    )
+    expected = {f"c/{file.path}{file.suffix}" for file in case.files if case.blocks(file)}
+    with TemporaryDirectory() as folder, chdir(folder):
+        write_files("c", EXEMPT)
+        write_files(".", texts)
+        try:
+            plan = pipeline.plan(client, source, prefix="/p/", prune=True, override=case.override)
+            result = plan.apply(max_deletes="100%", allow_empty_source=case.allow_empty)
+        except pipeline.SourceError as error:  # where keys have no file name, a list is invalid
+            assert all("expected a map" in problem.reason for problem in error.problems)
+            assert not case.has_file_names
+        except pipeline.PipelineError as error:
+            named = {line.partition(":")[0] for line in str(error).splitlines()[1:]}
+            assert expected and named == expected
+        else:
+            assert not expected and result.deleted == len(case.deleted())
+
+
+# --- a repository of settings ---------------------------------------------------------------------
+
+REPOSITORY = {
+    "db.yml": "host: a\nport: 1",
+    "old.yml": "a: 1",
+    "eu/web.json": '{"port": 1, "tls": true}',
+    "placeholder.yml": "# soon",
+    "overrides.json": "{}",
+    **dict.fromkeys(["Makefile", "deploy.sh", "db.md", "db.sql", "old.py", "eu.html"], "text"),
+    **dict.fromkeys(["db.yml.j2", "db.yml~", "eu/web.json.example", "tsconfig.jsonc"], "text"),
+    **dict.fromkeys(["scripts/json_to_yaml.py", "templates/nginx.conf.j2", "app.ts"], "text"),
+    **dict.fromkeys([".github/ci.yml", ".env.example", "README.yml.md", "docs/logo.png"], "text"),
+}
+
+
+@on_one_store
+@pytest.mark.parametrize("flags", ["", "--exact", "--override", "--lists numbered"])
+def test_a_repository_of_settings_is_pruned(store: StoreUnderTest, flags: str) -> None:
+    command = f"import c --prefix /p/ --prune {flags}"
+    write_files("c", REPOSITORY)
+    store.run(command)
+    os.remove("c/old.yml")
+    assert "- /p/old/a" in store.run(command)
+    write_files("c", {"docs/hosts.csv": "name\na", "blocked.json": "[]"})
+    write_files("c", {"db.yml": "host: a", "eu/web.json": '{"port": 1}'})
+    assert re.findall("(?m)^- (.*)", store.run(command)) == ["/p/db/port", "/p/eu/web/tls"]
+
+
+@on_one_store
+def test_scripts_block_nothing_without_file_names(store: StoreUnderTest) -> None:
+    store.put({"/p/gone": "1"})
+    write_files(
+        "c", {"db.yml": "a: 1", "db.yml.j2": "", "Makefile": "", "env.sh": "", "a.html": ""}
+    )
+    store.run("import c --prefix /p/ --prune --no-file-names --max-deletes 1")
+    assert store.contents() == {"/p/a": "1"}
+
+
+# --- the commands ---------------------------------------------------------------------------------
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("name", "text", "reason"),
+    [
+        ("s/db/.env", "", "it has no keys"),
+        ("s.properties", "", "it has no keys"),
+        ("s/db/password.json", "null", "it has no keys"),
+        ("s/db.yml", "hosts: []", "it has no keys"),
+        ("s/db.ymal", "password: 1", "left out (unknown extension)"),
+        ("s/db.eyaml", "password: 1", "left out (unknown extension)"),
+        (
+            "s/db.yml.gz",
+            gzip.compress(b"a: 1", mtime=0),
+            "left out (this file is compressed with gzip",
+        ),
+        (
+            "x=1/[b], *.jsonl.zst",
+            b"\x28\xb5\x2f\xfd",
+            "left out (this file is compressed with zstd",
+        ),
+        ("table.csv", "sku\n1", "left out (CSV needs --key-template)"),
+        ("consul.json", "[]", "it is an empty list"),
+    ],
+)
+def test_the_refusal_and_its_advice(
+    store: StoreUnderTest, name: str, text: str | bytes, reason: str
+) -> None:
+    store.put({"/p/s/db/password": "1"})
+    write_files("c", {"web.yml": "port: 1", "s/d.yml": "", name: text})
+    source = "c --prefix /p/ --prune --lists numbered --max-deletes 100% --allow-empty"
+    heading, line = store.refused(f"import {source}").splitlines()[-2:]
+    assert "repair the file" in heading and line.startswith(f"c/{name}: {reason}")
+    assert line in store.refused(f"diff {source} --save plan", 2) and not Path("plan").exists()
+    store.run(f"import {source} {line.rpartition(' add ')[2]}")
+    assert store.contents() == {"/p/web/port": "1"}
+
+
+@on_one_store
+def test_a_deletion_that_appears_after_the_comparison(store: StoreUnderTest) -> None:
+    write_files("c", {"web.yml": "port: 1", "db.yml.j2": ""})
+    plan = pipeline.plan(store.client, "c", prefix="/p", prune=True)
+    store.put({"/p/db/port": "1"})
+    with pytest.raises(pipeline.PipelineError, match=r"Files\(ignore='/db.yml.j2'\)"):
+        plan.apply(max_deletes=1)
+
+
+@on_one_store
+@pytest.mark.parametrize("name", ["b", "b.parquet", "a.jsonl.1"])
+def test_any_file_beside_records_may_be_a_part(store: StoreUnderTest, name: str) -> None:
+    store.put({"/p/a": "1", "/p/x": "1"})
+    write_files("c", {"a.jsonl": '{"key": "a", "value": "1"}', name: ""})
+    assert f"c/{name}: left out" in store.refused("import c --prefix /p/ --prune")
+
+
+@on_one_store
+def test_an_empty_source_needs_both_flags(store: StoreUnderTest) -> None:
+    store.put({"/p/a": "1"})
+    write_files(".", {"a.csv": "sku\n", "a.yml": ""})
+    for source in (
+        "a.csv --key-template {sku}",
+        f"--source-endpoints {store.url} --source-prefix /q",
+    ):
+        command = f"import {source} --prefix /p/ --prune"
+        assert "add --allow-empty and --max-deletes 1" in store.refused(command)
+        assert "add --max-deletes 1" in store.refused(f"{command} --allow-empty")
+        assert "add --allow-empty" in store.refused(f"{command} --max-deletes 1")
+        store.run(f"{command} --allow-empty --max-deletes 1 --dry-run")
+    printed = store.refused("import a.yml --prefix /p/ --prune --allow-empty --max-deletes 1")
+    assert "a.yml: it has no keys" in printed
+    for exact in False, True:
+        plan = pipeline.plan(store.client, {}, prefix="/p", prune=True, exact=exact)
+        with pytest.raises(pipeline.PipelineError, match="add max_deletes=1"):
+            plan.apply(allow_empty_source=True)
+        plan.check(allow_empty_source=True, max_deletes=1)
+
+
+@on_one_store
+def test_a_rollback_to_an_empty_prefix_needs_one_flag(store: StoreUnderTest) -> None:
+    command = f"rollback /p/ --at {store.revision}"
+    store.put({"/p/a": "1"})
+    assert store.refused(command).endswith("add --allow-empty\n")
+    assert "--max-deletes is 0" in store.refused(f"{command} --allow-empty --max-deletes 0")
+    store.run(f"{command} --allow-empty")
+    assert not store.contents()
