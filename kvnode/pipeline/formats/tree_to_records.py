@@ -38,28 +38,9 @@ def _add_entries(tree: Map, folder: bytes, depth: int | None, shape: Shape, out:
             name = text.encode(errors="surrogateescape" if depth is None else "strict")
             if shape.exact:
                 name = escape_name(name)
-            elif "/" in text and not _is_meant_as_path(entry, folder, entry_depth, shape):
-                out.warn(
-                    entry.line,
-                    f"the slash in the name {text} makes a folder, so an export gives a nested "
-                    "map; --exact, --json-depth or --format files keeps such names",
-                    kind="slash",
-                )
             _add_entry(entry, folder + name, entry_depth, shape, out)
         except UnicodeEncodeError:
             out.reject(entry.line, "a \\u escape is not a valid character")
-
-
-def _is_meant_as_path(entry: Entry, folder: bytes, depth: int | None, shape: Shape) -> bool:
-    """Returns whether a slash in this name is surely meant to make a folder.
-
-    In a label such as app.kubernetes.io/name it is not, and the user gets a warning. It is in a
-    top-level name such as /shop/port, which is a whole key. It also is in the name of a map that
-    --json-depth stores as one value: further nesting would become a part of that value, so only a
-    slash can put it into a folder.
-    """
-    is_whole_key = not folder and entry.name.startswith("/")
-    return is_whole_key or (depth == shape.json_depth and isinstance(entry.value, Map))
 
 
 def _add_entry(entry: Entry, name: bytes, depth: int | None, shape: Shape, out: Collector) -> None:

@@ -19,12 +19,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from kvnode.base.errors import RequestError, reason_of
-from kvnode.base.limits import PAGE_KEYS_MAX, REQUEST_BYTES_DEFAULT
+from kvnode.base.errors import reason_of
+from kvnode.base.limits import REQUEST_BYTES_DEFAULT
 from kvnode.base.progress import Progress, no_progress
 from kvnode.base.text.times import When
 from kvnode.client.client import Client
-from kvnode.client.messages import Data, as_folder, prefix_range
+from kvnode.client.messages import Data, as_folder
 from kvnode.client.results import Stamp
 from kvnode.pipeline.changes import (
     Action,
@@ -62,7 +62,6 @@ from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
 from kvnode.pipeline.source.collector import Collector, SourceContents
-from kvnode.pipeline.source.collisions import stored_collision_warnings
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store, shape_of
 from kvnode.pipeline.source.schema import Schema
@@ -144,12 +143,6 @@ def plan(
     )
     if is_new_prefix and not isinstance(source, Store) and (hint := prefix_hint(client, prefix)):
         new_plan.warnings.append(f"all keys under {printable(prefix)} are new, but {hint}")
-    if contents.settings_files and new_plan.summary.added and isinstance(client, Client):
-        new_plan.warnings.extend(
-            stored_collision_warnings(
-                contents, prefix, _kept_keys(client, target, new_plan.revision)
-            )
-        )
     return new_plan
 
 
@@ -161,19 +154,6 @@ def _with_stored_numbers(
         return replace(contents, records=with_stored_numbers(contents.records, reader))
 
     return read() if revision else despite_compactions(read)
-
-
-def _kept_keys(client: Client, target: Target, revision: int) -> Iterator[bytes]:
-    """Yields the stored keys that an import keeps even if its source lacks them.
-
-    They are needed only for a warning, so this reads just the prefix's first page.
-    """
-    with suppress(RequestError):  # an import needs no permission for the whole prefix
-        for stored in client.range(
-            *prefix_range(target.prefix), limit=PAGE_KEYS_MAX, revision=revision, keys_only=True
-        ).kvs:
-            if not target.prune or stored.lease or stored.key in target.exclusions:
-                yield stored.key
 
 
 def load_plan(client: Client, path: PathName, *, progress: Progress = no_progress) -> Plan:

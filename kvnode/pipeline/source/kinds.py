@@ -91,8 +91,6 @@ def read_source(
         contents.warnings.extend(mistakes.encrypted_value_warnings(out))
     contents.warnings.extend(collision_warnings(out))
     contents.warnings.extend(mistakes.order_warnings(out))
-    if isinstance(schema, str | os.PathLike):
-        contents.warnings.extend(mistakes.schema_file_warnings(schema, out))
     if not (contents.records.item_count or contents.problems or isinstance(source, Store)):
         contents.warnings.append("the source has no keys")
     if validator is not None:

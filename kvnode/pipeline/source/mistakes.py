@@ -101,13 +101,6 @@ def reject_unused_template(out: Collector) -> None:
         )
 
 
-def schema_file_warnings(schema: str | os.PathLike[str], out: Collector) -> list[str]:
-    """Finds the schema among the files that were read, as in the folder of a Helm chart."""
-    if os.path.realpath(schema) in map(os.path.realpath, out.file_names):
-        return ["the schema is a part of the source, so it becomes keys; --ignore leaves it out"]
-    return []
-
-
 def order_warnings(out: Collector) -> list[str]:
     """Warns if general settings override those of a profile, instead of the other way round.
 

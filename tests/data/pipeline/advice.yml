@@ -151,13 +151,6 @@
   new_arguments: c --json-depth 0
   expected: {a: '{"b":"x"}'}
 
-- advice: --json-depth or --format files keeps such names
-  files: {a.yml: "b: {c/d: x}"}
-  arguments: a.yml
-  status: 0
-  new_arguments: a.yml --json-depth 1
-  expected: {b: '{"c/d":"x"}'}
-
 - advice: write true, false or a decimal number, or put it in quotes
   files: {a.yml: "b: yes\nc: 0644"}
   arguments: a.yml --exact
@@ -235,13 +228,6 @@
   arguments: c --on-error skip --rejects c/rejects.jsonl
   status: 128
   new_arguments: c --on-error skip --rejects rejects.jsonl
-  expected: {a/d: x}
-
-- advice: --ignore leaves it out
-  files: {c/a.yml: "d: x", c/s.json: '{"properties": {"a": {"required": ["d"]}}}'}
-  arguments: c --schema c/s.json
-  status: 0
-  new_arguments: c --schema c/s.json --ignore s.json
   expected: {a/d: x}
 
 - advice: a folder's schema starts with the names of its files

@@ -47,8 +47,6 @@ TEMPLATE = "--key-template {sku}"
         ("x.env", "a=1\na=2", "c", 3, "--override", {"x/a": "2"}),
         ("x", "Salted__", "c --format files", 6, "--allow-encrypted", {"x": "Salted__"}),
         ("x.env", "a=ENC(1)", "c", 0, "--allow-encrypted", {"x/a": "ENC(1)"}),
-        ("x.yml", "a/b: 1", "c", 0, "--exact", {"x/a~1b": "1"}),
-        ("x.yml", "a/b: 1", "c", 0, "--format files", {"x.yml": "a/b: 1"}),
         ("x.json", RECORD, "c", 0, "--format jsonl", {"a": "1"}),
         ("x.env", "a=1", "c --max-rate 99", 128, "--no-atomic", {"x/a": "1"}),
     ],

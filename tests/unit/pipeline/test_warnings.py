@@ -39,7 +39,7 @@ def test_names_of_different_variables_do_not_collide() -> None:
     assert not validate("a.yml").warnings
 
 
-@pytest.mark.parametrize("text", ["a.b: 1\na_b: 1", "a/b: 1", "a: '{cipher}b'"])
+@pytest.mark.parametrize("text", ["a.b: 1\na_b: 1", "a: '{cipher}b'"])
 def test_each_kind_gets_one_line(text: str) -> None:
     write_files("c", {f"{number}.yml": text for number in range(30)})
     [warning] = validate("c").warnings
@@ -80,20 +80,12 @@ def test_comments_get_no_warning() -> None:
     assert "template" not in str(raised.value)
 
 
-@pytest.mark.parametrize("override", [False, True])
-def test_a_name_with_a_slash(override: bool) -> None:
-    Path("a.yml").write_text("labels:\n  example.org/team: a\n  example.org/tier: b\n/p/whole: 1")
-    [warning] = validate("a.yml", override=override).warnings
-    assert warning.startswith("a.yml:2 and 1 more: the slash in the name example.org/team")
-    for advice in {"json_depth": 1}, {"format": "files"}:
-        assert not validate(Files("a.yml", **advice)).warnings
-
-
 @pytest.mark.parametrize(
     ("name", "text", "override"),
     [
         ("dashboard.json", '{"targets": [{"legendFormat": "{{instance}}"}]}', False),
         ("alerts.yml", "summary: '{{ $labels.job }} is down'", False),
+        ("routes.yml", "/api/users: a", False),
         ("repeated.env", "a=1\na=2", True),
     ],
 )
@@ -190,7 +182,6 @@ ROW = '{"key": "a", "value": "1"}\n'
         ({"a.toml": "[db]\na=1"}, Files("c", format="properties"), "looks like another format"),
         ({"a.json": ROW}, Files("c"), "looks like JSONL"),
         ({"a.yml": "a: []\nb: [1]"}, Files("c", lists="numbered"), "an empty list gets no key"),
-        ({"a.yml": "/data: 1"}, Files("c"), "the slash in the name /data"),
     ],
 )
 def test_likely_mistakes(files: dict, source: Files, expected: str) -> None:
@@ -206,10 +197,3 @@ def test_profiles_in_a_folder(extension: str) -> None:
     [warning] = validate(Files("c", file_names=False), override=True).warnings
     assert warning.startswith(f"{base} overrides {profile}")
     assert not validate([base, profile], override=True).warnings
-
-
-def test_a_schema_inside_the_source() -> None:
-    write_files("c", {"a.yml": "a: 1", "s.json": '{"required": ["a"]}'})
-    [warning] = validate("c", schema="c/s.json").warnings
-    assert "the schema is a part of the source" in warning
-    assert not validate(Files("c", ignore="s.json"), schema="c/s.json").warnings
