@@ -30,7 +30,7 @@ _LICENCE_NAME = r"(apache|bsd|cc0|cc-by|[al]?gpl|lesser|mit|mpl|odbl|\d\.\d)([-\
 _NEVER_DATA = re.compile(
     rf"""
     (.*/)? (
-        \.git(ignore|attributes|keep|hub) | _SUCCESS
+        \.git(ignore|attributes|keep|hub)
       | readme (?!.*\.(csv|tsv|jsonl?|ndjson|parquet|xlsx?)\b) ([-_.][^/]*)?
       | {_LICENCE_FILE} ([-_./][^/]*)? \.(md|markdown|rst|adoc|html|pdf|rtf|docx)
       | {_LICENCE_FILE} ([-_./]{_LICENCE_NAME})? (\.txt)?
@@ -39,7 +39,9 @@ _NEVER_DATA = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
-"""Repositories and batch jobs create these paths, so they are left out without a warning."""
+"""Repositories have these paths, so they are left out without a warning."""
+_JOB_FILE = re.compile(r"(^|/)(_temporary/|_SUCCESS\Z|_(started|committed)_[^/]*\Z)")
+"""Spark and Hadoop write these beside the parts of a table. _temporary/ has uncommitted rows."""
 _SUBMODULE_PATH = re.compile(rb'(?m)^[ \t]*path[ \t]*=[ \t]*"?([^"\r\n]*)')
 _VISITS_MAX = 20  # links to links could otherwise multiply a few files without bound
 
@@ -168,7 +170,8 @@ class FileFinder:
             if ignores(relative):
                 self.ignored.append(relative)
                 continue
-            if is_bookkeeping(name):
+            is_job_file = not self._takes_all and _is_job_file(relative, with_tables)
+            if is_job_file or is_bookkeeping(name):
                 continue
             # A folder named .env is usually a Python environment.
             hidden = name.startswith(".") and (name != ".env" or is_folder)
@@ -244,6 +247,12 @@ class FileFinder:
             path, "a link leads out of the source; if you trust it, add --allow-links"
         )
         return False
+
+
+def _is_job_file(path: str, with_tables: bool) -> bool:
+    """Without a key template, a table can only be JSONL, and settings may have any name."""
+    may_be_settings = path.endswith("/") or detection.by_name(path) not in (None, "jsonl")
+    return bool(_JOB_FILE.search(path)) and (with_tables or not may_be_settings)
 
 
 def _explain_unread(path: str) -> str:

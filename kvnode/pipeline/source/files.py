@@ -23,6 +23,7 @@ from kvnode.pipeline.formats import (
     dumps,
     encrypted_or_pointer,
     jsonl,
+    partitions,
     tables,
     tree,
 )
@@ -303,6 +304,12 @@ class _FileReader:
         out = self._out
         count_before = out.record_count
         if self._template:
+            for column in partitions.lost_columns(path, start, format):
+                text = partitions.explain(column, path, format)
+                if column in self._template.fields:
+                    out.reject_file(0, text)
+                    return
+                out.warn(0, text, kind="partition")
             tables.TableReader(self._template, out).read(start, file, format)
         else:
             jsonl.read_jsonl(start, file, out)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,8 +50,10 @@ def store(
 
 @pytest.fixture
 def with_frames(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Child processes can import pandas and Polars. Mark the test `clients`, as this downloads."""
-    [packages] = need(programs.python, "frames").parents[1].glob("lib/*/site-packages")
+    """Child processes find pandas, Polars and DuckDB. It downloads, so mark the test `clients`."""
+    programs_folder = need(programs.python, "frames").parent
+    [packages] = programs_folder.parent.glob("lib/*/site-packages")
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{programs_folder}")
     monkeypatch.setenv("PYTHONPATH", str(packages), prepend=":")
 
 

@@ -49,6 +49,13 @@ def test_the_examples_with_data_frames(tmp_path: Path) -> None:
     assert (tmp_path / "rows.csv").read_text() == "sku,n\n007,9007199254740993\nNA,\n"
 
 
+@pytest.mark.clients
+@pytest.mark.usefixtures("with_frames")
+def test_the_example_with_partitions(tmp_path: Path) -> None:
+    section = "Import a partitioned table from Spark or Hive"
+    check_examples("docs/guides/batch-ingestion.md", section, tmp_path)
+
+
 def check_examples(page: str, section: str, tmp_path: Path) -> None:
     text = (ROOT / page).read_text()
     if section:
