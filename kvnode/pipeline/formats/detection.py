@@ -22,10 +22,8 @@ EXTENSIONS = {
     ".env": "env",
     ".properties": "properties",
 }
-_FORMAT_WORDS = {end[1:]: format for end, format in EXTENSIONS.items()} | {
-    "csv": "csv",
-    "tsv": "csv",
-}
+_ALL_EXTENSIONS = EXTENSIONS | {".csv": "csv", ".tsv": "csv"}
+_FORMAT_WORDS = {end.removeprefix("."): format for end, format in _ALL_EXTENSIONS.items()}
 _TYPO_SIMILARITY = 0.85  # yam and jsn are typos, but ts and html are not
 _JSONL_START = re.compile(rb'\s*\{\s*"(key|value)(_b64)?"\s*:')
 _Fields = dict[str, msgspec.Raw]

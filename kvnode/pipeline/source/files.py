@@ -329,7 +329,7 @@ class _FileReader:
         if format == "json" and self._template:  # such as an API's error, saved as a part
             out.warn(0, mistakes.NOT_A_TABLE)
             self._keyless.note_no_keys(path, name, format, mistakes.NOT_A_TABLE)
-        elif format == "json" and data.lstrip().startswith(b"[") and not gave_keys:
+        elif format == "json" and not gave_keys and data.lstrip().startswith(b"["):
             self._keyless.note_no_keys(path, name, "consul", mistakes.EMPTY_LIST)
         elif not gave_keys:
             self._keyless.note_no_keys(path, name, format, "it has no keys")

@@ -5,7 +5,7 @@ that arrives as part.jsonl.zst is left out. In both cases, good keys would look 
 
 The keys of *settings* (YAML, JSON, TOML, env and properties) carry their file's name, so db.yml can
 have held only the keys under db/. Tables, JSONL and dumps have *whole keys*, so such a file can
-have held any key. Of a file that was left out, only the name tells which kind it was.
+have held any key. Beside one, so can a file that was left out, because it may be another part.
 """
 
 from __future__ import annotations
@@ -95,19 +95,18 @@ class KeylessFiles:
     def _is_exempt(self, file: _File, allow_empty: bool) -> bool:
         if not file.is_left_out:
             return allow_empty and file.formats <= {"csv", "jsonl"}
-        if self._may_have_whole_keys(file):
+        if "jsonl" in file.formats:
             return False
-        # A Makefile has no format. And beside db.yml, db.yml.j2 is a template or a copy of it.
+        # Beside db.yml, db.yml.j2 is a template or a copy of it. And a Makefile has no format.
         name_ends = range(len(os.path.dirname(file.path)), len(file.path))
-        return not file.formats or any(file.path[:end] in self._good_settings for end in name_ends)
-
-    def _may_have_whole_keys(self, file: _File) -> bool:
-        is_settings = file.formats and file.formats <= _ALWAYS_SETTINGS
-        return "jsonl" in file.formats or (self._has_whole_keys and not is_settings)
+        is_copy = any(file.path[:end] in self._good_settings for end in name_ends)
+        return is_copy or not (file.formats or self._has_whole_keys)
 
     def _folders(self, file: _File) -> set[bytes]:
         """Returns the folders below the prefix in which a file may have held keys."""
-        if self._may_have_whole_keys(file) or not (self._has_file_names and file.name):
+        is_settings = not file.is_left_out and file.formats <= _ALWAYS_SETTINGS
+        may_have_whole_keys = "jsonl" in file.formats or (self._has_whole_keys and not is_settings)
+        if may_have_whole_keys or not (self._has_file_names and file.name):
             return {_WHOLE_PREFIX}
         return _folders_of(file.name)
 

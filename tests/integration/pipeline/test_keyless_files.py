@@ -157,7 +157,7 @@ class Case:
             return True
         if file.format == "consul" and only_settings and not file.suffix:
             return not key.startswith(tuple(self.folder(good) for good in read if good.gave_keys))
-        if file.format in SETTINGS or only_settings:
+        if only_settings or (file.format in SETTINGS and not file.suffix):
             return key.startswith(self.folder(file))
         return True
 
@@ -311,11 +311,16 @@ def test_a_deletion_that_appears_after_the_comparison(store: StoreUnderTest) -> 
 
 
 @on_one_store
-@pytest.mark.parametrize("name", ["b", "b.parquet", "a.jsonl.1"])
+@pytest.mark.parametrize(
+    "name", ["b", "b.parquet", "a.jsonl.1", "b.denver.orc", "web.jsonl.gz.part"]
+)
 def test_any_file_beside_records_may_be_a_part(store: StoreUnderTest, name: str) -> None:
     store.put({"/p/a": "1", "/p/x": "1"})
+    write_files("c", {"web.json": '{"a": 1}', "web.json.j2": ""})
     write_files("c", {"a.jsonl": '{"key": "a", "value": "1"}', name: ""})
-    assert f"c/{name}: left out" in store.refused("import c --prefix /p/ --prune")
+    assert re.findall("(?m)^c/(.*): left out", store.refused("import c --prefix /p/ --prune")) == [
+        name
+    ]
 
 
 @on_one_store
