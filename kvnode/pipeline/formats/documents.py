@@ -55,6 +55,7 @@ _DIRECTIVE_BYTES_MAX = 200
 _NODE_BYTES = 64  # what an alias is charged for each node, besides its text
 _DEPTH_MAX = 150
 _NAN = disputed("NaN")
+_NAME_IS_NO_TEXT = "a name must be text; for {{...}}, import the rendered file, or add quotes"
 _TOO_DEEP = "the document is nested too deeply"
 
 
@@ -299,7 +300,7 @@ class _YamlParser:
             line = _line_of(event)
             name = self._build(event, depth)
             if isinstance(name, Map | bytes):
-                raise DocumentError(line, "a name must be text, and text with {{...}} needs quotes")
+                raise DocumentError(line, _NAME_IS_NO_TEXT)
             tree = self._build(self._next(), depth)
             # Only a bare << merges. In quotes or through an alias, it is an ordinary name.
             is_merge = name == "<<" and isinstance(event, yaml.ScalarEvent) and not event.style

@@ -136,14 +136,7 @@ def plan(
     )
     if exact and isinstance(source, Mapping):
         contents = _with_stored_numbers(contents, client, prefix, revision)
-    new_plan = Plan(client, contents, target, revision, progress)
-    is_new_prefix = (
-        new_plan.summary.added == new_plan.summary.total > 0
-        and new_plan.unchanged == new_plan.kept == 0
-    )
-    if is_new_prefix and not isinstance(source, Store) and (hint := prefix_hint(client, prefix)):
-        new_plan.warnings.append(f"all keys under {printable(prefix)} are new, but {hint}")
-    return new_plan
+    return Plan(client, contents, target, revision, progress)
 
 
 def _with_stored_numbers(

@@ -341,7 +341,7 @@ class _FileReader:
         out.mark_settings()
         hint = mistakes.format_hint(data, format)
         if len(out.contents.problems) > problems_before:
-            if hint := hint or table_hint(data, format) or mistakes.template_hint(data):
+            if hint := hint or table_hint(data, format):
                 out.add_hint(hint)
         elif hint:
             out.warn(0, hint)
@@ -441,6 +441,4 @@ class _FileReader:
                 assignments.read_properties(data, b"", scratch)
             elif format == "jsonl":
                 jsonl.check_syntax(data, scratch)
-        if scratch.contents.problems and (hint := mistakes.template_hint(data)):
-            scratch.add_hint(hint)
         self._out.add_problems_of(scratch)

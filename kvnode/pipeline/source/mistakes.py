@@ -37,9 +37,6 @@ _OTHER_FORMAT = {
         "this is read as JSON, but looks like JSONL; for that, give --format jsonl",
     ),
 }
-_TEMPLATE = re.compile(rb"\{\{[^{}]++\}\}|\{%[^{}%]++%\}")
-"""An action of a Go template, as Traefik and Helm run them, or of Jinja."""
-_COMMENT = re.compile(rb"(?<!\S)(?:#|//).*")
 _ENCRYPTED = re.compile(rb"""(?:\A|["'])(?:\{cipher\}|ENC\[\w+,|ENC\(|\$ANSIBLE_VAULT;)""")
 """A value or a list's item from Spring Cloud Config, hiera-eyaml, Jasypt or Ansible Vault."""
 
@@ -48,19 +45,6 @@ def format_hint(data: bytes, format: str) -> str:
     """Returns advice if a file seems to have another format, or ""."""
     pattern, text = _OTHER_FORMAT.get(format, (None, ""))
     return text if pattern and pattern.search(data) else ""
-
-
-def template_hint(data: bytes) -> str:
-    """Returns advice if a file that is not valid seems to be a template, or ""."""
-    data = _COMMENT.sub(b"", data)
-    action = _TEMPLATE.search(data)
-    if not action:
-        return ""
-    line = data.count(b"\n", 0, action.start()) + 1
-    return (
-        f"line {line} looks like a Go or Jinja template, which kvnode does not run; "
-        "import the rendered file"
-    )
 
 
 def warn_of_unread_options(folder: str, out: Collector) -> None:

@@ -83,7 +83,7 @@ def test_a_flag(
         ("x.yml", "<<: 1", 3, "needs a map", "<<: {a: 1}", "1"),
         ("x.yml", "a: [1]\na: [2]", 3, "move all items", "a: [1, 2]", "[1,2]"),
         ("x.yml", "a: {{b}}", 3, "the rendered file", "a: 1", "1"),
-        ("x.yml", "a: {{b}}", 3, "needs quotes", "a: '{{b}}'", "{{b}}"),
+        ("x.yml", "a: {{b}}", 3, "add quotes", "a: '{{b}}'", "{{b}}"),
         ("x.env", "a=é".encode("utf-16"), 3, "as UTF-8", "a=é", "é"),
         ("x.env", 'a="1', 3, "the quotes", 'a="1"', "1"),
         ("x.properties", r"a=c:\users", 3, r"as \\", r"a=c:\\users", r"c:\users"),

@@ -52,7 +52,6 @@ def test_no_count_without_permission(store: StoreUnderTest) -> None:
         ("export --prefix /exact --format yaml", "", "--exact", "add --exact"),
         ("export --prefix /list --format yaml", "", "--lists numbered", "the same --lists"),
         ("export --prefix /env --format env", "", "--keep-names", "becomes 'TF_VAR_A'"),
-        ("import a.yml --dry-run --prefix", "p", "/new", "are new, but /p/ has 2"),
         ("import a.yml --prefix /new --dry-run", "--exclude a.yml", "", "without --prune"),
         ("import a.yml --prefix /p --prune --dry-run --exclude", "x", "secret", "x matches no"),
         ("import a.yml --prefix /p --show-values", "", "--dry-run", "only with --dry-run"),

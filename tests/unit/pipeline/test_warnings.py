@@ -64,7 +64,7 @@ def test_an_encrypted_value(name: str, text: str) -> None:
 
 
 def test_comments_get_no_warning() -> None:
-    comment = "{{ a }} '{cipher}b'"
+    comment = "'{cipher}b'"
     files = {
         "a.yml": f"a: 1 # {comment}",
         "b.toml": f"a = 1 # {comment}",
@@ -74,10 +74,6 @@ def test_comments_get_no_warning() -> None:
     }
     write_files("c", files)
     assert not validate("c").warnings
-    Path("bad.yml").write_text(f"# {comment}\na: b: c")
-    with pytest.raises(SourceError) as raised:
-        validate("bad.yml")
-    assert "template" not in str(raised.value)
 
 
 @pytest.mark.parametrize(
@@ -92,21 +88,6 @@ def test_comments_get_no_warning() -> None:
 def test_no_guess_at_an_intention(name: str, text: str, override: bool) -> None:
     write_files("c", {name: text, "other.yml": "a: 1"})
     assert not validate("c", override=override).warnings
-
-
-@pytest.mark.parametrize("format", [None, "files"])
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [
-        ("a.yml", "http:\n  {{range $i := until 3}}\n  a: 1\n  {{end}}"),
-        ("a.yml", 'a: 1\nport: {{ env "PORT" }}'),
-        ("a.toml", "[http]\n{{- if true }}\na = 1\n{{ end }}"),
-    ],
-)
-def test_a_template_that_does_not_parse(name: str, text: str, format: str | None) -> None:
-    Path(name).write_text(text)
-    with pytest.raises(SourceError, match="line 2 looks like a Go"):
-        validate(Files(name, format=format))
 
 
 def test_ordinary_input_gets_no_warning() -> None:

@@ -142,7 +142,7 @@ def test_values_are_stored_as_written(
         ("a.yml", "a: 1\nb: secret: c", [2], "not YAML"),
         ("a.yml", "a: 1\nb: *secret", [2], "undefined alias"),
         ("a.yml", "a: 1\nb: !secret", [2], "unknown tag"),
-        ("a.yml", "a: 1\nb: {{secret}}", [2], "needs quotes"),
+        ("a.yml", "a: 1\nb: {{secret}}", [2], "add quotes"),
         ("a.yml", b"a: 1\nb: \xff", [2], "not YAML"),
         ("a.yml", "a: 1".encode("utf-16"), [1], "not UTF-8"),
         ("a.yml", "secret", [1], "expected a map"),
