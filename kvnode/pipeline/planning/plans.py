@@ -43,6 +43,7 @@ from kvnode.pipeline.errors import (
     check_revision,
     check_switches,
     check_when,
+    place,
 )
 from kvnode.pipeline.keys import Exclusions, printable
 from kvnode.pipeline.planning.comparison import Comparison, Target
@@ -52,7 +53,6 @@ from kvnode.pipeline.planning.deletion_limits import (
     check_empty_source,
     check_limit,
 )
-from kvnode.pipeline.planning.empty_files import empty_file_warnings
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
@@ -66,6 +66,7 @@ from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.source.kinds import Source, Store, read_source, read_store, shape_of
 from kvnode.pipeline.source.schema import Schema
 from kvnode.pipeline.store_reader import StoreReader, despite_compactions, open_reader
+from kvnode.pipeline.warning_lines import WarningLines
 
 RETRIES_MAX = 5
 
@@ -311,7 +312,7 @@ class Plan:
         self.warnings: list[str] = [
             *contents.warnings,
             *self._comparison.warnings(),
-            *empty_file_warnings(contents, self._comparison),
+            *self._empty_file_warnings(),
         ]
         if self.summary and not review:
             self.warnings += self._exclusion_warnings()
@@ -477,6 +478,14 @@ class Plan:
             reason = reason_of(writer.uncertain_error or error)
             raise kind(f"{outcome}: {reason}", result) from error
 
+    def _empty_file_warnings(self) -> list[str]:
+        warnings = WarningLines()
+        if empty_files := self._contents.empty_files:
+            for change in self.changes():
+                if change.previous and (path := empty_files.get(change.key)):
+                    warnings.add(place(path), "it is empty, and replaces a value that is not")
+        return warnings.lines()
+
     def _exclusion_warnings(self) -> list[str]:
         unmatched = self._target.exclusions.warnings()
         if not unmatched or self.source_revision or self._comparison_type is Reversal:
@@ -553,14 +562,9 @@ class Plan:
         if deleted and self._target.prune and not self._review:
             is_empty = not self._contents.records.item_count
             allow_empty = safeguards.allow_empty_source
-            self._contents.keyless_files.check_prune(
-                (
-                    change.key.removeprefix(self.prefix)
-                    for change in comparison.changes
-                    if change.action == "deleted"
-                ),
-                allow_empty or is_empty,  # the next check then names all flags that are missing
-            )
+            keys = (change.key for change in comparison.changes if change.action == "deleted")
+            # For an empty source, the next check names all flags that are missing.
+            self._contents.keyless_files.check_prune(self.prefix, keys, allow_empty or is_empty)
             if is_empty:
                 # A nightly job always allows empty parts, so that flag alone confirms nothing.
                 needs_limit = limit is None and not self._is_rollback

@@ -33,7 +33,7 @@ from kvnode.pipeline.formats.tree_to_records import flatten
 from kvnode.pipeline.source import gzip_input, mistakes, python_data
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.file_search import FileFinder, report_if_unreadable
-from kvnode.pipeline.source.keyless_files import KeylessFiles
+from kvnode.pipeline.source.keyless_files import EMPTY_LIST, KeylessFiles
 from kvnode.pipeline.source.shape import (
     NO_OPTIONS,
     OPTIONS_FILE,
@@ -166,9 +166,8 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
             reader.read(stdin, "<stdin>", name="")
             continue
         if os.path.isdir(path):
-            for file_path in finder.files_in(
-                path, matchers[path], keyless, with_tables=bool(shape.key_template)
-            ):
+            with_tables = bool(shape.key_template)
+            for file_path in finder.files_in(path, matchers[path], keyless, with_tables):
                 reader.read_file(file_path, os.path.relpath(file_path, path).replace(os.sep, "/"))
         else:
             if not os.path.isfile(path):
@@ -313,30 +312,27 @@ class _FileReader:
             tables.TableReader(self._template, out).read(start, file, format)
         else:
             jsonl.read_jsonl(start, file, out)
-        self._keyless.note_whole_keys()
-        if out.record_count == count_before:
-            advice = "" if format == "json" else "; if that is intended, add --allow-empty"
-            self._keyless.note_no_keys(path, name, format, f"it has no rows{advice}")
+        reason = "it has no rows" if out.record_count == count_before else ""
+        if reason and format != "json":
+            reason += "; if that is intended, add --allow-empty"
+        self._keyless.note_read(path, name, "array" if format == "json" else format, reason)
 
     def _read_text(self, data: bytes, format: str, path: str, name: str) -> None:
         out = self._out
         if not self._files.format and format in ("yaml", "json"):
             format = detection.by_content(data) or format
         problems_before = len(out.contents.problems)
-        gave_keys = False
+        reason = "it has no keys"
         with out.parsing(data):
-            gave_keys = self._parse(data, format, name)
+            if self._parse(data, format, name):
+                reason = ""
         if format == "json" and self._template:  # such as an API's error, saved as a part
-            out.warn(0, mistakes.NOT_A_TABLE)
-            self._keyless.note_no_keys(path, name, format, mistakes.NOT_A_TABLE)
-        elif format == "json" and not gave_keys and data.lstrip().startswith(b"["):
-            self._keyless.note_no_keys(path, name, "consul", mistakes.EMPTY_LIST)
-        elif not gave_keys:
-            self._keyless.note_no_keys(path, name, format, "it has no keys")
-        elif format not in _DUMPS:
-            self._keyless.note_settings(path, name)
+            reason = mistakes.NOT_A_TABLE
+            out.warn(0, reason)
+        elif format == "json" and reason and data.lstrip().startswith(b"["):
+            reason = EMPTY_LIST
+        self._keyless.note_read(path, name, format, reason)
         if format in _DUMPS:
-            self._keyless.note_whole_keys()
             return
         out.mark_settings()
         hint = mistakes.format_hint(data, format)
@@ -362,12 +358,11 @@ class _FileReader:
             for line, part in self._chosen(assignments.split_properties(data)):
                 assignments.read_properties(part, folder, out, line)
         else:
-            roots = self._chosen([(root.line, root) for root in documents.parse(data, format, out)])
-            for _, root in roots:
+            roots = documents.parse(data, format, out)
+            roots = [root for _, root in self._chosen([(root.line, root) for root in roots])]
+            for root in roots:
                 self._add_document(root, stem.split("/") if stem else [])
-            if not any(
-                isinstance(root.value, tree.Map) and root.value.entries for _, root in roots
-            ):
+            if not any(isinstance(root.value, tree.Map) and root.value.entries for root in roots):
                 return False
             if out.override:  # its records come later, when all documents are merged
                 return True

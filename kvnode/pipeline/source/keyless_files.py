@@ -20,7 +20,11 @@ from kvnode.pipeline.errors import PipelineError, place
 from kvnode.pipeline.formats import detection
 from kvnode.pipeline.source.shape import NO_OPTIONS, Shape, ignore_pattern
 
-_ALWAYS_SETTINGS = {"yaml", "toml", "env", "properties"}  # JSON may also be a table or a dump
+EMPTY_LIST = (
+    "it is an empty list, as Consul exports for a wrong prefix; "
+    "if it is a setting, rename it to end in .yml"
+)
+_SETTINGS = {"yaml", "json", "toml", "env", "properties"}
 _WHOLE_PREFIX = b""
 
 
@@ -42,27 +46,22 @@ class KeylessFiles:
         self._files: list[_File] = []
         self._good_settings: dict[str, str] = {}  # the name of each that gave keys, by its path
 
-    def note_whole_keys(self) -> None:
-        """Notes that the source has a table, JSONL or a dump."""
-        self._has_whole_keys = True
-
-    def note_settings(self, path: str, name: str) -> None:
-        """Notes a file of settings that gave keys."""
-        self._good_settings[path] = name
-
-    def note_no_keys(self, path: str, name: str, format: str, reason: str) -> None:
-        """Notes a file that was read in this format, and gave no keys."""
-        self._files.append(_File(path, name, reason, {format}, is_left_out=False))
+    def note_read(self, path: str, name: str, format: str, reason: str) -> None:
+        """Notes a file that was read. `reason` is "" if it gave keys, and else says why not."""
+        self._has_whole_keys |= format not in _SETTINGS
+        if reason:
+            self._files.append(_File(path, name, reason, {format}, is_left_out=False))
+        elif format in _SETTINGS:
+            self._good_settings[path] = name
 
     def note_left_out(self, path: str, name: str, reason: str) -> None:
         """Notes a file that was not read."""
         formats = {format for _, format in detection.formats_in_name(name)}
         self._files.append(_File(path, name, reason, formats, is_left_out=True))
 
-    def check_prune(self, deleted: Iterable[bytes], allow_empty: bool) -> None:
+    def check_prune(self, prefix: bytes, deleted: Iterable[bytes], allow_empty: bool) -> None:
         """Raises PipelineError if a file without keys may have held one of the deleted keys.
 
-        deleted: the keys without their prefix.
         allow_empty: accept the CSV, TSV and JSONL files that were read and have no rows.
         """
         files = [file for file in self._files if not self._is_exempt(file, allow_empty)]
@@ -74,17 +73,16 @@ class KeylessFiles:
         pruned: set[bytes] = set()
         deletes_other_keys = False  # that are outside the folders of the good settings
         for key in deleted:
-            folders = {*_parents(key)}
+            folders = {*_parents(key.removeprefix(prefix))}
             pruned |= folders & suspected
             deletes_other_keys |= folders.isdisjoint(good)
-        lines = [
-            _describe(file)
-            for file in files
-            # Among settings, a CSV file may be a document, and [] may be a list. So they don't
-            # keep anyone from removing a setting from another file.
-            if pruned & self._folders(file)
-            or (deletes_other_keys and file.formats & {"csv", "consul"})
-        ]
+        lines = []
+        for file in files:
+            # Among settings, a CSV file may be a table or a document, and [] a dump or a list.
+            # So they don't keep anyone from removing a setting from another file.
+            is_ambiguous = "csv" in file.formats or file.reason == EMPTY_LIST
+            if pruned & self._folders(file) or (is_ambiguous and deletes_other_keys):
+                lines.append(_describe(file))
         if lines:
             heading = (
                 "a file gave no keys, and the prune would delete keys that it may have held; "
@@ -104,7 +102,8 @@ class KeylessFiles:
 
     def _folders(self, file: _File) -> set[bytes]:
         """Returns the folders below the prefix in which a file may have held keys."""
-        is_settings = not file.is_left_out and file.formats <= _ALWAYS_SETTINGS
+        # JSON may also have been a table or a dump.
+        is_settings = not file.is_left_out and file.formats <= _SETTINGS - {"json"}
         may_have_whole_keys = "jsonl" in file.formats or (self._has_whole_keys and not is_settings)
         if may_have_whole_keys or not (self._has_file_names and file.name):
             return {_WHOLE_PREFIX}

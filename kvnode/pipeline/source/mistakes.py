@@ -22,10 +22,6 @@ NOT_A_TABLE = (
     f"this is a JSON document, and not a table; {_EXTRACT_ROWS}; "
     "if it holds settings, rename it to end in .yml"
 )
-EMPTY_LIST = (
-    "it is an empty list, as Consul exports for a wrong prefix; "
-    "if it is a setting, rename it to end in .yml"
-)
 _OTHER_FORMAT = {
     # Any text is valid as properties. These are JSON or XML, a section of INI or TOML, and YAML.
     "properties": (
