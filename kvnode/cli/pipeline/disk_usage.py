@@ -51,7 +51,7 @@ def du(args: Args) -> None:
     from kvnode import pipeline
 
     options = {
-        "prefix": folder(args, "to read a snapshot, use --snapshot FILE"),
+        "prefix": folder(args, "write it as /shop/; for a snapshot, use --snapshot FILE"),
         "depth": args.depth,
         "limit": args.limit,
         "top": args.top,

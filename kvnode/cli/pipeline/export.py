@@ -58,7 +58,7 @@ def export(args: Args) -> None:
     """
     from kvnode import pipeline
 
-    prefix = folder(args, "to write a file, use --output PATH")
+    prefix = folder(args, "write it as /shop/; to write a file, use --output PATH")
     if args.write_out and args.write_out not in FORMATS:
         raise Fault(
             "-w formats only the summary", EXIT_ARGS, "choose with --format, as in --format yaml"

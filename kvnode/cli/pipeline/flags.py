@@ -53,14 +53,9 @@ def key_or_folder(args: Args) -> tuple[bytes, bytes]:
 
 def folder(args: Args, hint: str) -> bytes:
     """Returns the prefix for a command that takes no key. Errors: Fault, with `hint`."""
-    key, prefix = key_or_folder(args)
-    if key:
-        raise Fault(
-            "the argument must be a folder, which ends with a slash, such as /shop/",
-            EXIT_ARGS,
-            hint,
-        )
-    return prefix
+    if not all(argument.endswith("/") for argument in args.positional):
+        raise Fault("an argument must be a folder, which ends with a slash", EXIT_ARGS, hint)
+    return os.fsencode(single_argument(args)) or args.prefix
 
 
 def exclude_patterns(args: Args) -> list[bytes]:

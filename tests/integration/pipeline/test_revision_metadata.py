@@ -282,7 +282,8 @@ def test_a_folder_is_an_argument_or_a_prefix(store: StoreUnderTest) -> None:
         store.refused(f"{command} /f/ /f2/", 128)
     assert re.findall(r"(?m)^/\S*", store.run("blame /f/")) == ["/f/", "/f/a"]
     for command in "export", "du", rollback:
-        assert "ends with a slash" in store.refused(f"{command} /f", 128)
+        for wrong in "/f", "''", "/f/ 41":  # an unset variable must not mean the whole store
+            assert "ends with a slash" in store.refused(f"{command} {wrong}", 128)
 
 
 @on_one_store
