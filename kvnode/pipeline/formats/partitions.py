@@ -31,11 +31,11 @@ def lost_columns(path: str, start: bytes, format: str) -> list[str]:
     return [name for name in names if fields and name not in fields]
 
 
-def explain(column: str, path: str, format: str) -> str:
-    """Says that a column is missing from the rows, and how to convert the whole table."""
+def explain(columns: list[str], path: str, format: str) -> str:
+    """Says that columns are missing from the rows, and how to convert the whole table."""
     parts = "FOLDER/" + "*=*/" * len(_FOLDER.findall(path)) + "[0-9A-Za-z]*"
     command = (_CONVERT_CSV if format == "csv" else _CONVERT_JSON).replace("PARTS", parts)
     return (
-        f"the column {column} is only in a folder's name, so the rows lack it; "
+        f"the rows lack a column that is only in a folder's name ({', '.join(columns)}); "
         f"convert the table's FOLDER into one file with `{command}`, and import that"
     )

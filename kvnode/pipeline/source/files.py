@@ -303,12 +303,12 @@ class _FileReader:
         out = self._out
         count_before = out.record_count
         if self._template:
-            for column in partitions.lost_columns(path, start, format):
-                text = partitions.explain(column, path, format)
-                if column in self._template.fields:
+            if columns := partitions.lost_columns(path, start, format):
+                text = partitions.explain(columns, path, format)
+                if {*columns} & {*self._template.fields}:
                     out.reject_file(0, text)
                     return
-                out.warn(0, text, kind="partition")
+                out.warn(0, text)
             tables.TableReader(self._template, out).read(start, file, format)
         else:
             jsonl.read_jsonl(start, file, out)

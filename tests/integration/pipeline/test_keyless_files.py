@@ -292,13 +292,13 @@ def test_the_refusal_and_its_advice(
     store: StoreUnderTest, name: str, text: str | bytes, reason: str
 ) -> None:
     store.put({"/p/s/db/password": "1"})
-    write_files("c", {"web.yml": "port: 1", "s/d.yml": "", name: text})
+    write_files("c", {"web.yml": "port: 1", ".env": "A=1", "s/d.yml": "", name: text})
     source = "c --prefix /p/ --prune --lists numbered --max-deletes 100% --allow-empty"
     heading, line = store.refused(f"import {source}").splitlines()[-2:]
     assert "repair the file" in heading and line.startswith(f"c/{name}: {reason}")
     assert line in store.refused(f"diff {source} --save plan", 2) and not Path("plan").exists()
     store.run(f"import {source} {line.rpartition(' add ')[2]}")
-    assert store.contents() == {"/p/web/port": "1"}
+    assert store.contents() == {"/p/A": "1", "/p/web/port": "1"}
 
 
 @on_one_store

@@ -36,6 +36,15 @@ def test_the_files_of_a_job_are_skipped(
     assert [*store.contents()] == ["/p/a", "/p/b"]
 
 
+def test_an_empty_part_that_is_named_as_json(store: StoreUnderTest) -> None:
+    store.put({"/p/a": "", "/p/gone": ""})
+    write_files("t", {"part-0.json": '{"sku": "a"}', "part-1.json": ""})
+    command = "import t --prefix /p --prune --key-template {sku} --allow-empty"
+    store.refused(command, 3)
+    store.run(f"{command} --format jsonl")
+    assert [*store.contents()] == ["/p/a"]
+
+
 def test_settings_with_such_names_are_read(store: StoreUnderTest) -> None:
     write_files(
         "c", {"_temporary/a.yml": "b: 1", "_started_at.yml": "b: 1", "env=eu/a.yml": "b: 1"}
@@ -48,6 +57,7 @@ def test_settings_with_such_names_are_read(store: StoreUnderTest) -> None:
     ("path", "text", "lost"),
     [
         ("region=eu/a.csv", "sku\n1", "region"),
+        ("day=1/region=eu/a.tsv", "sku\n1", "day, region"),
         ("day=1/region=eu/a.json", '{"sku": 1, "day": 1}', "region"),
         ("region=eu/a.csv", "sku;region\n1;eu", None),
         ("a%3Ab=1/a.json", '[{"sku": 1, "a:b": 1}]', None),
@@ -60,7 +70,7 @@ def test_a_column_that_is_only_in_the_name_of_a_folder(
     write_files("t", {path: text, "region=us/empty.jsonl": ""})
     for source in "t", f"t/{path}":
         printed = store.run(f"import {source} --key-template {{sku}}")
-        assert re.findall("Warning: .* the column (.*) is only", printed) == (
+        assert re.findall(r"Warning: .* a folder's name \((.*?)\)", printed) == (
             [lost] if lost else []
         )
 
