@@ -155,7 +155,7 @@ def test_the_workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
         web.write_text("")
         run("push", "Download the reviewed plan")
-        assert "it is empty" in run("pull_request", "Plan")
+        assert "it has no keys" in run("pull_request", "Plan")
         web.write_text("[")
         run("pull_request", "Validate")
 
