@@ -24,6 +24,8 @@ export class Watch {
   #cluster = 0n; // The cluster's ID, once a member has responded.
   #seen = 0n; // The highest revision that the store is known to have had.
   #unread = [];
+  #checks = 0; // Reads that will tell whether the store was replaced.
+  #held = []; // Responses that wait for those, because they may belong to another history.
   #cancelled = false;
   #failure = null;
   #wake = () => {};
@@ -97,7 +99,13 @@ export class Watch {
     if (events.length > 0) this.#resumeAt(events.at(-1).kv.mod_revision + 1n);
     // A watch of past revisions gets `created` before its old events, so it must not skip ahead.
     else if (created ? !start : header.revision >= start) this.#resumeAt(header.revision + 1n);
-    this.#unread.push({ events, bytes, connection: this.#stream.connection });
+    this.#held.push({ events, bytes, connection: this.#stream.connection });
+    this.#release();
+  }
+
+  #release() {
+    if (this.#checks > 0 || this.#failure) return;
+    for (const response of this.#held.splice(0)) this.#unread.push(response);
     this.#wake();
   }
 
@@ -109,11 +117,14 @@ export class Watch {
     if (revision >= seen) return;
     // The member may just lag. A linearizable read returns the store's revision.
     const key = this.#wanted.key.length > 0 ? this.#wanted.key : '\0'; // A read needs a key.
+    this.#checks += 1;
     this.#link.add({
       kind: KINDS.RANGE,
       body: encode('RangeRequest', { key, count_only: true }),
       deliver: bytes => {
         if (decode('RangeResponse', bytes).header.revision < seen) replaced('its revision went back');
+        this.#checks -= 1;
+        this.#release();
       },
       fail: error => this.#fail(error),
     }, TIMER_MS_MAX); // A watch outlasts any outage, and so does this check.

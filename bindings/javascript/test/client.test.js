@@ -5,6 +5,9 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import { Client, Code } from 'kvnode';
+import { StoreReplacedError } from '../src/errors.js';
+import { WATCH, encode } from '../src/messages.js';
+import { Watch } from '../src/watch.js';
 
 const endpoint = process.env.KVNODE_TEST_ENDPOINT;
 const curve = process.env.KVNODE_TEST_CURVE && JSON.parse(process.env.KVNODE_TEST_CURVE);
@@ -117,6 +120,24 @@ testClient('close ends a watch', async (client, key) => {
   const watch = await client.watch(key);
   await client.close();
   await assert.rejects(watch[Symbol.asyncIterator]().next(), { code: Code.CANCELLED });
+});
+
+test('a resumed watch holds its events until it knows that the store is the same', async () => {
+  // The watch has seen revision 9, and resumes on a member that reports 5.
+  async function nextEvents(storeRevision) {
+    const requests = [];
+    const link = { add: request => requests.push(request), taken() {}, forget() {} };
+    const respond = response => requests[0].deliver(encode(WATCH.response, response));
+    const opening = Watch.open(link, { key: 'k', range_end: '', start_revision: 0 });
+    respond({ header: { revision: 9 }, created: true });
+    const next = (await opening)[Symbol.asyncIterator]().next();
+    respond({ header: { revision: 5 }, created: true });
+    respond({ header: { revision: 10 }, events: [{ kv: { key: 'k', mod_revision: 10 } }] });
+    requests[1].deliver(encode('RangeResponse', { header: { revision: storeRevision } }));
+    return (await next).value;
+  }
+  assert.equal((await nextEvents(10))[0].kv.mod_revision, 10n);
+  await assert.rejects(nextEvents(6), StoreReplacedError);
 });
 
 test('timeout', async () => {
