@@ -550,11 +550,7 @@ BUGS: list[Callable[[Patch], None]] = [
     users_forgotten_in_a_snapshot,
     read_allowed_after_revocation,
     *WAKEUP_BUGS,
-    gateway_bugs.heartbeat_of_a_dead_gateway_stays,
-    gateway_bugs.turn_reuses_an_old_snapshot,
-    gateway_bugs.single_member_ignores_a_long_stall,
-    gateway_bugs.gc_does_not_wait_for_watches,
-    gateway_bugs.keep_alive_renews_too_little,
+    *gateway_bugs.GATEWAY_BUGS,
 ]
 # No seed can catch this change. A configuration takes effect when it commits, and the sole-voter
 # flag is stored before that commit index is sent. Until then, no other member can commit.

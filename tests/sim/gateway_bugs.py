@@ -61,3 +61,12 @@ def keep_alive_renews_too_little(patch: Patch) -> None:
         return original(lessor, ids, max(now - 1_000_000, 0), count)
 
     patch.setattr(Lessor, "renew", renew)
+
+
+GATEWAY_BUGS = [
+    heartbeat_of_a_dead_gateway_stays,
+    turn_reuses_an_old_snapshot,
+    single_member_ignores_a_long_stall,
+    gc_does_not_wait_for_watches,
+    keep_alive_renews_too_little,
+]
