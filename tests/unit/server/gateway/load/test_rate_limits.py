@@ -78,7 +78,11 @@ def test_large_responses_and_long_scans_count(keys: int, size: int) -> None:
     member = limited()
     puts = [pb.PutRequest(key=b"k%d" % n, value=bytes(size)) for n in range(keys)]
     member.ask(Kind.PUBLISH, kvnodepb.PublishRequest(puts=puts), host=OTHER_HOST)
-    member.ask(Kind.RANGE, pb.RangeRequest(key=b"k", range_end=b"l", sort_target="MOD", limit=1))
+    # Without an explicit order, only two keys would be sorted, and the rest merely counted.
+    scan = pb.RangeRequest(
+        key=b"k", range_end=b"l", sort_target="MOD", sort_order="ASCEND", limit=1
+    )
+    member.ask(Kind.RANGE, scan)
     after = member.ask(Kind.RANGE, GET)
     member.wait(5.5)
     assert after.status is None
