@@ -27,7 +27,7 @@ from kvnode.net.frames import (
     split_deadline,
 )
 from kvnode.net.link import GONE, LinkMessage
-from kvnode.proto.rpc_pb2 import LeaseKeepAliveRequest
+from kvnode.proto.rpc_pb2 import LeaseKeepAliveRequest, RangeRequest
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.readiness import Readiness
@@ -53,6 +53,7 @@ NEARLY_FULL_BYTES = 200
 NOT_DONE = (Code.NO_SPACE, Code.QUARANTINED, Code.NOT_FOR_LEARNER)
 """A refusal with one of these codes promises that the request is never executed."""
 NO_ANSWER = (Code.UNAVAILABLE, Code.TIMEOUT, Code.NO_LEADER)
+SERIALIZABLE = RangeRequest(serializable=True).SerializeToString()  # appended to a Range
 
 Reply = Callable[[int, bytes], None]
 
@@ -351,7 +352,7 @@ class Gateway:
         self.clients.send(
             self.paths.dispatcher,
             request.kind,
-            request.encode(),
+            request.encode() + (SERIALIZABLE if operation.serializable else b""),
             user,
             operation.session,
             operation.sequence,
