@@ -92,18 +92,23 @@ class OpenProposals:
     """The proposals that were last sent before the empty proposal."""
     last_resent: int = 0
     """The highest number of a proposal that was sent more than once."""
+    is_window_full: bool = False
+    """The last call of `send_queued` found no room in the deduplication window."""
 
     def send_queued(self) -> None:
         """Send the queued writes to consensus."""
-        if self.proposer.own_open_count > OWN_OPEN_MAX:
+        have_waited = self.is_window_full
+        self.is_window_full = self.proposer.own_open_count > OWN_OPEN_MAX
+        if self.is_window_full:
             return
         for number, batch, deadline in self.proposer.take_proposals():
             now = self.turns.loop.time()
             if not self.open:
                 self.progress_at = now
-            # The writes may have waited for room in the deduplication window. If results kept
-            # arriving, the cluster was only busy, and this extends their deadline.
-            deadline = self.proposer.deadlines.after_wait(deadline)
+            if have_waited:
+                # If results kept arriving, the cluster was only busy, and this extends the
+                # deadline. A write that is late because its gateway was paused gets no more time.
+                deadline = self.proposer.deadlines.after_wait(deadline)
             self.open[number] = OpenProposal(batch, deadline, opened_at=now, sent_at=now)
             if not (armed and hit("proposal")):
                 self._send(number)

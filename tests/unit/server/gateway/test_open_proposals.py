@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvnode._core.gateway.deadlines import Deadlines
-from kvnode.server.gateway.requests.open_proposals import OVERDUE, OpenProposals
+from kvnode.server.gateway.requests.open_proposals import OVERDUE, OWN_OPEN_MAX, OpenProposals
 from kvnode.server.gateway.turns import TurnScheduler
 
 HOUR = 3600
@@ -46,9 +46,9 @@ class Follower:
         nobody: Any = None
         self.proposals = OpenProposals(nobody, self.proposer, nobody, consensus, cluster, turns, "")
 
-    def propose(self, batch: bytes) -> int:
+    def propose(self, batch: bytes, deadline: float = inf) -> int:
         number = next(self.numbers)
-        self.proposer.take_proposals = lambda: [(number, batch, inf)]
+        self.proposer.take_proposals = lambda: [(number, batch, deadline)]
         self.proposals.send_queued()
         return number
 
@@ -98,3 +98,20 @@ def test_a_leader_that_is_back_gets_only_what_it_has_missed() -> None:
     follower.proposals.on_leader(is_new=False)
     follower.finish(slow, follower.proposals.empty_number)
     assert [batch for _, batch in follower.sent] == [b"slow", b"lost", b"empty", b"lost"]
+
+
+@pytest.mark.parametrize(("open_count", "deadline"), [(OWN_OPEN_MAX, 7), (OWN_OPEN_MAX + 1, 12)])
+def test_a_result_extends_only_a_write_that_has_waited_for_the_window(
+    open_count: int, deadline: float
+) -> None:
+    """Otherwise the write has waited because its gateway was paused, and not for other writes."""
+    follower = Follower()
+    proposals, deadlines = follower.proposals, follower.proposer.deadlines
+    deadlines.set_timeout(7)
+    follower.proposer.own_open_count, follower.proposer.take_proposals = open_count, list
+    proposals.send_queued()
+    follower.now = 5
+    deadlines.on_result(follower.now)
+    follower.proposer.own_open_count = 0
+    assert proposals.open[follower.propose(b"first", deadline=7)].deadline == deadline
+    assert proposals.open[follower.propose(b"next", deadline=7)].deadline == 7
