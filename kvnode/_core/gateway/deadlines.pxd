@@ -9,7 +9,7 @@ cdef class Deadlines:
         object clock, call_later
         double timeout
         double stall_seconds_max
-        double expired_until  # the last long stall has ended all deadlines up to this one
+        double long_stall_end  # when the gateway continued after its last long stall
         double running_at  # when the gateway was last seen running
         double backlog_age  # the requests in the sockets may be this old; 0 without a backlog
         double backlog_since
@@ -19,5 +19,6 @@ cdef class Deadlines:
 
     cpdef double current(self) except? -1
     cpdef bint has_expired(self, double deadline) except -1
+    cdef bint has_expired_in_stall(self, double deadline) noexcept
     cpdef tick(self)
     cpdef double after_wait(self, double deadline) noexcept

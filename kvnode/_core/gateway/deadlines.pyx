@@ -49,13 +49,11 @@ cdef class Deadlines:
         self.call_later = call_later
         self.stall_seconds_max = stall_seconds_max
         self.running_at = clock()
+        self.long_stall_end = -INFINITY
         self.set_timeout(timeout)
 
     def set_timeout(self, double timeout) -> None:
-        timeout = min(timeout, TIMEOUT_SECONDS_MAX)
-        if timeout != self.timeout:
-            self.timeout = timeout
-            self.expired_until = -INFINITY  # new deadlines can't be compared with it
+        self.timeout = min(timeout, TIMEOUT_SECONDS_MAX)
 
     cpdef double current(self) except? -1:
         """Returns the deadline of the request that the gateway is handling now."""
@@ -64,13 +62,22 @@ cdef class Deadlines:
         self.tick()
         cdef double deadline = self.running_at + (self.timeout - self.backlog_age)
         if self.backlog_age > self.stall_seconds_max:
-            return min(deadline, self.expired_until)
+            return min(deadline, self.long_stall_end)
         return deadline
 
     cpdef bint has_expired(self, double deadline) except -1:
         """Returns whether a request with this deadline may no longer be passed on."""
         self.tick()
-        return deadline <= max(self.running_at, self.expired_until)
+        return deadline <= self.running_at or self.has_expired_in_stall(deadline)
+
+    cdef bint has_expired_in_stall(self, double deadline) noexcept:
+        """Returns whether the last long stall has expired a request with this deadline."""
+        # The member may have gained or lost its peers since the request arrived. So the deadline
+        # tells whether the request has a timeout, and `self.timeout` doesn't.
+        if deadline > self.running_at + TIMEOUT_SECONDS_MAX / 2:
+            # Use the deadline that it would have in a cluster.
+            deadline += self.stall_seconds_max - TIMEOUT_SECONDS_MAX
+        return deadline <= self.long_stall_end
 
     cpdef tick(self):
         """Notices if the gateway has stalled. Call it at least once a second."""
@@ -79,8 +86,7 @@ cdef class Deadlines:
         if stall_seconds > <double> STANDSTILL_SECONDS:
             self.expect_backlog(age=stall_seconds)
             if stall_seconds > self.stall_seconds_max:
-                # This is the deadline of a request that arrived `stall_seconds_max` ago.
-                self.expired_until = now - self.stall_seconds_max + self.timeout
+                self.long_stall_end = now
         self.running_at = now
 
     def expect_backlog(self, double age) -> None:
@@ -134,7 +140,7 @@ cdef class Deadlines:
         19, it stays 7: the request has expired during that outage, and its caller may have moved
         on.
         """
-        if deadline < self.results_since or deadline <= self.expired_until:
+        if deadline < self.results_since or self.has_expired_in_stall(deadline):
             return deadline
         return max(deadline, self.last_result_at + self.timeout)
 

@@ -122,10 +122,20 @@ def test_a_single_member_waits_for_its_disk_however_long() -> None:
         assert not deadlines.has_expired(write)
 
 
-def test_a_stall_of_a_single_member_expires_nothing_once_it_has_peers() -> None:
+@pytest.mark.parametrize(("before", "after"), [(inf, 7), (7, inf)], ids=["grows", "shrinks"])
+def test_a_new_timeout_does_not_change_what_a_stall_has_expired(
+    before: float, after: float
+) -> None:
     deadlines, loop = single_member(stall_seconds_max=7)
+    deadlines.set_timeout(before)
+    queued = deadlines.current()
     loop.advance(8)
-    deadlines.tick()
+    deadlines.set_timeout(after)  # the gateway reads the MEMBERS frame first
+    unread = deadlines.current()
+    deadlines.on_result(loop.now)
     loop.advance(1)
-    deadlines.set_timeout(7)
-    assert not deadlines.has_expired(deadlines.current())
+    deadlines.set_timeout(before)
+    deadlines.set_timeout(after)
+    new = deadlines.current()
+    ended = [deadlines.has_expired(deadlines.after_wait(write)) for write in (queued, unread, new)]
+    assert ended == [True, True, False]
