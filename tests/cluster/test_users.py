@@ -184,6 +184,28 @@ def test_a_gateway_without_clients_expires_tokens(tmp_path: Path) -> None:
         assert put(server, b"i", "idle") == INVALID
 
 
+@pytest.mark.slow(seconds=10)
+def test_a_token_expires_after_the_exit_of_the_gateway_that_used_it(tmp_path: Path) -> None:
+    """The uses that it has not reported are lost. Its client logs in again at another gateway."""
+    flags = *FLAGS, f"--auth-token-ttl={TTL}", "--gateways=2"
+    with serving(Cluster(tmp_path, 1, *flags)) as cluster:
+        (node,) = cluster.nodes
+        with node.only_gateway(1):
+            server = Server(node.port)
+            server.make_user("idle", both(b"i"))
+            server.start_auth()
+            server.log_in("idle")
+            for _ in range(2):  # only the first use is reported at once
+                assert isinstance(put(server, b"i", "idle"), int)
+        node.kill_process("gateway-1")
+        wait_until(lambda: not token_exists(cluster), "the token expires", pause=0.05)
+        with node.only_gateway(0):
+            server = Server(node.port, server.tokens)
+            assert put(server, b"i", "idle") == INVALID
+        server.log_in("idle")
+        assert isinstance(put(server, b"i", "idle"), int)
+
+
 def token_exists(cluster: Cluster) -> bool:
     """Returns whether any member has a token for `idle`, without refreshing the token."""
 

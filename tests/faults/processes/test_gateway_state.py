@@ -1,6 +1,7 @@
 """A client can't tell the gateways of a member apart.
 
 The tests follow the table "What each gateway keeps for itself" in docs/internals/processes.md.
+tests/cluster/test_load.py checks its row on rate limits, and test_users.py those on token expiry.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any
 
 import grpc
 import pytest
+from google.protobuf.message import Message
 
 from kvnode.base.codes import Code
 from kvnode.client.credentials import Credentials
@@ -58,6 +60,10 @@ def status(server: Server) -> Any:
 
 def put(server: Server, user: str = "") -> int:
     return int(server.done("KV/Put", PUT, user).header.revision)
+
+
+def succeeds(server: Server, method: str, request: Message, user: str = "") -> bool:
+    return isinstance(server.call(method, request, user), Message)
 
 
 def watch(server: Server) -> WatchStream:
@@ -198,6 +204,21 @@ def test_every_gateway_lists_a_new_member(tmp_path: Path) -> None:
         learner = pb.MemberAddRequest(peerURLs=["http://127.0.0.1:1"], isLearner=True)
         added = admin.done("Cluster/MemberAdd", learner)
         assert other.done("Cluster/MemberList", pb.MemberListRequest()).members == added.members
+
+
+def test_every_gateway_of_a_learner_takes_writes_after_its_promotion(tmp_path: Path) -> None:
+    """One gateway is a successor, which has missed the frames that its predecessor has read."""
+    with serving(Cluster(tmp_path, 1, TWO)) as cluster, connections(cluster.nodes[0]) as (admin, _):
+        learner = cluster.new_node("learner")
+        request = pb.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
+        promotion = pb.MemberPromoteRequest(ID=admin.done("Cluster/MemberAdd", request).member.ID)
+        learner.start()
+        restart_gateway(learner, "gateway-1")
+        with connections(learner) as servers:
+            refusal = Code.NOT_FOR_LEARNER.status
+            assert [server.call("KV/Put", PUT) for server in servers] == [refusal, refusal]
+            wait_until(lambda: succeeds(admin, "Cluster/MemberPromote", promotion), pause=0.1)
+            wait_until(lambda: all(succeeds(server, "KV/Put", PUT) for server in servers))
 
 
 # --- unsent writes --------------------------------------------------------------------------------
