@@ -59,7 +59,7 @@ def test_the_garbage_collector_can_free_a_failed_export(sample: Sample) -> None:
     flip(sample.database, sample.find("revs", b"newest"), 0)
     with closing(LmdbStore(sample.database.parent, 1 << 28)) as store, store.begin_read() as txn:
         exporter = Exporter(txn, {})
-        with pytest.raises(CorruptionError):
+        with pytest.raises(CorruptionError, match=r"the record at revision \d+ is corrupt"):
             exporter.read(exporter.plan())
     cycle: list[object] = [exporter]  # as through the frames of a traceback
     cycle.append(cycle)

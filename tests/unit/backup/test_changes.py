@@ -92,7 +92,7 @@ def test_only_whole_revisions_are_taken() -> None:
     assert events.take() == (response(7, 7, 7, 7), 7000, 7000, {7}) and events.last == 7
     with pytest.raises(StoreReplacedError, match="revision 9 follows 7"):
         events.add(response(9), False, 0)
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match="an event is malformed"):
         events.add(response(8)[:-1], False, 0)
 
 

@@ -114,7 +114,7 @@ def test_nested_too_deep() -> None:
     for _ in range(1000):
         inner = b"\x22" + varint(len(body)) + body
         body = b"\x1a" + varint(len(inner)) + inner
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match="nested too deeply"):
         TxnResult.decode(body)
 
 

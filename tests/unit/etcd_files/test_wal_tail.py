@@ -78,5 +78,5 @@ def test_corruption_is_not_the_end_of_a_stopped_wal(tmp_path: Path) -> None:
     write_segment(tmp_path, log_of(entry(1, 1, b"good"), commit(1)).replace(b"good", b"evil"))
     tail = WalTail(tmp_path, 0)
     assert read(tail) == []
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="the record is corrupt"):
         read(tail, is_stopped=True)

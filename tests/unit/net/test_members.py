@@ -61,12 +61,15 @@ def test_corrupt_input_raises_only_decode_error() -> None:
             continue
 
 
-@pytest.mark.parametrize(
-    "text", ["0a", "0a05", "0a0100", "0a00", "0b", "0aff", "80" * 11, "0a0408011201"]
-)
-def test_truncated_input_or_missing_id_is_rejected(text: str) -> None:
-    with pytest.raises(DecodeError):
+@pytest.mark.parametrize("text", ["0a", "0a05", "0a0100", "0b", "0aff", "80" * 11, "0a0408011201"])
+def test_truncated_or_malformed_input_is_rejected(text: str) -> None:
+    with pytest.raises(DecodeError, match="truncated or malformed"):
         decode_members(bytes.fromhex(text))
+
+
+def test_a_member_without_an_id_is_rejected() -> None:
+    with pytest.raises(DecodeError, match="a member has no id"):
+        decode_members(bytes.fromhex("0a00"))
 
 
 def test_kvnode_specific_fields_and_removed_members() -> None:

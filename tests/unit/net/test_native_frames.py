@@ -120,11 +120,18 @@ def test_requests_round_trip(session: int, lowest: int, requests: list[Request])
     assert list(node.decode_requests(message, header.items)) == requests
 
 
-@pytest.mark.parametrize(("offset", "value"), [(0, 0x4C), (8, 2), (8, 0)])
-def test_changed_header_is_refused(offset: int, value: int) -> None:
+@pytest.mark.parametrize(
+    ("offset", "value", "reason"),
+    [
+        (0, 0x4C, "does not begin with KVN1"),
+        (8, 2, "shorter than its count"),
+        (8, 0, "bytes after the last response"),
+    ],
+)
+def test_changed_header_is_refused(offset: int, value: int, reason: str) -> None:
     message = bytearray(node.encode_responses([(1, 0, 0, b"abc")]))
     message[offset] = value
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match=reason):
         native.decode_responses(bytes(message), native.decode_header(bytes(message)).items)
 
 
@@ -141,7 +148,8 @@ def test_reserved_bytes_and_unknown_opcodes_are_tolerated() -> None:
 @pytest.mark.parametrize("cut", range(1, 19))
 def test_truncated_responses_are_rejected(cut: int) -> None:
     message = node.encode_responses([(1, 0, 0, b"abc")])
-    with pytest.raises(DecodeError):
+    reason = "ends inside a body" if cut <= len(b"abc") else "shorter than its count"
+    with pytest.raises(DecodeError, match=reason):
         native.decode_responses(message[:-cut], 1)
 
 

@@ -27,7 +27,7 @@ PAYLOADS = [
 
 @pytest.mark.parametrize("kind", [*PAYLOADS, frames.StateHashes, peer_frames.HashReport])
 def test_any_bytes_are_decoded_or_refused(kind: type[Payload]) -> None:
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match="can't be 1 bytes long"):
         kind.decode(b"\1")
     rng, accepted = random.Random(1), 0
     for size in [*range(64)] * 30:

@@ -351,11 +351,19 @@ def test_layouts() -> None:
     assert Chunk.decode(chunk.encode()) == chunk
     ack = ChunkAck(1, 2, 7, 3, 4, 1, ChunkState.UNWANTED)
     assert ChunkAck.decode(ack.encode()) == ack
-    for broken in (replace(chunk, offset=4).encode(), b"", bytes(35)):
-        with pytest.raises(DecodeError):
+    for broken, reason in (
+        (replace(chunk, offset=4).encode(), "beyond its file"),
+        (b"", "can't be 0 bytes"),
+        (bytes(35), "can't be 35 bytes"),
+    ):
+        with pytest.raises(DecodeError, match=reason):
             Chunk.decode(broken)
-    for broken in (b"", ack.encode()[:-1] + b"\x09", ack.encode() + b"\0"):
-        with pytest.raises(DecodeError):
+    for broken, reason in (
+        (b"", "can't be 0 bytes"),
+        (ack.encode()[:-1] + b"\x09", "unknown state 9"),
+        (ack.encode() + b"\0", "can't be 50 bytes"),
+    ):
+        with pytest.raises(DecodeError, match=reason):
             ChunkAck.decode(broken)
 
 

@@ -104,10 +104,19 @@ def test_votes_by_counting(count: int, to_win: int, to_lose: int) -> None:
         )
 
 
-@pytest.mark.parametrize("data", [b"", b"\x01", b"\x01" + bytes(7), bytes(8), b"\x02" * 40])
-def test_bad_bytes_are_refused(data: bytes) -> None:
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (b"", "too short"),
+        (b"\x01", "too short"),
+        (b"\x01" + bytes(7), "has version 1"),
+        (bytes(8), "has version 0"),
+        (b"\x02" * 40, "unknown flags"),
+    ],
+)
+def test_bad_bytes_are_refused(data: bytes, reason: str) -> None:
     for decode in (decode_configuration, decode_change):
-        with pytest.raises(DecodeError):
+        with pytest.raises(DecodeError, match=reason):
             decode(data)
 
 

@@ -122,11 +122,11 @@ def test_repair_fails_without_a_complete_snapshot(root: Path) -> None:
     write_quarantine(root, 7, "why")
     quarantine_file = read_quarantine(root)
     assert quarantine_file is not None
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="snapshot at index 9, term 2 is missing"):
         repair(root, 9, 2)
     folder = receive(root, 9, 2)
     (folder / "flushed").unlink()
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="snapshot at index 9, term 2 is missing"):
         repair(root, 9, 2)
     assert read_quarantine(root) == quarantine_file and read_flushed(folder_of(root, 1)) is not None
 
@@ -238,5 +238,5 @@ def test_malformed_peer_frames_raise_only_decode_error() -> None:
         for decode in (peer_frames.HashReport.decode, peer_frames.HashMismatch.decode):
             with contextlib.suppress(DecodeError):
                 decode(bytes(data))
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match=r"can't be \d+ bytes long"):
         peer_frames.HashReport.decode(whole + bytes(16 * peer_frames.HASHES_MAX))

@@ -211,7 +211,7 @@ def test_a_corrupt_position_is_refused(tmp_path: Path, place: int) -> None:
     data = bytearray(path.read_bytes())
     data[place] ^= 1
     path.write_bytes(data)
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="the position of the last flush is corrupt"):
         open_for_write(tmp_path)
 
 

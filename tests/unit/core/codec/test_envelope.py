@@ -112,68 +112,73 @@ def test_merge_is_concatenation_of_groups(parts: list[list[dict[str, Any]]]):
 
 
 @pytest.mark.parametrize(
-    ("at", "value", "text"),
+    ("at", "value", "text", "reference_text"),
     [
-        (0, 0, "malformed"),
-        (1, 1, "malformed"),
-        (3, 1, "malformed"),
-        (4, 0, "malformed"),
-        (4, 2, "malformed"),
-        (8, 0, "version"),
-        (8, 2, "version"),
-        (9, 2, "flags"),
-        (9, 0x81, "flags"),
-        (10, 1, "malformed"),
-        (12, 0, "malformed"),
-        (12, 2, "malformed"),
-        (16, 10, "malformed"),
-        (16, 12, "malformed"),
-        (68, 1, "malformed"),
-        (71, 1, "malformed"),
-        (89, 1, "flags"),
-        (90, 1, "malformed"),
-        (92, 2, "malformed"),
-        (95, 0xFF, "malformed"),
+        (0, 0, "malformed", "batch head"),
+        (1, 1, "malformed", "batch head"),
+        (3, 1, "malformed", "batch head"),
+        (4, 0, "malformed", "left over"),
+        (4, 2, "malformed", "truncated"),
+        (8, 0, "version", "group"),
+        (8, 2, "version", "group"),
+        (9, 2, "flags", "group"),
+        (9, 0x81, "flags", "group"),
+        (10, 1, "malformed", "group"),
+        (12, 0, "malformed", "left over"),
+        (12, 2, "malformed", "truncated"),
+        (16, 10, "malformed", "truncated"),
+        (16, 12, "malformed", "truncated"),
+        (68, 1, "malformed", "group"),
+        (71, 1, "malformed", "group"),
+        (89, 1, "flags", "request"),
+        (90, 1, "malformed", "truncated"),
+        (92, 2, "malformed", "left over"),
+        (95, 0xFF, "malformed", "truncated"),
     ],
 )
-def test_one_wrong_byte_is_refused(at: int, value: int, text: str):
+def test_one_wrong_byte_is_refused(at: int, value: int, text: str, reference_text: str):
     data = bytearray(GOLDEN)
     data[at] = value
     for parse in (codec_probe.parse_batch, codec_probe.check_batch):
         with pytest.raises(DecodeError, match=text):
             parse(bytes(data))
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match=reference_text):
         oracle.parse_batch(bytes(data))
 
 
 def test_every_truncation_is_refused():
     for size in range(len(GOLDEN)):
-        with pytest.raises(DecodeError):
+        part = "batch" if size < 8 else "group"
+        with pytest.raises(DecodeError, match=f"^{part}: malformed"):
             codec_probe.parse_batch(GOLDEN[:size])
     boundaries = {0, 34, 77, 101}
     for size in range(len(GOLDEN_RESULTS)):
         if size in boundaries:
             codec_probe.parse_results(GOLDEN_RESULTS[:size])
             continue
-        with pytest.raises(DecodeError):
+        with pytest.raises(DecodeError, match=r"^result group: malformed"):
             codec_probe.parse_results(GOLDEN_RESULTS[:size])
-    for data in (GOLDEN + b"\0", GOLDEN_RESULTS + b"\0"):
-        with pytest.raises(DecodeError):
-            (codec_probe.parse_batch if data[0] == 1 else codec_probe.parse_results)(data)
+
+
+def test_a_byte_after_the_last_group_is_refused():
+    with pytest.raises(DecodeError, match=r"^group: malformed"):
+        codec_probe.parse_batch(GOLDEN + b"\0")
+    with pytest.raises(DecodeError, match=r"^result group: malformed"):
+        codec_probe.parse_results(GOLDEN_RESULTS + b"\0")
 
 
 def test_a_count_without_requests_allocates_nothing():
     """A few bytes of input claim to contain 4 billion groups or requests."""
-    with pytest.raises(DecodeError):
-        codec_probe.parse_batch(bytes.fromhex("01000000 ffffffff"))
+    with pytest.raises(DecodeError, match=r"^group: malformed"):
+        codec_probe.parse_batch(GOLDEN[:4] + b"\xff\xff\xff\xff")
     data = bytearray(GOLDEN)
     data[12:16] = b"\xff\xff\xff\xff"
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match=r"^request: malformed"):
         codec_probe.parse_batch(bytes(data))
 
 
 def test_merge_refuses_a_part_without_a_header():
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match="batch to merge: malformed"):
         envelope.merge([GOLDEN, b"\x01\0\0"])
     with pytest.raises(TypeError):
         envelope.merge([GOLDEN, "text"])
@@ -181,10 +186,13 @@ def test_merge_refuses_a_part_without_a_header():
 
 
 def test_refused_group_needs_a_code_and_no_results():
-    data = bytearray(GOLDEN_RESULTS[77:])
-    data[21] = Code.OK
-    with pytest.raises(DecodeError):
-        codec_probe.parse_results(bytes(data))
+    without_code = bytearray(GOLDEN_RESULTS[77:])
+    without_code[21] = Code.OK
+    with_results = bytearray(GOLDEN_RESULTS[:34])
+    with_results[20:22] = GOLDEN_RESULTS[97:99]  # the state and the code of the refused group
+    for data in (without_code, with_results):
+        with pytest.raises(DecodeError, match=r"^result group: malformed"):
+            codec_probe.parse_results(bytes(data))
 
 
 @settings(max_examples=200)

@@ -341,9 +341,9 @@ def test_decode_fields():
     message = b"\x08\xff\x01" + skipped + b"\x12\x02ab\x12\x00"
     assert messages.decode_fields(message) == [(1, 255), (2, b"ab"), (2, b"")]
     for bad in (b"\x08", b"\x12\x03ab", b"\x1d\x01", b"\x0f", b"\x00\x00"):
-        with pytest.raises(errors.DecodeError):
+        with pytest.raises(errors.DecodeError, match="truncated or malformed"):
             messages.decode_fields(bad)
-        with pytest.raises(errors.CorruptionError):
+        with pytest.raises(errors.CorruptionError, match="truncated or malformed"):
             messages.decode_fields(bad, errors.CorruptionError)
 
 

@@ -268,7 +268,7 @@ def test_a_write_txn_counts_its_own_writes_without_visiting_the_keys() -> None:
     count = Range(b"k", b"l", count_only=True)
     _, body = run(machine, Txn((), (Put(key(501)), Delete(key(600), key(606)), count)))
     assert rpc_pb2.TxnResponse.FromString(body).responses[2].response_range.count == 998
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="corrupt, found while applying entry 3"):
         run(machine, Txn((), (Put(key(503)), Range(b"k", b"l"))))
 
 

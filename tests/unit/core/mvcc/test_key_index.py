@@ -86,7 +86,7 @@ def test_entries_are_packed(store: Store) -> None:
     assert w.txn.get(KEYS, b"a") == packed
     for corrupted in (packed + b"\0", *(packed[:size] for size in range(len(packed)))):
         w.txn.put(KEYS, b"a", corrupted)
-        with pytest.raises(CorruptionError):
+        with pytest.raises(CorruptionError, match="stored data is corrupt"):
             key_index_probe.get(w.txn, b"a")
     w.close()
 
@@ -109,7 +109,7 @@ def test_a_lookup_does_not_read_a_much_longer_key(store: Store) -> None:
     first_chunk = w.write((huge, b"v")).to_bytes(8, "big") + bytes(8)
     w.txn.put(REVS, first_chunk, bytes(len(w.txn.get(REVS, first_chunk) or b"")))
     assert key_index_probe.get(w.txn, PREFIX) is None
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="stored data is corrupt"):
         key_index_probe.get(w.txn, huge)
     w.close()
 
@@ -213,10 +213,10 @@ def test_missing_record_is_corruption_only_above_the_floor() -> None:
     tomb, alive = revisions[1], revisions[2]
     w.txn.delete(REVS, tomb.to_bytes(8, "big") + bytes(8))
     assert key_index_probe.at(w.txn, b"k", tomb, floor=tomb)[0] is None
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="stored data is corrupt"):
         key_index_probe.at(w.txn, b"k", tomb, floor=tomb - 1)
     w.txn.delete(REVS, alive.to_bytes(8, "big") + bytes(8))
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="stored data is corrupt"):
         key_index_probe.at(w.txn, b"k", alive, floor=tomb)
     w.close()
 

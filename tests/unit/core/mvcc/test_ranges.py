@@ -290,7 +290,7 @@ def test_index_entry_pointing_to_another_key_is_corruption() -> None:
     w.write((b"b", b"2"))
     w.txn.put(KEYS, b"a", w.txn.get(KEYS, b"b") or b"")
     for r in (Request(b"a"), Request(b"a", b"\0")):
-        with pytest.raises(CorruptionError):
+        with pytest.raises(CorruptionError, match="stored data is corrupt"):
             in_txn(w, r)
     w.close()
 

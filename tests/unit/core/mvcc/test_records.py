@@ -105,11 +105,11 @@ def test_any_changed_byte_is_detected() -> None:
                 bad = bytearray(value)
                 bad[at] ^= 1 << bit
                 txn.put(REVS, key, bytes(bad))
-                with pytest.raises(CorruptionError):
+                with pytest.raises(CorruptionError, match="stored data is corrupt"):
                     key_index_probe.read(txn, 2)
         for n in range(len(value)):
             txn.put(REVS, key, value[:n])
-            with pytest.raises(CorruptionError):
+            with pytest.raises(CorruptionError, match="stored data is corrupt"):
                 key_index_probe.read(txn, 2)
 
 
@@ -131,7 +131,7 @@ def test_corrupt_swapped_and_missing_chunks_are_detected() -> None:
                 txn.delete(REVS, name)
             else:
                 txn.put(REVS, name, bad)
-            with pytest.raises(CorruptionError):
+            with pytest.raises(CorruptionError, match="stored data is corrupt"):
                 key_index_probe.read(txn, 2)
             txn.put(REVS, name, good[name])
         assert key_index_probe.read(txn, 2) is not None
@@ -165,7 +165,7 @@ def test_invalid_header_with_a_valid_crc_is_corrupt(change: dict) -> None:
             "<BBBBQII12x", f["version"], f["flags"], f["depth"], f["zero"], *f["prev"], f["size"]
         )
         if fails:
-            with pytest.raises(CorruptionError):
+            with pytest.raises(CorruptionError, match=r"record \(9, 0\) is corrupt"):
                 key_index_probe.decode(with_crc(body + kv), 9)
         else:
             assert key_index_probe.decode(with_crc(body + kv), 9) == (0, 1, 0, 0, len(kv), kv)

@@ -405,7 +405,7 @@ def test_the_importer_takes_a_stamp_from_a_key_value(
     value += KeyValue(stamp=stamp).SerializeToString()
     buckets = {b"meta": sorted(META.items()), b"key": [(name, value)]}
     if not valid:
-        with pytest.raises(CorruptionError):
+        with pytest.raises(CorruptionError, match="has a malformed entry"):
             imported(tmp_path, buckets)
         return
     with closing(imported(tmp_path, buckets)) as store:

@@ -115,7 +115,7 @@ def test_corrupt_record_stops_the_machine(request_: Put) -> None:
 def test_corrupt_metadata_prevents_opening(name: bytes) -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a", b"1")])]])
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="corrupt, found while opening the state"):
         corrupted(pair, TREE_META, name, b"123")
 
 
@@ -126,7 +126,7 @@ def test_corrupt_session_prevents_opening() -> None:
     key = (7).to_bytes(8, "big")
     value = value_of(pair, TREE_SESSIONS, key)
     for bad in (value[:-1], value + b"\0", b"\2" + value[1:], value[:32] + b"\2" + value[33:], b""):
-        with pytest.raises(CorruptionError):
+        with pytest.raises(CorruptionError, match="corrupt, found while opening the state"):
             corrupted(pair, TREE_SESSIONS, key, bad)
     corrupted(pair, TREE_SESSIONS, key, value)
 
@@ -135,7 +135,7 @@ def test_corrupt_index_entry_stops_the_machine() -> None:
     pair = Pair(MemStore())
     pair.apply([[Group([Put(b"a", b"1")])]])
     machine = corrupted(pair, TREE_KEYS, b"a", b"short")
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="corrupt, found while applying entry 2"):
         machine.apply(encode_entry(2, 1, [Group([Put(b"a")])]))
 
 

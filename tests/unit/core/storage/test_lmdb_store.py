@@ -210,7 +210,7 @@ def test_read_only_cannot_write(tmp_path: Path) -> None:
 
 def test_invalid_map_file_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").write_bytes(os.urandom(1) * 40_000)
-    with pytest.raises((CorruptionError, StoreError)):
+    with pytest.raises(CorruptionError, match="not an LMDB file"):
         LmdbStore(tmp_path, 64 * MIB)
 
 

@@ -161,7 +161,7 @@ def test_bit_flips_in_a_record_are_detected() -> None:
             scanner = Scanner(bytes(raw), 7, 0, EntryTable(), 1)
             assert scanner.next() == 0
             assert scanner.offset == (0 if at < 64 else 64)
-            with pytest.raises(CorruptionError):
+            with pytest.raises(CorruptionError, match=f"entry {1 if at < 64 else 2} is corrupt"):
                 wal_records.read_entries(bytes(raw), 0, 7, table, 1, 3, "")
             raw[at] ^= bit
 

@@ -31,10 +31,19 @@ ONE, TWO, THREE = map(MemberID, (1, 2, 3))
 BATCH = build_batch([{"requests": [(Kind.PUT, b"\n\1k")]}])
 
 
-@pytest.mark.parametrize("batch", [b"", BATCH[:-1], bytes([versions.FORMAT + 1]) + BATCH[1:]])
-def test_a_forwarded_batch_that_would_stop_the_appliers_is_refused(batch: bytes) -> None:
+@pytest.mark.parametrize(
+    ("batch", "reason"),
+    [
+        (b"", "malformed"),
+        (BATCH[:-1], "malformed"),
+        (bytes([versions.FORMAT + 1]) + BATCH[1:], "newer format"),
+    ],
+)
+def test_a_forwarded_batch_that_would_stop_the_appliers_is_refused(
+    batch: bytes, reason: str
+) -> None:
     proposals = Proposals()
-    with pytest.raises(DecodeError):
+    with pytest.raises(DecodeError, match=reason):
         proposals.add_forwarded(batch)
     assert not proposals.waiting
 
@@ -64,17 +73,20 @@ def test_a_busy_follower_drops_proposals() -> None:
     assert not proposals.waiting and node.forwarding == [bytes(10)]
 
 
-@pytest.mark.parametrize(("sender", "error"), [(ONE, LogLostError), (THREE, DecodeError)])
+@pytest.mark.parametrize(
+    ("sender", "error", "reason"),
+    [(ONE, LogLostError, "acknowledged entry 9"), (THREE, DecodeError, "as member 1")],
+)
 @pytest.mark.from_source
 def test_only_the_leader_itself_can_fence_off_a_member_for_lost_entries(
-    sender: MemberID, error: type[Exception]
+    sender: MemberID, error: type[Exception], reason: str
 ) -> None:
     cluster = Cluster(3, 1)
     cluster.elect(ONE)
     consensus = Mock(node=cluster.members[TWO].node, members=Mock(admitted={ONE, THREE}))
     message = Message(HEARTBEAT, TWO, ONE, Term(2), commit=Index(9), commit_term=Term(2))
     frame = ReceivedFrame(sender, PeerFrame.MESSAGE, encode_message(message), b"")
-    with pytest.raises(error):
+    with pytest.raises(error, match=reason):
         Consensus.on_raft_message(consensus, frame)
     assert consensus.stale_copy_guard.files.fence_off.called == (sender == ONE)
 

@@ -335,5 +335,5 @@ def test_layouts() -> None:
     assert raw[:16].hex() == "4b564e534e415031" + "04000000" + raw[12:16].hex()
     assert decode_tail(raw) == tail
     for at in range(len(raw)):
-        with pytest.raises(DecodeError):
+        with pytest.raises(DecodeError, match="not the tail" if at < 8 else "CRC"):
             decode_tail(raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :])

@@ -234,7 +234,7 @@ def test_segment_renamed_but_head_never_synced() -> None:
     lost = disk.crash()
     before = list_segments(lost, "/wal")[-2].path
     lost.names[before].data[-2000:] = bytes(2000)
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="11 was known durable"):
         reopen(lost)
 
 
@@ -385,7 +385,7 @@ def test_dump_and_verify() -> None:
     assert tools.dump(disk, "/wal", io.StringIO()) >= 1
 
 
-def assert_refused_and_unchanged(disk: MemDisk, text: str | None = None) -> None:
+def assert_refused_and_unchanged(disk: MemDisk, text: str) -> None:
     before = {path: bytes(disk.names[path].data) for path in files(disk)}
     with pytest.raises(CorruptionError, match=text):
         reopen(disk)
@@ -394,21 +394,23 @@ def assert_refused_and_unchanged(disk: MemDisk, text: str | None = None) -> None
 
 
 @pytest.mark.parametrize(
-    ("kind", "body"),
+    ("kind", "body", "reason"),
     [
-        (ENTRY, b"leaves a gap"),
-        (SEGMENT_HEAD, b""),
-        (SNAPSHOT, b"short"),
-        (SNAPSHOT, encode_snapshot(9, b"", 1, "g")[:-1] + b"\xff"),
+        (ENTRY, b"", "leaves a gap"),
+        (SEGMENT_HEAD, b"", "a second segment head"),
+        (SNAPSHOT, b"short", "too short"),
+        (SNAPSHOT, encode_snapshot(9, b"", 1, "g")[:-1] + b"\xff", "not UTF-8"),
     ],
 )
-def test_a_wrong_record_with_a_right_checksum_is_not_a_torn_tail(kind: int, body: bytes) -> None:
+def test_a_wrong_record_with_a_right_checksum_is_not_a_torn_tail(
+    kind: int, body: bytes, reason: str
+) -> None:
     disk = MemDisk(lazy=True)
     log = make(disk)
     log.encoder.record(kind, 9, 1, body)
     log.submit()
     disk.writers[-1].step(sync=False)
-    assert_refused_and_unchanged(disk.crash())
+    assert_refused_and_unchanged(disk.crash(), reason)
 
 
 def test_a_zeroed_wal_is_not_an_empty_wal() -> None:
@@ -416,7 +418,7 @@ def test_a_zeroed_wal_is_not_an_empty_wal() -> None:
     disk, path, _, _ = log_with_tail(mark=True)
     disk.names[path] = MemFile(bytearray(4096), bytearray(4096))
     assert_refused_and_unchanged(disk, "no readable head")
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="head is corrupt"):
         log_owner(disk, "/wal")
 
 
