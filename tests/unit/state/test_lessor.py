@@ -1,4 +1,7 @@
-"""Tests the lessor with a virtual clock: every lease expires, never early, even after stalls."""
+"""Tests the lessor with a virtual clock: every lease expires, never early, even after stalls.
+
+See test_lease_time.py for the exact length of pauses.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ import pytest
 from kvnode._core.lease.lease_clock import LeaseClock
 from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Kind
+from kvnode.state import lessor as lessor_module
 from kvnode.state.lessor import (
     BATCH_KEYS,
     BATCH_KEYS_PENDING,
@@ -21,6 +25,7 @@ from kvnode.state.lessor import (
     SILENT_US_MAX,
     STALL_US,
     STALLS_MAX,
+    LeaseProposal,
     Lessor,
     count_fitting,
 )
@@ -249,6 +254,39 @@ def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     assert max(counts) * keys <= max(keys, BATCH_KEYS)
 
 
+def test_an_overdue_lease_outlives_the_grace_period_after_a_stall() -> None:
+    world = overdue(1)
+    assert world.tick(5 * SECOND) == []
+    assert [world.tick() for _ in range(GRACE_US // TICK)][-2:] == [[], [1]]
+
+
+def test_nothing_is_due_until_a_tick_has_seen_the_silent_gateway_again() -> None:
+    world = overdue(1)
+    assert world.tick(signs=(world.now - 2 * SILENT_US,)) == []
+    assert world.lessor.take_work(world.now + 2 * GRACE_US) == []
+
+
+@pytest.mark.parametrize(("leases", "is_behind"), [(BATCH_LEASES - 1, False), (BATCH_LEASES, True)])
+def test_the_lessor_is_behind_only_after_a_full_batch(leases: int, is_behind: bool) -> None:
+    world = overdue(leases)
+    assert next_batch(world) == leases and world.lessor.is_behind == is_behind
+
+
+def test_grants_enlarge_only_the_next_batch() -> None:
+    world = overdue(4 * BATCH_LEASES)
+    next_batch(world)
+    world.grant(-1, 60)
+    assert [next_batch(world), next_batch(world)] == [BATCH_LEASES + 2, BATCH_LEASES]
+
+
+def test_the_keys_of_a_single_lease_are_not_counted() -> None:
+    """That would open the database, and the lease is revoked whatever the count."""
+    lessor = Lessor(lambda *_: pytest.fail("the keys were counted"))
+    lessor.load_done(0, 0)
+    lessor.on_events(rows((1, 7, 0, 0, GRANTED)), 0)
+    assert [work.ids for work in lessor.take_work(0)] == [[7]]
+
+
 def test_grants_do_not_lift_the_bound_on_keys() -> None:
     world = overdue(100)
     world.keys = 4000
@@ -283,13 +321,64 @@ def test_a_batch_without_effect_delays_the_next_one_only_for_a_while() -> None:
     assert [len(world.tick()) for _ in range(BATCH_US_MAX // TICK)][-2:] == [0, 1]
 
 
+def is_repeated(world: World) -> bool:
+    """Whether a revoke that is still on its way is proposed again."""
+    return any(world.tick() for _ in range(2 * BATCH_US_MAX // TICK))
+
+
 def test_a_revoke_is_repeated_only_after_it_was_applied_without_effect() -> None:
     world = overdue(1)
     (work,) = world.lessor.take_work(world.now)
-    assert not any(world.tick() for _ in range(2 * BATCH_US_MAX // TICK))
+    assert not is_repeated(world)
     world.lessor.on_applied(work)
     assert world.keep(*work.ids) == [0]
     assert world.tick() == work.ids and world.lessor.expired == 1
+
+
+def test_an_applied_revoke_does_not_repeat_that_of_a_later_lease_with_the_same_id() -> None:
+    world = overdue(1)
+    (work,) = world.lessor.take_work(world.now)
+    world.lessor.on_events(rows((2, 1, 0, 0, REVOKED)), world.now)
+    world.lessor.on_applied(work)
+    world.grant(1, 0)
+    assert world.lessor.take_work(world.now) and not is_repeated(world)
+
+
+def take_checkpoint(world: World) -> LeaseProposal:
+    """Grants lease 7 for two seconds, and returns its checkpoint after one."""
+    world.grant(7, 2)
+    for _ in range(SECOND // TICK - 1):
+        world.tick()
+    (checkpoint,) = world.lessor.take_work(world.now + TICK)
+    assert not checkpoint.expires
+    return checkpoint
+
+
+def test_an_applied_checkpoint_does_not_repeat_a_revoke() -> None:
+    world = World(checkpoint_seconds=1)
+    checkpoint = take_checkpoint(world)
+    (revoke,) = world.lessor.take_work(world.now + 2 * SECOND)
+    world.lessor.on_applied(checkpoint)
+    assert revoke.expires and world.lessor.take_work(world.now + 9 * SECOND) == []
+    assert world.keep(7) == [0]
+
+
+def test_a_refused_checkpoint_is_not_a_refused_revoke() -> None:
+    world = World(checkpoint_seconds=1)
+    checkpoint = take_checkpoint(world)
+    world.grant(8, 0)
+    assert world.lessor.take_work(world.now)
+    world.lessor.not_proposed(checkpoint)
+    world.grant(9, 0)
+    assert world.lessor.expired == 1 and world.lessor.take_work(world.now) == []
+
+
+def test_keep_alives_are_counted_unless_they_are_repeated() -> None:
+    world = World()
+    world.grant(7, 2)
+    world.lessor.renew(ids(7), world.now)
+    world.lessor.renew(ids(7), world.now, count=False)
+    assert world.lessor.clock.renewed == 1
 
 
 def test_a_rejected_batch_is_due_again() -> None:
@@ -345,6 +434,62 @@ def test_final_checkpoints_record_the_remaining_time() -> None:
     world.keep(8)
     (work,) = world.lessor.final_checkpoints(world.now)
     assert parse_lease(Kind.LEASE_CHECKPOINT, requests(work.batch)[0][1]) == [(7, 55)]
+
+
+def test_final_checkpoints_are_divided_into_proposals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lessor_module, "FINAL_CHECKPOINTS_MAX", 2)
+    world = World()
+    for lease in range(1, 6):
+        world.grant(lease, 60)
+    proposals = world.lessor.final_checkpoints(world.now + SECOND)
+    assert [len(work.ids) for work in proposals] == [2, 2, 1]
+    assert sorted(lease for work in proposals for lease in work.ids) == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("was_leader", [False, True])
+def test_a_partly_loaded_table_proposes_nothing(was_leader: bool) -> None:
+    store = MemStore()
+    Machine(store, 1, 1).apply(encode_entry(1, 1, [Group([LeaseGrant(7, 5), LeaseGrant(8, 5)])]))
+    lessor = Lessor(lambda due, _: len(due))
+    if was_leader:
+        lessor.load_done(9, 0)
+        lessor.reset()
+    with store.begin_read() as txn:
+        assert lessor.load(txn, bytes(8), 1, 0) is not None
+    assert (lessor.loaded, lessor.index) == (False, 0)
+    assert lessor.take_work(9 * SECOND) == lessor.final_checkpoints(9 * SECOND) == []
+
+
+def test_events_that_were_queued_in_an_earlier_term_are_dropped() -> None:
+    lessor = Lessor(lambda due, _: len(due))
+    lessor.queue_events(rows((5, 7, 2, 0, GRANTED)))
+    lessor.reset()
+    lessor.load_done(0, 0)
+    assert lessor.clock.count == 0
+
+
+def test_a_new_term_neither_waits_for_the_last_batch_nor_inherits_its_backlog() -> None:
+    world = overdue(BATCH_LEASES)
+    assert world.lessor.take_work(world.now)
+    world.grant(-1, 60)
+    world.lessor.reset()
+    world.lessor.load_done(0, world.now)
+    for lease in range(1, 2 * BATCH_LEASES):
+        world.grant(lease, 0)
+    assert next_batch(world) == BATCH_LEASES
+
+
+def test_a_revoke_of_an_earlier_term_does_not_touch_the_new_table() -> None:
+    world = overdue(1)
+    (revoke,) = world.lessor.take_work(world.now)
+    world.lessor.on_applied(revoke)
+    world.lessor.reset()
+    world.lessor.load_done(0, world.now)
+    world.grant(1, 60)
+    world.lessor.on_events(rows((9, 1, 60, 30, CHECKPOINTED)), world.now)
+    assert world.lessor.take_clearing_checkpoint(ids(1)) is not None
+    world.lessor.take_work(world.now)
+    assert world.lessor.take_clearing_checkpoint(ids(1)) is None, "it is still in flight"
 
 
 def test_loading_gives_each_lease_its_persisted_time_from_now() -> None:
