@@ -27,6 +27,13 @@ def save(log: Log, *args) -> None:
     assert log.submit() <= log.completed()
 
 
+def sync(log: Log, disk: MemDisk) -> None:
+    """Makes everything durable, also on a lazy disk."""
+    ticket = log.submit()
+    disk.writers[-1].step()
+    assert log.completed() == ticket
+
+
 def all_entries(log: Log) -> list:
     if log.last_index < log.first_index:
         return []

@@ -9,6 +9,7 @@ import signal
 import stat
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 from unittest import mock
@@ -222,7 +223,23 @@ def test_short_write_is_continued_and_the_next_error_is_fatal(tmp_path: Path) ->
     log.close()
 
 
-def test_failed_wal_closes(tmp_path: Path) -> None:
+def test_a_wal_exists_once_its_folder_has_a_segment(tmp_path: Path) -> None:
+    disk, path = RealDisk(), tmp_path / "wal"
+    assert Log.exists(disk, str(path)) is False
+    path.mkdir()
+    (path / "spare-0.fresh").touch()
+    assert Log.exists(disk, str(path)) is False
+    Log.create(disk, str(path), STATE, segment_bytes=8192).close()
+    assert Log.exists(disk, str(path)) is True
+
+
+def open_files(folder: Path) -> list[Path]:
+    targets = (link.resolve() for link in Path("/proc/self/fd").iterdir())
+    return [target for target in targets if target.is_relative_to(folder.resolve())]
+
+
+def test_failed_wal_closes_its_files_and_ends_its_threads(tmp_path: Path) -> None:
+    threads = set(threading.enumerate())
     log = Log.create(RealDisk(), str(tmp_path / "wal"), STATE, segment_bytes=8192)
     bad = os.open("/dev/full", os.O_WRONLY)
     log.segments[-1].handle, good = bad, log.segments[-1].handle
@@ -233,6 +250,9 @@ def test_failed_wal_closes(tmp_path: Path) -> None:
     assert log.durable_index == 0
     log.close()
     os.close(good)
+    assert not open_files(tmp_path) and set(threading.enumerate()) <= threads
+    with pytest.raises(DiskError, match="closed"):
+        log.writer.submit(bad, 0, b"x")
 
 
 def test_allocation_reports_a_full_disk_but_not_a_lack_of_support(file: int) -> None:

@@ -1,12 +1,15 @@
 """Tests the WAL on a simulated disk: rotation, recycling, conflicts, cuts, snapshots and faults.
 
-See test_corruption.py for corruption and recovery, and test_disk.py for the real disk.
+See test_corruption.py and test_recovery.py for recovery, test_space.py for the reservation of
+space, and test_disk.py for the real disk.
 """
 
 from __future__ import annotations
 
 import errno
+from itertools import combinations
 from random import Random
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import settings
@@ -18,7 +21,7 @@ from kvnode.storage.wal.disk import LogFailedError, NoSpaceError
 from kvnode.storage.wal.log import Log
 from kvnode.storage.wal.state import LogState
 from tests.oracle.wal_records import ListLog
-from tests.support.in_memory.logs import all_entries, entries, make, reopen, save
+from tests.support.in_memory.logs import all_entries, entries, make, reopen, save, sync
 from tests.support.in_memory.memory_disk import MemDisk
 
 
@@ -85,14 +88,71 @@ def test_entries_are_durable_only_once_their_ticket_completes() -> None:
     assert log.durable_index == 11 and log.term(11) == 3
 
 
+def test_replacing_an_entry_does_not_make_those_before_it_durable() -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    log.append(entries(1, 2))
+    log.submit()
+    log.append(entries(3, 4))
+    log.append(entries(6, 1, term=2))
+    assert log.durable_index == 0
+    disk.writers[-1].step()
+    log.completed()
+    assert log.durable_index == 2
+
+
+def test_submit_blocks_only_if_the_caller_asks_for_it() -> None:
+    log = make(MemDisk())
+    log.writer = writer = Mock(wraps=log.writer)
+    log.append(entries(1, 1))
+    log.submit()
+    log.append(entries(2, 1))
+    log.submit(here=True)
+    assert [call.args[-1] for call in writer.submit.call_args_list] == [False, True]
+
+
+def test_any_range_is_readable_while_some_of_it_is_in_flight() -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    written = entries(1, 16)
+    log.append(written[:4])
+    sync(log, disk)
+    for first in range(4, 16, 2):
+        log.append(written[first : first + 2])
+        log.submit()
+    assert len(log.segments) == 2
+    for lo, hi in combinations(range(1, 18), 2):
+        assert log.entries(lo, hi, 1 << 20) == written[lo - 1 : hi - 1]
+
+
+def test_a_read_takes_no_more_from_the_disk_than_its_records() -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    log.append(entries(1, 4, size=8))
+    sync(log, disk)
+    log.append(entries(5, 1, size=8))
+    with patch.object(disk, "read", wraps=disk.read) as read:
+        log.entries(2, 3, 1000)
+        log.entries(5, 6, 1000)
+    assert [call.args[2] for call in read.call_args_list] == [56]
+
+
+def test_sizes_covers_every_entry_once() -> None:
+    log = make(MemDisk())
+    save(log, entries(1, 6, size=8))
+    assert list(log.sizes(16)) == [(1, 112), (3, 112), (5, 112)]
+
+
 def test_entries_respects_the_byte_limit() -> None:
     log = make(MemDisk())
     save(log, entries(1, 30, size=100))
     assert len(log.entries(1, 31, 1)) == 1
     assert [e[0] for e in log.entries(5, 31, 350)] == [5, 6, 7]
     assert log.entries(5, 9, 1 << 20) == entries(5, 4, size=100)
-    with pytest.raises(AssertionError):
-        log.entries(5, 32, 1)
+    assert [len(log.entries(1, 31, count * 100)) for count in range(1, 31)] == [*range(1, 31)]
+    for lo, hi in ((5, 32), (5, 5), (0, 5)):
+        with pytest.raises(AssertionError):
+            log.entries(lo, hi, 1)
 
 
 def test_record_larger_than_a_segment() -> None:
@@ -122,6 +182,77 @@ def test_cut_keeps_the_entry_itself_and_its_term() -> None:
         reopen(disk.crash(), known_durable_index=3)
     with pytest.raises(AssertionError):
         log.cut(61)
+
+
+def test_a_head_has_the_term_of_the_entry_before_it() -> None:
+    disk = MemDisk()
+    log = make(disk)
+    save(log, [(index, index, 0, bytes(300)) for index in range(1, 31)])
+    assert log.cut(30)
+    log = reopen(disk.crash(), known_durable_index=30)
+    assert log.term(log.first_index - 1) == log.first_index - 1
+
+
+def test_a_restarted_wal_can_be_cut_before_its_first_write() -> None:
+    """On a full disk, there may be no write until a cut has made room."""
+    disk = MemDisk()
+    save(make(disk), entries(1, 15))
+    assert reopen(disk.crash()).cut(15) == 1
+
+
+def test_an_unknown_term_stays_unknown_in_the_next_head() -> None:
+    disk = MemDisk()
+    log = Log.create(disk, "/wal", LogState(1, 2, commit=5, snapshot_index=5), segment_bytes=4096)
+    while len(log.segments) == 1:
+        log.save_hard_state(3, 1, 5)
+    sync(log, disk)
+    assert log.cut(5) == 1
+    assert reopen(disk.crash()).table.term(5) is None
+
+
+def test_the_term_of_the_snapshot_is_known_after_a_cut() -> None:
+    log = make(MemDisk())
+    log.save_snapshot(10, 3, b"", 0, "g")
+    save(log, entries(11, 40, term=4))
+    log.cut(50)
+    assert (log.term(10), log.term(11)) == (3, None)
+
+
+@pytest.mark.parametrize("later_entries", [0, 30])
+def test_the_whole_state_survives_a_restart(later_entries: int) -> None:
+    """It comes from the records, or from a head if their segment was cut."""
+    disk = MemDisk()
+    log = make(disk)
+    save(log, entries(1, 9))
+    log.save_snapshot(3, 1, b"old", 2, "g")
+    log.save_hard_state(7, 4, 8)
+    log.save_configuration(b"new", 6)
+    save(log, entries(10, later_entries))
+    log.cut(log.last_index)
+    state = LogState(0xC1, 0xA1, 7, 4, 8, b"new", 6, 3, 1, "g")
+    assert log.state == state
+    assert reopen(disk.crash(power=True), known_durable_index=log.last_index).state == state
+
+
+def test_a_snapshot_of_existing_entries_lowers_no_index() -> None:
+    disk = MemDisk()
+    log = make(disk)
+    log.append(entries(1, 9))
+    log.save_hard_state(1, 0, 8)
+    sync(log, disk)
+    log.save_snapshot(5, 1, b"voters", 4, "g")
+    assert (log.durable_index, log.last_index, log.state.commit) == (9, 9, 8)
+    sync(log, disk)
+    state = reopen(disk.crash()).state
+    assert (state.commit, state.configuration_index) == (8, 4)
+
+
+@pytest.mark.parametrize("index", [4, 5])
+def test_the_snapshot_index_must_increase(index: int) -> None:
+    log = make(MemDisk())
+    log.save_snapshot(5, 1, b"", 0, "g")
+    with pytest.raises(AssertionError, match="must increase"):
+        log.save_snapshot(index, 1, b"", 0, "g")
 
 
 def test_snapshot_replaces_the_wal() -> None:
@@ -166,6 +297,7 @@ def test_a_segment_stays_until_the_next_head_is_durable() -> None:
     log.completed()
     while len(log.segments) == 1:
         log.save_hard_state(3, 1, 50)
+    assert log.cut(50) == 0
     log.submit()
     assert log.cut(50) == 0
     assert reopen(disk.crash(), known_durable_index=50).state.generation == "g"
@@ -182,6 +314,7 @@ def test_wal_of_another_member_is_rejected() -> None:
         reopen(disk, cluster_id=0xC1, member_id=0xA2)
     with pytest.raises(ConfigError, match="cluster"):
         reopen(disk, cluster_id=1)
+    assert not disk.handles
     reopen(disk, cluster_id=0xC1, member_id=0xA1).close()
 
 
@@ -215,6 +348,9 @@ def test_failed_write_or_fsync_is_fatal(call: str, code: int) -> None:
         log.completed,
         lambda: log.append(entries(7, 1)),
         lambda: log.save_hard_state(1, 1, 1),
+        lambda: log.save_configuration(b"", 1),
+        lambda: log.reserve_space(1),
+        lambda: log.entries(1, 2, 1),
         lambda: log.cut(1),
     ):
         with pytest.raises(LogFailedError):
@@ -257,13 +393,33 @@ def test_close_leaves_a_synced_mark_and_refuses_use() -> None:
     log.append(entries(4, 1))
     log.close()
     log.close()
-    with pytest.raises(AssertionError):
-        log.submit()
+    for call in (log.submit, log.completed):
+        with pytest.raises(AssertionError, match="closed"):
+            call()
     assert not disk.handles
     disk = disk.crash(power=True)
     log = reopen(disk)
     assert log.last_index == 4
     assert disk.calls.get("pwrite", 0) == 0, "opening a clean log must not write to it"
+
+
+def test_close_waits_for_the_writer_and_then_fsyncs_the_last_mark() -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    log.append(entries(1, 15))
+    file = disk.handles[log.segments[-1].handle]
+    log.close()
+    assert log.durable_index == 15 and file.synced == file.data
+
+
+def test_close_reports_a_failure_of_the_last_write() -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk)
+    log.append(entries(1, 1))
+    disk.fail("pwrite")
+    with pytest.raises(LogFailedError, match="nothing after index 0 is durable"):
+        log.close()
+    assert not disk.handles
 
 
 class LogMachine(RuleBasedStateMachine):
@@ -376,3 +532,13 @@ def test_an_impossible_segment_size_creates_no_file(size: int) -> None:
     with pytest.raises(ConfigError, match="multiple of 8"):
         make(disk, segment_bytes=size)
     assert not disk.names
+    make(disk).close()
+    with pytest.raises(ConfigError, match="multiple of 8"):
+        reopen(disk, segment_bytes=size)
+
+
+def test_a_wal_is_never_created_over_another() -> None:
+    disk = MemDisk()
+    make(disk).close()
+    with pytest.raises(AssertionError, match="already exists"):
+        make(disk)
