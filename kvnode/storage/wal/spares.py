@@ -14,7 +14,7 @@ spare is only allocated while the WAL's writes are large.
 
 Invariants
  1. Cut segments are removed oldest first, and the folder is fsynced after each. The segments that
-    remain after a crash are therefore consecutive.
+    remain after a crash are therefore consecutive. If a removal fails, the next one repeats it.
  2. Jobs run in order in one background thread. The caller waits for them only in `close`.
  3. A spare is prepared ahead only while the disk has ample space. Otherwise it comes from a cut.
 """
@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from kvnode.base.failpoint import hit
 from kvnode.storage.wal.disk import BackgroundJob, Disk, NoSpaceError
-from kvnode.storage.wal.state import Segment
+from kvnode.storage.wal.state import Segment, parse_name
 
 PREFIX = "spare-"
 FRESH = ".fresh"
@@ -186,11 +186,30 @@ class Spares:
         return path, handle
 
     def _recycle(self, segment: Segment, path: str) -> Spare | None:
-        reuse = path and self._disk.size(segment.handle) == self._segment_bytes
+        try:
+            self._remove_older(segment)
+            reuse = path and self._disk.size(segment.handle) == self._segment_bytes
+            self._remove(segment, path if reuse else "")
+        except OSError:
+            self._disk.close(segment.handle)
+            raise
         if reuse:
-            self._disk.rename(segment.path, path)
+            return path, segment.handle
+        self._disk.close(segment.handle)
+        return None
+
+    def _remove_older(self, segment: Segment) -> None:
+        """Delete the segments that earlier jobs have failed to remove, so that no gap arises."""
+        for name in sorted(self._disk.listdir(self._folder)):
+            other = parse_name(self._folder, name)
+            if other is not None and other.number < segment.number:
+                self._remove(other, "")
+
+    def _remove(self, segment: Segment, spare_path: str) -> None:
+        """Durably rename a segment to `spare_path`, or delete it if that is empty."""
+        if spare_path:
+            self._disk.rename(segment.path, spare_path)
         else:
-            self._delete(segment.path, segment.handle)
+            self._disk.unlink(segment.path)
         hit("segment-removed")
         self._disk.fsync_dir(self._folder)
-        return (path, segment.handle) if reuse else None

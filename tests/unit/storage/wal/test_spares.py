@@ -10,9 +10,10 @@ import pytest
 
 from kvnode.base import failpoint
 from kvnode.storage.wal.disk import NoSpaceError
+from kvnode.storage.wal.recover import list_segments
 from kvnode.storage.wal.spares import Spares
 from kvnode.storage.wal.state import Segment
-from tests.support.in_memory.logs import make, reopen
+from tests.support.in_memory.logs import entries, make, reopen, save
 from tests.support.in_memory.memory_disk import MemDisk, MemFile, MemJob
 
 SIZE = 64
@@ -176,8 +177,9 @@ def test_trim_deletes_the_spares_beyond_those_that_are_kept() -> None:
     assert len(disk.names) == 1 and not disk.handles
 
 
+@pytest.mark.parametrize("left_over", [0, 2])
 def test_segments_are_removed_oldest_first_with_an_fsync_after_each(
-    monkeypatch: pytest.MonkeyPatch,
+    left_over: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A file system may reorder changes that are not fsynced, and a crash would leave a gap."""
     disk = MemDisk()
@@ -185,6 +187,23 @@ def test_segments_are_removed_oldest_first_with_an_fsync_after_each(
     events: list[object] = []
     disk.faults["fsync_dir"] = lambda _: events.append([s.path in disk.names for s in segments])
     monkeypatch.setitem(failpoint.armed, "segment-removed", lambda: events.append("removed"))
-    Spares(disk, "/wal", SIZE, keep=0).retire(segments)
+    Spares(disk, "/wal", SIZE, keep=0).retire(segments[left_over:])
     assert events[::2] == ["removed"] * 3
     assert events[1::2] == [[False, True, True], [False, False, True], [False, False, False]]
+
+
+@pytest.mark.parametrize("calls", [["rename"], ["rename", "unlink"], ["fsync_dir"]], ids="+".join)
+def test_a_failed_removal_leaves_no_gap_and_is_repeated_by_the_next_cut(calls: list[str]) -> None:
+    """On a full disk, even a rename can fail. A start would take a gap for corruption."""
+    disk = MemDisk()
+    log = make(disk)
+    save(log, entries(1, 80))
+    for call in calls:
+        disk.fail(call, errno.ENOSPC)
+    assert log.cut(50) == 4
+    assert reopen(disk.crash(), known_durable_index=80).last_index == 80
+    disk.faults.clear()
+    assert log.cut(80)
+    assert [segment.number for segment in list_segments(disk, "/wal")] == [8]
+    log.close()
+    assert log.spares.error.errno == errno.ENOSPC and not disk.handles
