@@ -129,6 +129,18 @@ def test_a_lease_expires_after_its_ttl_and_not_before() -> None:
     assert world.lessor.clock.count == 0 and world.lessor.expired == 2
 
 
+def test_a_renewed_lease_has_its_ttl_to_the_microsecond() -> None:
+    world = World(checkpoint_seconds=1)
+    world.grant(7, 3)
+    world.now += 1
+    world.keep(7)
+    lessor, end = world.lessor, world.now + 3 * SECOND
+    assert lessor.final_checkpoints(world.now + SECOND - 1) == []
+    assert lessor.take_work(world.now + SECOND - 1) == [], "a checkpoint would be too short"
+    assert not any(work.expires for work in lessor.take_work(end - 1))
+    assert [work.expires for work in lessor.take_work(end)] == [True]
+
+
 def test_a_keep_alive_renews_a_lease_unless_it_is_too_late() -> None:
     world = World()
     world.grant(7, 2)
@@ -240,7 +252,7 @@ def next_batch(world: World) -> int:
 
 
 @pytest.mark.parametrize(
-    ("leases", "keys", "batches"), [(5000, 1, 10), (500, 199, 100), (100, 4000, 100)]
+    ("leases", "keys", "batches"), [(5000, 1, 10), (500, 199, 100), (60, 143, 10), (100, 4000, 100)]
 )
 def test_batches_follow_each_other_and_delete_a_bounded_number_of_keys(
     leases: int, keys: int, batches: int
@@ -377,6 +389,7 @@ def test_keep_alives_are_counted_unless_they_are_repeated() -> None:
     world = World()
     world.grant(7, 2)
     world.lessor.renew(ids(7), world.now)
+    assert world.lessor.clock.renewed == 1
     world.lessor.renew(ids(7), world.now, count=False)
     assert world.lessor.clock.renewed == 1
 

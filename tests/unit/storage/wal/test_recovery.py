@@ -97,6 +97,15 @@ def test_the_wal_must_begin_directly_after_the_database_or_earlier() -> None:
     assert reopen(disk, known_durable_index=11).first_index == 12
 
 
+def test_the_wal_must_begin_directly_after_its_snapshot() -> None:
+    disk = MemDisk()
+    log = make(disk)
+    log.save_snapshot(10, 1, b"", 0, "g")
+    save(log, entries(11, 2, size=3000))
+    log.cut(12)
+    refusal(disk.crash(), "begins at index 12, but the store ends at 10")
+
+
 def test_the_wal_must_reach_the_known_index() -> None:
     disk, log = two_segments()
     place = refusal(disk, "ends at index 15, but 16 was known durable: its tail", known=16)
@@ -283,6 +292,18 @@ def test_an_fsync_of_the_previous_segment_proves_nothing_about_this_one() -> Non
     disk = disk.crash()
     zero(disk, log.segments[1], offset_of(log, 12), offset_of(log, 13))
     assert reopen(disk).last_index == 11
+
+
+def test_the_first_record_after_a_restart_may_be_torn() -> None:
+    disk = MemDisk(lazy=True)
+    make(disk).close()
+    log = reopen(disk)
+    log.append(entries(1, 1))
+    log.submit()
+    disk.writers[-1].step(sync=False)
+    disk = disk.crash()
+    zero(disk, log.segments[0], offset_of(log, 1) + HEADER_BYTES)
+    assert reopen(disk).last_index == 0
 
 
 def test_a_truncated_file_is_refused_if_it_was_fsynced_and_has_no_mark() -> None:

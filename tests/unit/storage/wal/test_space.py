@@ -21,6 +21,9 @@ SAVES: dict[str, Callable[[Log], None]] = {
     "entry": lambda log: log.append(entries(2, 1, size=9)),
     "entries": lambda log: log.append(entries(2, 3, size=1)),
     "large entries": lambda log: log.append([(2, 1, 0, bytes(LARGE)), (3, 1, 0, bytes(2 * LARGE))]),
+    "a full segment, then a large entry": lambda log: log.append(
+        [(index, 1, 0, bytes(size)) for index, size in enumerate([200, 3600, LARGE], 2)]
+    ),
     "hard state": lambda log: log.save_hard_state(2, 3, 1),
     "configuration": lambda log: log.save_configuration(b"voters 1 2", 1),
     "snapshot": lambda log: log.save_snapshot(5, 2, b"voters 1", 4, "g"),
@@ -58,6 +61,19 @@ def test_a_record_that_fits_exactly_needs_no_more_space(kind: str, room: int) ->
     disk.fail("allocate", errno.ENOSPC)
     SAVES[kind](log)
     assert len(log.segments) == 1 and log.room_bytes() == HEADER_BYTES
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_a_restart_with_a_full_segment_needs_no_more_space(has_mark: bool) -> None:
+    disk = MemDisk(lazy=True)
+    log = make(disk, spares=0)
+    log.append(entries(1, 1, size=log.room_bytes() - 2 * HEADER_BYTES))
+    log.submit()
+    disk.writers[-1].step(sync=has_mark)
+    disk = disk.crash()
+    (segment,) = reopen(disk, spares=0).segments
+    assert disk.size(segment.handle) == log.segment_bytes
+    assert ("pwrite" in disk.calls) != has_mark
 
 
 @pytest.mark.parametrize("size", [1, 8])

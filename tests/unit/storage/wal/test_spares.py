@@ -85,6 +85,7 @@ def test_new_spares_do_not_take_the_names_of_adopted_ones() -> None:
     spares = Spares(disk, "/wal", SIZE, keep=2)
     spares.reserve([SIZE] * 4)
     assert disk.listdir("/wal") == ["spare-10", "spare-11", "spare-12", "spare-f"]
+    assert_files_are_ready(disk, spares, 4)
 
 
 def test_a_wal_keeps_one_zero_filled_spare_by_default() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode._core.wal.wal_records import HEADER_BYTES, SEGMENT_HEAD, decode_header
+from kvnode._core.wal.wal_records import HEADER_BYTES, SEGMENT_HEAD, decode_header, segment_seed
 from kvnode.base.errors import DecodeError
 from kvnode.storage.wal.state import (
     LogState,
@@ -31,6 +31,7 @@ SNAPSHOT = bytes.fromhex("0a00000000000000 0900000000000000 06000000 01000000 76
 def test_golden_head() -> None:
     segment = Segment.in_folder("/wal", number=1, first=13, salt=12)
     assert segment.path == "/wal/0000000000000001-000000000000000d-0000000c.wal"
+    assert segment.seed == segment_seed(1, 12)
     assert encode_head(segment, STATE, previous_end=10, segment_bytes=11) == HEAD
     assert decode_head(HEAD, 13, 14, 15) == SegmentHead(1, 12, 10, 15, 13, 14, STATE, 11)
 

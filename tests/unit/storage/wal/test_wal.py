@@ -140,7 +140,7 @@ def test_a_read_takes_no_more_from_the_disk_than_its_records() -> None:
 def test_sizes_covers_every_entry_once() -> None:
     log = make(MemDisk())
     save(log, entries(1, 6, size=8))
-    assert list(log.sizes(16)) == [(1, 112), (3, 112), (5, 112)]
+    assert list(log.sizes(16)) == list(log.sizes(23)) == [(1, 112), (3, 112), (5, 112)]
 
 
 def test_entries_respects_the_byte_limit() -> None:
@@ -149,10 +149,20 @@ def test_entries_respects_the_byte_limit() -> None:
     assert len(log.entries(1, 31, 1)) == 1
     assert [e[0] for e in log.entries(5, 31, 350)] == [5, 6, 7]
     assert log.entries(5, 9, 1 << 20) == entries(5, 4, size=100)
-    assert [len(log.entries(1, 31, count * 100)) for count in range(1, 31)] == [*range(1, 31)]
     for lo, hi in ((5, 32), (5, 5), (0, 5)):
         with pytest.raises(AssertionError):
             log.entries(lo, hi, 1)
+
+
+def test_entries_may_reach_the_byte_limit_but_not_exceed_it() -> None:
+    log = make(MemDisk())
+    sizes = range(100, 1000, 100)
+    save(log, [(index, 1, 0, bytes(size)) for index, size in enumerate(sizes, 1)])
+    assert len(log.segments) == 2
+    for count in range(2, 10):
+        limit = sum(sizes[:count])
+        assert len(log.entries(1, 10, limit)) == count
+        assert len(log.entries(1, 10, limit - 1)) == count - 1
 
 
 def test_record_larger_than_a_segment() -> None:
@@ -182,6 +192,13 @@ def test_cut_keeps_the_entry_itself_and_its_term() -> None:
         reopen(disk.crash(), known_durable_index=3)
     with pytest.raises(AssertionError):
         log.cut(61)
+
+
+def test_cut_removes_exactly_the_segments_before_that_of_the_entry() -> None:
+    log = make(MemDisk())
+    save(log, entries(1, 3, size=3000))
+    assert [(log.cut(index), log.first_index) for index in (0, 1, 2)] == [(0, 1), (0, 1), (1, 2)]
+    assert all_entries(log) == entries(2, 2, size=3000)
 
 
 def test_a_head_has_the_term_of_the_entry_before_it() -> None:
@@ -245,6 +262,17 @@ def test_a_snapshot_of_existing_entries_lowers_no_index() -> None:
     sync(log, disk)
     state = reopen(disk.crash()).state
     assert (state.commit, state.configuration_index) == (8, 4)
+
+
+@pytest.mark.parametrize(("term", "last"), [(2, 3), (3, 5), (4, 3)])
+def test_a_snapshot_keeps_later_entries_only_if_its_own_entry_matches(term: int, last: int) -> None:
+    disk = MemDisk()
+    log = make(disk)
+    save(log, [(index, index, 0, b"") for index in range(1, 6)])
+    log.save_snapshot(3, term, b"", 0, "g")
+    sync(log, disk)
+    for wal in (log, reopen(disk.crash())):
+        assert (wal.last_index, wal.table.term(3)) == (last, term)
 
 
 @pytest.mark.parametrize("index", [4, 5])
@@ -535,6 +563,20 @@ def test_an_impossible_segment_size_creates_no_file(size: int) -> None:
     make(disk).close()
     with pytest.raises(ConfigError, match="multiple of 8"):
         reopen(disk, segment_bytes=size)
+
+
+def test_a_possible_segment_size_is_used_as_given() -> None:
+    disk = MemDisk()
+    assert make(disk, segment_bytes=8192).segment_bytes == 8192
+    assert reopen(disk.crash(), segment_bytes=8192).segment_bytes == 8192
+
+
+def test_a_wal_starts_with_the_state_that_it_was_created_with() -> None:
+    disk = MemDisk()
+    state = LogState(1, 2, 3, 4, 5, b"voters", 4, 5, 2, "g1")  # its head has no padding
+    Log.create(disk, "/wal", state, segment_bytes=4096)
+    log = reopen(disk.crash(power=True))
+    assert (log.state, log.first_index, log.last_index) == (state, 6, 5)
 
 
 def test_a_wal_is_never_created_over_another() -> None:
