@@ -14,6 +14,8 @@ from kvnode.state.lessor import (
     Lessor,
 )
 
+pytestmark = pytest.mark.full
+
 TICK = 100_000
 LONG = 5_000_000  # a stall that is longer than its grace period
 

@@ -154,6 +154,7 @@ def flips(disk: MemDisk, path: str, locations: list[int], rng: Random) -> tuple[
     return detected, past_end
 
 
+@pytest.mark.full
 def test_every_byte_of_a_small_last_segment_flipped() -> None:
     disk = MemDisk(9)
     log = make(disk, segment_bytes=8192)

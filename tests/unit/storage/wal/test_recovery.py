@@ -29,6 +29,8 @@ from kvnode.storage.wal.state import Segment, encode_head
 from tests.support.in_memory.logs import STATE, all_entries, entries, make, reopen, save, sync
 from tests.support.in_memory.memory_disk import MemDisk, MemFile
 
+pytestmark = pytest.mark.full
+
 SEGMENT = 4 * BLOCK_BYTES
 
 

@@ -15,6 +15,8 @@ from kvnode.storage.wal.log import SMALL_WRITE_BYTES, STATE_BYTES, Log
 from tests.support.in_memory.logs import all_entries, entries, make, reopen, save, sync
 from tests.support.in_memory.memory_disk import MemDisk
 
+pytestmark = pytest.mark.full
+
 LARGE = 3 * BLOCK_BYTES  # more than a segment
 
 SAVES: dict[str, Callable[[Log], None]] = {

@@ -16,6 +16,8 @@ from kvnode.storage.wal.state import Segment
 from tests.support.in_memory.logs import entries, make, reopen, save
 from tests.support.in_memory.memory_disk import MemDisk, MemFile, MemJob
 
+pytestmark = pytest.mark.full
+
 SIZE = 64
 
 

@@ -18,6 +18,8 @@ from kvnode.storage.wal.state import (
 from tests.support.in_memory.logs import make
 from tests.support.in_memory.memory_disk import MemDisk
 
+pytestmark = pytest.mark.full
+
 STATE = LogState(2, 3, 4, 5, 6, b"voters", 9, 7, 8, "g")
 HEAD = bytes.fromhex(
     "0100000000000000 0200000000000000 0300000000000000 0400000000000000"
