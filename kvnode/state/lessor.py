@@ -261,13 +261,13 @@ class Lessor:
         count_max = BATCH_LEASES + self._backlog.pending_work
         keys_max = BATCH_KEYS_PENDING if self._backlog.is_due else BATCH_KEYS
         self._backlog.clear()
-        self.expired -= self.clock.not_proposed(self._applied)  # those that are still there
+        self.expired -= self.clock.retry_revokes(self._applied)  # those that are still there
         self._applied.clear()
         due = self.clock.take_expired(time, count_max)
         count = len(due)
         if count > 1:
             count = max(1, self._count_fitting(due, keys_max))
-        self.clock.not_proposed(due[count:])
+        self.clock.retry_revokes(due[count:])
         is_full = count < len(due) or count == count_max
         self._batch = _RevokeBatch(count, is_full, proposed_at=time)
         return due[:count]
@@ -292,7 +292,9 @@ class Lessor:
 
     def not_proposed(self, work: LeaseProposal) -> None:
         """Makes the work due again after its proposal was refused."""
-        self.clock.not_proposed(work.ids)
         if work.expires:
+            self.clock.retry_revokes(work.ids)
             self.expired -= len(work.ids)
             self._batch = _RevokeBatch()
+        else:
+            self.clock.retry_clears(work.ids)

@@ -323,21 +323,25 @@ cdef class LeaseClock:
                 expired.append(slot.id)
         return expired
 
-    def not_proposed(self, ids):
-        """Makes revokes or clearing checkpoints due again after their proposal was refused.
-
-        Returns the number of those revokes.
-        """
+    def retry_revokes(self, ids):
+        """Makes revokes due again that were refused or had no effect. Returns their number."""
         cdef LeaseSlot *slot
         cdef size_t revokes = 0
         for id in ids:
             slot = self.find(id)
-            if slot != NULL:
-                if slot.revoking:
-                    schedule(&self.expiries, slot.expiry, slot)
-                    revokes += 1
-                slot.revoking = slot.clearing = False
+            if slot != NULL and slot.revoking:
+                schedule(&self.expiries, slot.expiry, slot)
+                slot.revoking = False
+                revokes += 1
         return revokes
+
+    def retry_clears(self, ids):
+        """Lets `take_clears` return these leases again, after their checkpoint was refused."""
+        cdef LeaseSlot *slot
+        for id in ids:
+            slot = self.find(id)
+            if slot != NULL:
+                slot.clearing = False
 
     def take_checkpoints(self, int64_t now, Py_ssize_t count_max):
         """Returns (id, remaining seconds) for the long leases whose checkpoint is due."""

@@ -151,7 +151,7 @@ def test_a_keep_alive_renews_a_lease_unless_it_is_too_late() -> None:
     due = world.lessor.clock.take_expired(world.now + 5 * SECOND, 10)
     assert due == [7]
     assert world.keep(7) == [0], "the revoke has already been proposed"
-    world.lessor.clock.not_proposed(due)
+    world.lessor.clock.retry_revokes(due)
     assert world.keep(7) == [2], "the revoke was not accepted after all"
 
 
@@ -383,6 +383,14 @@ def test_a_refused_checkpoint_is_not_a_refused_revoke() -> None:
     world.lessor.not_proposed(checkpoint)
     world.grant(9, 0)
     assert world.lessor.expired == 1 and world.lessor.take_work(world.now) == []
+
+
+def test_a_refused_checkpoint_does_not_revive_a_lease_whose_revoke_is_queued() -> None:
+    world = World(checkpoint_seconds=1)
+    checkpoint = take_checkpoint(world)
+    (revoke,) = world.lessor.take_work(world.now + 2 * SECOND)
+    world.lessor.not_proposed(checkpoint)
+    assert revoke.ids == checkpoint.ids and world.keep(7) == [0]
 
 
 def test_keep_alives_are_counted_unless_they_are_repeated() -> None:
