@@ -230,10 +230,10 @@ class Log:
             return
         first, _, _, _ = entries[0]
         listed = list(entries)
+        self._reserve([len(data) for _, _, _, data in listed])
         if first <= self.table.last:
             assert first > self._commit, f"entry {first} would replace a committed one"
             self._lower_durable(first - 1)
-        self._reserve([len(data) for _, _, _, data in listed])
         encoder = self.encoder
         at = 0
         while True:

@@ -406,6 +406,9 @@ def test_no_space_for_a_segment_leaves_the_wal_usable() -> None:
     with pytest.raises(NoSpaceError):
         log.append(entries(index, 50))
     assert log.last_index == before
+    with pytest.raises(NoSpaceError):
+        log.append(entries(before, 50))  # would replace the last entry
+    assert log.last_index == before == log.durable_index
     disk.faults.clear()
     log.spares.retry()
     log.completed()
