@@ -75,14 +75,10 @@ NATIVE_HANDLERS: dict[int, Handler] = {
 ALWAYS_SERVED: tuple[str, ...] = (
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.Maintenance/Status",
-    *(
-        path
-        for path in RPCS
-        if path.startswith(("/grpc.health", "/grpc.reflection", "/kvnodepb.Load"))
-    ),
+    *(path for path in RPCS if path.startswith(("/grpc.reflection", "/kvnodepb.Load"))),
 )
 """The RPCs that a member serves while it refuses clients. Range is one because a learner serves
-serializable reads."""
+serializable reads. The health service is not, as in etcd, so load balancers avoid the member."""
 
 
 def attach(router: InProcessStreams, node: NodeInterface, services: LocalServices) -> HealthService:

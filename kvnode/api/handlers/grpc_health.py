@@ -2,6 +2,9 @@
 
 As in etcd, only the empty service name is known, and it means the whole server. For other names
 Check fails with NOT_FOUND, while Watch sends SERVICE_UNKNOWN and stays open.
+
+A learner and a member in quarantine refuse new calls of this service, as they refuse others.
+Watches that are already open get NOT_SERVING, and SERVING again after the repair.
 """
 
 from __future__ import annotations
@@ -13,17 +16,26 @@ from kvnode.proto.health_pb2 import HealthCheckRequest, HealthCheckResponse, Hea
 
 
 class HealthService:
-    """Reports SERVING until the gateway shuts down. Methods are named after their RPCs."""
+    """Reports whether the gateway serves clients. The handlers are named after their RPCs."""
 
     def __init__(self) -> None:
         self.status = HealthCheckResponse(status="SERVING")
+        self.is_draining = False
         self.watchers: set[Reply] = set()
+
+    def set_serving(self, is_serving: bool) -> None:
+        """Update the status, and send a change to the watchers. After `drain` it is final."""
+        status = HealthCheckResponse(status="SERVING" if is_serving else "NOT_SERVING")
+        if status != self.status and not self.is_draining:
+            self.status = status
+            for reply in list(self.watchers):
+                reply.send(status)
 
     def drain(self) -> None:
         """Notify the watchers that the server is stopping, and end their calls."""
-        self.status = HealthCheckResponse(status="NOT_SERVING")
+        self.set_serving(False)
+        self.is_draining = True
         for reply in list(self.watchers):
-            reply.send(self.status)
             reply.refuse(refusal(Code.STOPPED))
 
     def check(self, request: HealthCheckRequest, reply: Reply) -> HealthCheckResponse:

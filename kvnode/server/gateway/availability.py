@@ -7,7 +7,8 @@ A learner also serves serializable reads, as in etcd.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, field
 
 from kvnode._core.gateway.dispatcher import Dispatcher
 from kvnode._core.http2.connection import Http2
@@ -25,12 +26,17 @@ class Availability:
     session_ready: bool = False
     """The gateway's own session is open. Without it, writes could not be executed exactly once."""
     is_quarantine_pending: bool = False
+    _listeners: list[Callable[[bool], None]] = field(default_factory=list)
 
     @property
     def closed(self) -> bool:
         """Whether everything except status requests is refused."""
         is_corrupt = bool(self.counters.get(QUARANTINE)) or self.is_quarantine_pending
         return is_corrupt or not self.session_ready
+
+    def when_updated(self, listener: Callable[[bool], None]) -> None:
+        """Tell `listener` after each update whether all requests are accepted."""
+        self._listeners.append(listener)
 
     def on_session_opened(self) -> None:
         self.session_ready = True
@@ -50,6 +56,8 @@ class Availability:
         else:
             self.dispatcher.accept_requests()
             self.http2.accept_calls()
+        for listener in self._listeners:
+            listener(not (self.closed or self.cluster.is_learner))
 
     def _refuse_with(self, code: Code, *, serve_serializable: bool) -> None:
         self.dispatcher.close(code, serializable=serve_serializable)

@@ -53,6 +53,7 @@ class ClientPorts:
         services = GrpcServices(
             config, paths.http2, paths.grpc_writer, paths.dispatcher, turns, member.cluster, member
         )
+        paths.availability.when_updated(services.health.set_serving)
         turns.when_draining(paths.leases.calls.finish_streams, watches.drain)
         turns.drain_while(paths.has_open_requests)
         self.native = self._create_native_port(pump)

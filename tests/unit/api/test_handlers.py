@@ -452,6 +452,8 @@ def test_health_watchers_are_notified_of_shutdown(router):
     router.health.drain()
     assert Health.FromString(call.sent[-1]).status == Health.NOT_SERVING
     assert (call.status, call.text) == (Grpc.UNAVAILABLE, "etcdserver: server stopped")
+    router.health.set_serving(True)
+    assert router.call(H + "Check", b"").status == Health.NOT_SERVING
 
 
 # --- reflection -----------------------------------------------------------------------------------

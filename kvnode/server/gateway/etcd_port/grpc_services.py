@@ -70,9 +70,9 @@ class GrpcServices:
             http2.routes.add(path, self.kv, number, server_streams=streams)
         publish_bytes_max = min(PUBLISH_MESSAGE_BYTES_MAX, config.gateway_budget.client)
         http2.routes.allow_large(Kind.PUBLISH.request.rpc, publish_bytes_max)
-        health = attach(http2, node, self)
+        self.health = attach(http2, node, self)
         http2.routes.keep_open(ALWAYS_SERVED)
-        turns.when_draining(health.drain, self.drain)
+        turns.when_draining(self.health.drain, self.drain)
         turns.drain_while(lambda: not http2.idle)
 
     def start(self) -> None:

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.shared.counters import APPLYING, QUARANTINE, READING
+from kvnode._core.shared.counters import APPLYING, QUARANTINE, QUARANTINE_PENDING, READING
 from kvnode.base.codes import STATUS, USER_NODE, Code, Grpc, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
@@ -20,6 +20,7 @@ from kvnode.net.frames import DatabaseHead, Frame
 from kvnode.net.link import LinkMessage
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.proto.health_pb2 import HealthCheckResponse as Health
 from kvnode.server.gateway.gateway import Gateway
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, UserChange
@@ -32,6 +33,7 @@ __all__ = ["applier", "gateway", "store"]  # fixtures
 
 RANGE, STATUS_PATH = "/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Status"
 WATCH, ALIVE = "/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"
+HEALTH = "/grpc.health.v1.Health/"
 
 
 @pytest.mark.usefixtures("applier")
@@ -187,6 +189,44 @@ def test_a_learner_serves_only_internal_reads(gateway: Gateway) -> None:
     assert codes == [Code.OK]
     status, text = STATUS[Code.NOT_FOR_LEARNER]
     assert client.ended == (status, text)
+
+
+@pytest.mark.usefixtures("applier")
+@pytest.mark.parametrize("counter", [QUARANTINE, QUARANTINE_PENDING])
+def test_the_health_service_follows_a_quarantine(gateway: Gateway, counter: int) -> None:
+    def statuses(call: Call) -> list[int]:
+        return [Health.FromString(message).status for message in call.messages]
+
+    def set_counter(value: int) -> None:
+        gateway.counters.set(counter, value)
+        gateway.pump()
+        gateway.tick()
+        gateway.pump()
+
+    watch = Call(gateway, HEALTH + "Watch", b"")
+    set_counter(0)
+    set_counter(1)
+    assert statuses(watch) == [Health.SERVING, Health.NOT_SERVING]
+    new = [Call(gateway, HEALTH + method, b"") for method in ("Check", "List", "Watch")]
+    gateway.pump()
+    assert {call.ended for call in new} == {(Grpc.UNAVAILABLE, REFUSAL)}
+
+    set_counter(0)
+    assert statuses(watch) == [Health.SERVING, Health.NOT_SERVING, Health.SERVING]
+    check = Call(gateway, HEALTH + "Check", b"")
+    gateway.pump()
+    assert statuses(check) == [Health.SERVING]
+
+
+@pytest.mark.usefixtures("applier")
+@pytest.mark.parametrize("method", ["Check", "List", "Watch"])
+def test_a_learner_refuses_health_checks(gateway: Gateway, method: str) -> None:
+    """As in etcd. Otherwise a client that balances by them would send writes to it."""
+    gateway.cluster.is_learner = True
+    gateway.paths.availability.update()
+    call = Call(gateway, HEALTH + method, b"")
+    gateway.pump()
+    assert (call.messages, call.ended) == ([], STATUS[Code.NOT_FOR_LEARNER])
 
 
 def test_a_request_is_checked_against_users_that_changed_in_this_turn(
