@@ -27,6 +27,8 @@ from kvnode.storage.flush_position import FLUSHED
 
 log = logging.getLogger("storage")
 
+STAT_BLOCK_BYTES = 512
+
 
 def is_verified(folder: Path) -> bool:
     """Returns whether the generation in `folder` is verified."""
@@ -59,6 +61,16 @@ def keep_previous(root: Path) -> None:
         fsync_dir(root)
     except OSError as error:
         log.warning(f"can't keep the database until its replacement is verified: {error.strerror}")
+
+
+def previous_bytes(root: Path) -> int:
+    """Returns the disk space that deleting the previous database would free."""
+    try:
+        info = (root / layout.PREVIOUS / layout.DATA).stat()
+    except OSError:
+        return 0
+    # Until its generation is removed, another link keeps the file's blocks.
+    return info.st_blocks * STAT_BLOCK_BYTES if info.st_nlink == 1 else 0
 
 
 def remove_previous(root: Path) -> bool:

@@ -27,6 +27,7 @@ RESERVE_BYTES = 64 * MIB
 _RESERVE_PART = 8  # a small disk reserves only an eighth of its size
 _COPY_PART = 8  # even the smallest copy leaves an eighth of the reserve free
 _REMEDY = "writes are refused until you delete keys and compact, or free up space"
+COPY_REMEDY = "free up space, or delete keys and compact first"
 DATABASE_FULL_TEXT = f"the database's disk is {ALMOST_FULL}: {_REMEDY}"
 QUORUM_FULL_TEXT = f"{TOO_MANY_DISKS} are {ALMOST_FULL}: {_REMEDY}"
 
@@ -106,13 +107,13 @@ class DiskSpace:
         return self.free() >= copy_bytes + self.margin(copy_bytes)
 
 
-def require_space(root: Path, size: int, purpose: str) -> None:
+def require_space(root: Path, size: int, purpose: str, remedy: str = COPY_REMEDY) -> None:
     """Raises DiskFullError unless a copy of `size` bytes fits on the disk."""
     space = DiskSpace(str(root))
     if not space.fits(size):
         free = format_size(space.free())
         text = f"{purpose} needs {format_size(size)} plus a reserve, and {free} are free"
-        raise DiskFullError(f"{root}: {text}: free up space, or delete keys and compact first")
+        raise DiskFullError(f"{root}: {text}: {remedy}")
 
 
 class RoomEstimate:

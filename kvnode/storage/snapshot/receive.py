@@ -41,13 +41,14 @@ from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir, private
 from kvnode.base.limits import MIB
 from kvnode.storage.disk import files
-from kvnode.storage.disk.disk_space import DiskSpace, require_space
+from kvnode.storage.disk.disk_space import COPY_REMEDY, DiskSpace, require_space
 from kvnode.storage.disk.reserve_file import ReserveFile
 from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FLUSHED, seal
 from kvnode.storage.layout import (
     DATA,
     INCOMING,
+    PREVIOUS,
     RECEIVED,
     has_snapshot,
     incoming_folder,
@@ -55,6 +56,7 @@ from kvnode.storage.layout import (
 )
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail, decode_tail
 from kvnode.storage.store import MAP_ONLY_THE_FILE
+from kvnode.storage.verification import previous_bytes
 
 SYNC_BYTES = 16 * MIB
 UNSYNCED_BYTES_MAX = 128 * MIB  # reached when the disk is slower than the network
@@ -120,8 +122,7 @@ class IncomingFolder:
             if folder != self.path or not resume:
                 remove_folder(folder)
         if not resume:
-            ReserveFile(self.root.parent).make_room_for_copy(self.name.size)
-            require_space(self.root, self.name.size, "the snapshot being sent to this member")
+            self._make_room()
             self.path.mkdir(mode=0o700)
             self._save_progress(0)
             fsync_dir(self.root)
@@ -137,6 +138,20 @@ class IncomingFolder:
         # waits for space would use what the reserve file has just given up.
         if DiskSpace(str(self.root)).low():
             os.posix_fallocate(self._fd, 0, self.name.size)
+
+    def _make_room(self) -> None:
+        """Takes space from the reserve file if that helps. Errors: DiskFullError."""
+        size = self.name.size
+        reserve = ReserveFile(self.root.parent)
+        reserve.make_room_for_copy(size)
+        remedy = COPY_REMEDY
+        # A corrupt member never deletes the previous database, which may be the last intact copy.
+        if size <= reserve.space.copy_bytes_max(reserve.spare_bytes() + previous_bytes(self.root)):
+            remedy = (
+                f"free up space, or delete {self.root / PREVIOUS}, "
+                "which holds this member's database from before its last snapshot"
+            )
+        require_space(self.root, size, "the snapshot being sent to this member", remedy)
 
     def _save_progress(self, received: int) -> None:
         files.write_checked(self.path / RECEIVED, f"{self.name.file} {self.name.size} {received}")

@@ -20,7 +20,9 @@ from kvnode.base.errors import CorruptionError, DecodeError, DiskError
 from kvnode.storage.disk import disk_space
 from kvnode.storage.generation import GenerationBuilder, install
 from kvnode.storage.layout import (
+    DATA,
     FLUSHED,
+    PREVIOUS,
     RECEIVED,
     current_generation,
     generations,
@@ -370,6 +372,30 @@ def test_insufficient_space_fails_before_writing(
     with pytest.raises(DiskError, match="free up space"):
         IncomingFolder(tmp_path, CLUSTER, file.name).open()
     assert not folders(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "previous_mib, is_linked, helps", [(12, False, True), (1, False, False), (12, True, False)]
+)
+def test_the_previous_database_is_named_if_deleting_it_makes_room(
+    tmp_path: Path,
+    snapshot: tuple[OutgoingFile, Content],
+    monkeypatch: pytest.MonkeyPatch,
+    previous_mib: int,
+    is_linked: bool,
+    helps: bool,
+) -> None:
+    """A small copy needs its own size and an eighth of the reserve, which is 8 MiB."""
+    file, _ = snapshot
+    previous = tmp_path / PREVIOUS
+    previous.mkdir()
+    (previous / DATA).write_bytes(os.urandom(previous_mib << 20))
+    if is_linked:
+        os.link(previous / DATA, tmp_path / "current")
+    monkeypatch.setattr(disk_space.DiskSpace, "free", lambda _: 1 << 20)
+    with pytest.raises(DiskError, match="free up space") as caught:
+        IncomingFolder(tmp_path, CLUSTER, file.name).open()
+    assert (f"delete {previous}," in str(caught.value)) == helps
 
 
 def test_stopped_or_failed_copy_leaves_no_files(tmp_path: Path) -> None:
