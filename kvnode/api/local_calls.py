@@ -145,6 +145,8 @@ async def invoke(
     if timeout is not None and timeout < TIMEOUT_SECONDS_MIN:
         raise Refused(Grpc.DEADLINE_EXCEEDED, DEADLINE_TEXT)
     with closing(AsyncCall(services, path, metadata, user, peer=peer, author=author)) as call:
+        if timeout is not None:
+            call.call.set_timeout(timeout)  # so that the metrics tell a timeout from a cancellation
         call.send(request)
         call.half_close()
         if is_gone:

@@ -40,8 +40,10 @@ RPC_METERS = (
     metrics.MESSAGES_SENT,
     metrics.RPCS_HANDLED,
     metrics.RPC_TIME,
+    metrics.GRPC_RECEIVED_BYTES,
+    metrics.GRPC_SENT_BYTES,
 )
-"""`_add_rpcs` labels their series, and reports the counters even while they are 0."""
+"""They have a series for each RPC. `_add_rpcs` reports the counters even while they are 0."""
 ALARMS = {1: "NOSPACE", 2: "CORRUPT"}
 OF_FULLEST_GATEWAY = (metrics.CONNECTIONS_BYTES, metrics.CONNECTIONS_LIMIT_BYTES)
 """A sum of these would hide one full gateway from the alert."""
@@ -63,6 +65,8 @@ class MetricReadings:
     """The Unix time at which each kind of certificate expires."""
     leases_renewed: int = 0
     leases_expired: int = 0
+    is_extensive: bool = False
+    """--metrics=extensive. Without it etcd has no RPC_TIME, and its alert on that stays quiet."""
 
 
 def _format_number(value: float) -> str:
@@ -227,12 +231,13 @@ def _add_rpcs(page: MetricsPage, gateways: Sequence[Region]) -> None:
         *counts, total = read(times, series)
         if any(counts):
             page.add_histogram(times, times.bounds, counts, total / times.unit, **labels)
-        if rpc.service.startswith(("etcdserverpb.", "v3")):
-            calls = read_counter(metrics.RPCS_STARTED, series)
-            started["unary" if kind == "unary" else "stream"] += calls
+        calls = read_counter(metrics.RPCS_STARTED, series)
+        started["unary" if kind == "unary" else "stream"] += calls
     for kind, count in started.items():
         if count:
             add(metrics.CLIENT_REQUESTS, count, type=kind, client_api_version="unknown")
+    for meter in (metrics.GRPC_RECEIVED_BYTES, metrics.GRPC_SENT_BYTES):
+        add(meter, sum(read_counter(meter, series) for series in metrics.RPC_SERIES.values()))
 
 
 def render(readings: MetricReadings) -> bytes:
@@ -244,6 +249,8 @@ def render(readings: MetricReadings) -> bytes:
     _add_member(page, readings)
     _add_processes(page, readings.use)
     _add_rpcs(page, readings.regions[GATEWAY:])
+    if not readings.is_extensive:
+        page.omit(metrics.RPC_TIME)
     return "".join(line for lines in page.lines.values() for line in lines).encode()
 
 

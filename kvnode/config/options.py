@@ -99,7 +99,7 @@ class OptionValues:
     cors: tuple[str, ...] = _option(("*",), "Origins that browsers may call from.")
     host_whitelist: tuple[str, ...] = _option(("*",), "Host names allowed in HTTP without TLS.")
     enable_grpc_gateway: bool = _option(True, "Serve the JSON API under /v3/.")
-    metrics: str = _option("basic", "basic or extensive. Both include the RPC histograms.")
+    metrics: str = _option("basic", "basic, or extensive, which adds the RPC latency histograms.")
     max_concurrent_streams: int = _option(
         UINT32_MAX,
         "Maximum open calls per connection.",

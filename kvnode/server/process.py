@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import setproctitle
 
-from kvnode._core.shared import meters, stack_dumps, work
+from kvnode._core.shared import meters, metrics, stack_dumps, work
 from kvnode.base import failpoint
 from kvnode.config.node_config import Config
 from kvnode.server.heartbeats import Heartbeats
@@ -148,4 +148,6 @@ def set_up_child(role: str, context: ProcessContext) -> None:
     regions = {"applier": meters.APPLIER, "consensus": meters.CONSENSUS, "relay": meters.RELAY}
     region = regions.get(role, meters.GATEWAY + context.number)
     meters.attach(context.layout.counters, region)
+    if role == "gateway":
+        metrics.count_lost_calls(meters.Region(context.layout.counters, region))
     work.use_real_time()

@@ -18,12 +18,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.clients.http_requests import ask
-from tests.support.paths import ROOT
+from tests.support.metrics import listed_under
 from tests.support.servers.cluster import Cluster, EtcdCluster
 from tests.support.servers.etcd import find, why_missing
 from tests.support.waiting import wait_until
 
-PAGE = ROOT / "docs/reference/metrics.md"
 MEMBERS = 2
 
 KEY, VALUE, LEASE = "YQ==", "eHl6", 77
@@ -37,6 +36,10 @@ REQUESTS: tuple[tuple[str, dict[str, Any], int], ...] = (
     ("kv/range", {"key": KEY, "serializable": True}, 200),
     ("kv/range", {"key": KEY, "revision": 999}, 400),
     ("kv/deleterange", {"key": KEY}, 200),
+    ("lock/lock", {"name": KEY, "lease": LEASE}, 200),
+    ("kv/put", {"key": "Yw==", "lease": LEASE}, 200),
+    *(("kv/put", {"key": key}, 200) for key in ("eDE=", "eDI=", "eDM=")),
+    ("kv/deleterange", {"key": "eA==", "range_end": "eQ=="}, 200),
     ("kv/compaction", {"revision": 4, "physical": True}, 200),
     ("lease/keepalive", {"ID": LEASE}, 200),
     ("lease/revoke", {"ID": LEASE}, 200),
@@ -53,7 +56,7 @@ COUNTED = (
     "etcd_debugging_lease_renewed_total", "etcd_debugging_lease_ttl_total_sum",
     "etcd_debugging_server_alarms", "etcd_server_request_duration_seconds_count",
     "etcd_server_has_leader", "etcd_server_is_leader", "etcd_server_is_learner",
-    "grpc_server_handled_total",
+    "grpc_server_handled_total", "etcd_debugging_mvcc_keys_total",
 )  # fmt: skip
 
 # etcd exports these only after the first event, or after 30 seconds.
@@ -101,14 +104,6 @@ def shapes(text: str) -> dict[str, Shape]:
     return found
 
 
-def left_out() -> list[str]:
-    """Returns the names and patterns that docs/reference/metrics.md lists as omitted."""
-    part = (
-        PAGE.read_text().partition("\n## etcd metrics that kvnode omits\n")[2].partition("\n#")[0]
-    )
-    return re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`.*?) \|", part, re.MULTILINE)))
-
-
 def exercise(cluster: Cluster, ready: Callable[[str], object]) -> str:
     """Sends REQUESTS to the leader and returns its metrics page once it satisfies `ready`."""
     try:
@@ -138,7 +133,10 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
     freed = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count 1"
     echo = re.compile(r"etcd_network_peer_round_trip_time_seconds_count\S+ [1-9]")
     return (
-        exercise(Cluster(folder / "kvnode", MEMBERS), lambda t: freed in t and echo.search(t)),
+        exercise(
+            Cluster(folder / "kvnode", MEMBERS, "--metrics=extensive"),
+            lambda t: freed in t and echo.search(t),
+        ),
         exercise(
             EtcdCluster(folder / "etcd", MEMBERS, "--metrics=extensive"), lambda t: freed in t
         ),
@@ -147,7 +145,7 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
 
 def test_names_types_labels_and_buckets_match_etcd(pages: tuple[str, str]) -> None:
     ours, theirs = map(shapes, pages)
-    out = left_out()
+    out = listed_under("etcd metrics that kvnode omits")
     missing = [n for n in theirs if n not in ours and not any(fnmatch(n, o) for o in out)]
     assert missing == []
     assert {n: ours[n] for n in theirs if n in ours} == {n: theirs[n] for n in theirs if n in ours}
@@ -171,7 +169,7 @@ def test_counts_match_etcd(pages: tuple[str, str]) -> None:
 
 
 @pytest.mark.slow(seconds=40)
-def test_late_heartbeats_and_failed_reads_are_counted(tmp_path: Path) -> None:
+def test_late_heartbeats_and_failed_requests_are_counted(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, MEMBERS)
     try:
         cluster.start()
@@ -191,6 +189,9 @@ def test_late_heartbeats_and_failed_reads_are_counted(tmp_path: Path) -> None:
         while not count("read_indexes_failed"):
             assert ask(leader.port, "POST", "/v3/kv/range", b'{"key": "YQ=="}')[0] == 503
         assert count("slow_read_indexes")
+        assert not count("proposals_failed")
+        assert ask(leader.port, "POST", "/v3/kv/put", b'{"key": "YQ=="}')[0] == 503
+        assert count("proposals_failed")
     finally:
         cluster.kill()
 

@@ -1,6 +1,8 @@
-"""Fake readings for /metrics, and a parser of its text."""
+"""Fake readings for /metrics, a parser of its text, and the lists in its reference."""
 
 from __future__ import annotations
+
+import re
 
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -9,6 +11,7 @@ from kvnode._core.shared.meters import Histogram, Meter
 from kvnode.api.metrics import MetricReadings, encode_probe
 from kvnode.api.node import MemberStatus
 from kvnode.base.system.process_usage import ProcessUsage
+from tests.support.paths import ROOT
 
 
 class FakeRegion:
@@ -85,6 +88,7 @@ def readings() -> MetricReadings:
         keys=12,
         members=[0xABC, 0xDEF],
         leases_renewed=8,
+        is_extensive=True,
         certificates={"server": 1.8e9},
     )
 
@@ -96,3 +100,10 @@ def values(text: str) -> dict[tuple[str, str], float]:
         for family in text_string_to_metric_families(text)
         for s in family.samples
     }
+
+
+def listed_under(heading: str) -> list[str]:
+    """Returns the names and patterns in the first column of a table in the metrics' reference."""
+    page = (ROOT / "docs/reference/metrics.md").read_text()
+    part = page.split(f"\n## {heading}\n")[1].partition("\n#")[0]
+    return re.findall(r"`([^`]+)`", "".join(re.findall(r"^\| (`.*?) \|", part, re.MULTILINE)))

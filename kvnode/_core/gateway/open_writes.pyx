@@ -41,9 +41,10 @@ from kvnode._core.codec.envelope cimport (
 from kvnode._core.codec.field_numbers cimport TAG_TXN_RESPONSE_SUCCEEDED
 from kvnode._core.gateway.slow_requests cimport NO_START
 from kvnode._core.shared.codes cimport *
-from kvnode._core.shared.meters cimport meter_now_ns
+from kvnode._core.shared.meters cimport Counter as MetricCounter, meter_now_ns
 from kvnode._core.shared.request_meters cimport meter_response
 
+from kvnode._core.shared import metrics
 from kvnode._core.shared.refusals import report_dropped_response
 from kvnode.base.errors import DecodeError
 from kvnode.base.limits import COMPACTION_WORK, RESPONSE_BYTES_MAX
@@ -53,6 +54,7 @@ cdef enum:
     FIRST_SLOTS = 256  # few, because even a light load touches every slot in turn
 
 cdef bytes UPGRADE_ADVICE = b"format 3 allows more, after `kvnode upgrade finish`"
+cdef MetricCounter PROPOSALS_FAILED = metrics.PROPOSALS_FAILED
 
 
 cdef GroupSlot *new_table(size_t size) except NULL:
@@ -159,6 +161,7 @@ cdef void count_failed(GroupSlot *slot, const RequestGroup *group) noexcept nogi
     envelope_requests(group, &reader, &left)
     while envelope_next_request(&reader, &left, &request) == ITEM_READ:
         meter_response(request.kind, failed=True, ns=took, times=1)
+    PROPOSALS_FAILED.add(slot.count)
     slot.counted_as_failed = True
 
 

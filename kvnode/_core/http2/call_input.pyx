@@ -202,8 +202,8 @@ cdef class CallInput:
 
     cdef int deliver(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Strips the prefix of a complete message, decompresses it and hands it over."""
-        MESSAGES_RECEIVED.add(1, stream.route.series)
-        GRPC_RECEIVED_BYTES.add(n - PREFIX_BYTES)
+        MESSAGES_RECEIVED.add(1, stream.series)
+        GRPC_RECEIVED_BYTES.add(n - PREFIX_BYTES, stream.series)
         if p[0] == 0:
             return self.hand_over(stream, p + PREFIX_BYTES, n - PREFIX_BYTES)
         if p[0] != 1:

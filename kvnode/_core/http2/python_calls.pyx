@@ -13,6 +13,7 @@ Invariants:
 import binascii
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport uint64_t
 
 from kvnode._core.bytes.buf cimport kv_load_be32, kv_put_bytes
 from kvnode._core.bytes.slices cimport slice_of
@@ -280,6 +281,12 @@ cdef class LocalCall(LocalClient):
         if stream != NULL:
             self.streams.call_input.half_close(stream)
 
+    def set_timeout(self, double seconds) -> None:
+        """Gives the call a deadline, as the header grpc-timeout does."""
+        cdef Stream *stream = self.streams.find(self.call)
+        if stream != NULL:
+            self.streams.set_timeout(stream, <uint64_t> (seconds * 1e6))
+
     def cancel(self) -> None:
         """Cancels the call. Neither on_message nor on_end is called again."""
         if not self.done:
@@ -396,7 +403,8 @@ cdef class InProcessStreams(Streams):
         """Calls a routed method as `user`, or as the owner of a token in `metadata`.
 
         `peer` and `author` are those of the client for which the call is made. It counts as
-        that client's load if `metadata` has a user-agent. The steps of a Lock have none.
+        that client's load if `metadata` has a user-agent. Without `metadata` it is internal, as the
+        steps of a Lock are.
         Flushes call `on_message(bytes)` for each response and finally `on_end(status, text)`.
         """
         cdef LocalCall call = LocalCall(self.accounts, on_message, on_end, peer, author)
@@ -412,7 +420,7 @@ cdef class InProcessStreams(Streams):
                 else:
                     encoded = str(value).encode("latin-1", "replace")
                 self.call_input.on_metadata(stream, slice_of(key), slice_of(encoded))
-            self.open_call(stream)
+            self.open_call(stream, is_internal=metadata is None)
         return call
 
     cdef Stream *new_local_stream(self, LocalClient client, Account *account) except NULL:

@@ -60,6 +60,7 @@ cdef struct Route:
 cdef cppclass CallState:
     Route *route  # NULL if the path is unknown
     void *conn  # its connection's Http2Session; NULL for a local call
+    size_t series  # in the metrics of RPCs: its route's, or NO_RPC if the gateway made it itself
     int32_t id  # the HTTP/2 stream id
     Account *account
     int64_t charged  # bytes charged to the account besides input and output

@@ -50,7 +50,7 @@ cdef class Streams(CallTransport):
     cdef int touch(self, Stream *stream) except -1
     cdef int request_flush(self) except -1
     # The start of a call.
-    cdef int open_call(self, Stream *stream) except -1
+    cdef int open_call(self, Stream *stream, bint is_internal=*) except -1
     cdef void identify_by_certificate(self, Stream *stream) noexcept
     cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept
     cdef int on_held(self, Stream *stream) except -1
@@ -65,6 +65,7 @@ cdef class Streams(CallTransport):
     cdef bint notify_space(self) except -1
     # The end of a call.
     cdef int abandon(self, Stream *stream) except -1
+    cdef bint has_timed_out(self, Stream *stream) noexcept
     cdef int refuse(self, Stream *stream, int status, bytes text) except -1
     cdef int refuse_with_code(self, Stream *stream, Code code) except -1
     cdef int refuse_for_memory(self, Stream *stream) except -1

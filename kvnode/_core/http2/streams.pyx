@@ -63,12 +63,15 @@ cdef enum:
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
     SLOW_MAX = 64
+    LATE_PART = 10  # a call that is abandoned in this last part of its timeout has timed out
+    LATE_TIMEOUT_US_MIN = 950000  # 1 s, less the time that the client took to send the call
 
 cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
 cdef Counter RPCS_HANDLED = metrics.RPCS_HANDLED
 cdef Counter MESSAGES_SENT = metrics.MESSAGES_SENT
 cdef Counter GRPC_SENT_BYTES = metrics.GRPC_SENT_BYTES
 cdef Histogram RPC_TIME = metrics.RPC_TIME
+cdef size_t NO_RPC = metrics.NO_RPC
 
 
 cdef void clear_buffers(Stream *stream, size_t keep) noexcept:
@@ -265,9 +268,13 @@ cdef class Streams(CallTransport):
 
     # --- the start of a call --------------------------------------------------------------------
 
-    cdef int open_call(self, Stream *stream) except -1:
-        """Starts a call whose headers are complete and whose route is known."""
-        RPCS_STARTED.add(1, stream.route.series)
+    cdef int open_call(self, Stream *stream, bint is_internal=False) except -1:
+        """Starts a call whose headers are complete and whose route is known.
+
+        An internal call, such as a step of a Lock, is left out of the metrics of RPCs, as in etcd.
+        """
+        stream.series = NO_RPC if is_internal else stream.route.series
+        RPCS_STARTED.add(1, stream.series)
         stream.opened = True
         self.identify_by_certificate(stream)
         if stream.needs_leader and not self.has_leader:
@@ -356,8 +363,8 @@ cdef class Streams(CallTransport):
 
     cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1:
         """Writes the prefix of a response message of n bytes, and counts the message."""
-        MESSAGES_SENT.add(1, stream.route.series)
-        GRPC_SENT_BYTES.add(n)
+        MESSAGES_SENT.add(1, stream.series)
+        GRPC_SENT_BYTES.add(n, stream.series)
         self.accounts.load.count_response(&stream.account.client, stream.user, stream.route.kind, n)
         return write_prefix(dst, n)
 
@@ -524,9 +531,25 @@ cdef class Streams(CallTransport):
         if stream.opened:
             if stream.route.ends_soon:  # other calls normally end in this way
                 self.accounts.load.count_error(&stream.account.client, stream.user)
-            self.count_end(stream, GRPC_CANCELLED, b"")
+            status = GRPC_DEADLINE_EXCEEDED if self.has_timed_out(stream) else GRPC_CANCELLED
+            self.count_end(stream, status, b"")
             (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
+
+    cdef bint has_timed_out(self, Stream *stream) noexcept:
+        """Returns whether the client of an abandoned call has given up because of its deadline.
+
+        The client's timer starts before ours, so its reset usually arrives just before `expire`
+        would end the call. Calls whose job is to wait, and short timeouts, say nothing about this
+        member's health.
+        """
+        cdef uint64_t deadline_us = self.deadlines_us[stream.call.number]
+        if deadline_us == UINT64_MAX or not stream.route.ends_soon:
+            return False
+        cdef uint64_t timeout_us = deadline_us - stream.started_us
+        if timeout_us < LATE_TIMEOUT_US_MIN:
+            return False
+        return self.now() >= deadline_us - timeout_us // LATE_PART
 
     cdef int refuse(self, Stream *stream, int status, bytes text) except -1:
         """Ends a call with an error that does not come from its method."""
@@ -598,8 +621,8 @@ cdef class Streams(CallTransport):
         if not reported and not route.raw:
             path = <str> route.path
             self.reports.report_call(stream.account, stream.user, path, status, text, us)
-        RPCS_HANDLED.add(1, route.series * GRPC_CODES + status)
-        RPC_TIME.observe(us, 1, route.series)
+        RPCS_HANDLED.add(1, stream.series * GRPC_CODES + status)
+        RPC_TIME.observe(us, 1, stream.series)
         return 0
 
     def set_slow(self, uint64_t us) -> None:

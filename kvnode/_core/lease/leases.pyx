@@ -234,6 +234,7 @@ cdef Code lease_revoke(
     kv_buf_clear(&writer.keys)
     must(lease_keys(writer.txn, id, &writer.keys, &writer.value, &count))
     delete_keys(writer)
+    writer.delete_operations += count
     must(store_delete(writer.txn, TREE_LEASES, id_key(space, id)))
     must(owner_delete(writer.txn, id))
     fold_event(&writer.hash, EVENT_LEASE_REVOKE, id, count)

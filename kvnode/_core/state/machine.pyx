@@ -508,7 +508,7 @@ cdef int bind_to_cluster(MachineState *machine, uint64_t cluster_id) except -1:
 cdef int start(MachineState *machine) except -1 nogil:
     cdef KeyWriter *writer = &machine.executor.writer
     machine.started_ns = meter_now_ns()
-    writer.puts = writer.put_bytes = writer.deletes = 0
+    writer.puts = writer.put_bytes = writer.deletes = writer.delete_operations = 0
     must(store_begin_write(&writer.txn))
 
 
@@ -547,7 +547,7 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
     if machine.responding:
         PUTS.add(writer.puts)
         PUT_BYTES.add(writer.put_bytes)
-        DELETES.add(writer.deletes)
+        DELETES.add(writer.delete_operations)
         REVISION.set(writer.revision)
         COMPACT_REVISION.set(max(writer.compacted, 0))
         meter_applied(meter_now_ns() - machine.started_ns)

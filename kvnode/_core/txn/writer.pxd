@@ -28,7 +28,8 @@ ctypedef struct KeyWriter:
     int64_t compacted  # the compact revision, or NEVER_COMPACTED
     uint64_t puts  # for metrics, counted per transaction of the store
     uint64_t put_bytes  # keys and values of those puts
-    uint64_t deletes
+    uint64_t deletes  # keys
+    uint64_t delete_operations  # as etcd counts them: each DeleteRange, and each key of a lease
     StampSource stamp_source  # of the current request
     Stamp stamp  # of the current revision
     Authors authors

@@ -325,6 +325,7 @@ cdef int64_t write_delete(
     cdef int64_t deleted
     cdef IndexIter index_iter
     cdef IndexEntry old
+    writer.delete_operations += 1
     if request.range_end.n == 0:
         deleted = 1 if delete_key(writer, request.key, &old) else 0
         if deleted and with_prev:

@@ -25,8 +25,10 @@ from kvnode.client.credentials import Credentials
 from kvnode.proto import rpc_pb2 as pb
 from tests.cluster.nemesis import suspended
 from tests.faults.processes.health import metric
+from tests.support.clients.http_requests import ask
 from tests.support.clients.users import FLAGS, Server, both
 from tests.support.clients.watch_stream import WatchStream, dial
+from tests.support.metrics import values
 from tests.support.servers.authority import Authority
 from tests.support.servers.client_tls import ClientTls
 from tests.support.servers.cluster import Cluster, serving
@@ -323,6 +325,28 @@ def test_the_gauges_of_a_dead_gateway_are_reset(tmp_path: Path) -> None:
         wait_until(lambda: metric(node, watchers) == 1, pause=0.1)
         restart_gateway(node, "gateway-1")
         wait_until(lambda: metric(node, watchers) == 0, pause=0.1)
+
+
+def test_the_streams_of_a_dead_gateway_count_as_ended(tmp_path: Path) -> None:
+    def open_streams() -> float:
+        """As the panel "Watch streams" of etcd's dashboard computes them."""
+        samples = values(ask(node.port, "GET", "/metrics")[1].decode())
+        signs = {"grpc_server_started_total": 1, "grpc_server_handled_total": -1}
+        return sum(
+            signs.get(name, 0) * value
+            for (name, labels), value in samples.items()
+            if "etcdserverpb.Watch" in labels
+        )
+
+    with (
+        Node(tmp_path, TWO) as node,
+        connections(node) as (first, second),
+        closing(watch(first)),
+        closing(watch(second)),
+    ):
+        assert open_streams() == 2
+        restart_gateway(node, "gateway-1")
+        wait_until(lambda: open_streams() == 1, pause=0.1)
 
 
 # --- background work ------------------------------------------------------------------------------

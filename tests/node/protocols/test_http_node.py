@@ -49,6 +49,7 @@ APPLY = "op={},success={},version=v3"
 
 
 @pytest.mark.smoke
+@pytest.mark.parametrize("node", [["--metrics=extensive"]], indirect=True)
 def test_metrics_count_what_was_done(node: Node) -> None:
     before = scrape(node.port)
     with Client(node.endpoint) as client:

@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -72,6 +73,11 @@ def test_series_with_labels_appear_after_their_first_event() -> None:
         labels for name, labels in got if name == "etcd_server_range_duration_seconds_count"
     ] == ["success=true"]
     assert got["kvnode_logins_refused_total", ""] == 0
+
+
+def test_the_latency_of_rpcs_is_reported_only_on_request() -> None:
+    """As in etcd, whose alert on it fires for every Lock that waits."""
+    assert b"grpc_server_handling" not in render(replace(readings(), is_extensive=False))
 
 
 def test_histogram_buckets_are_cumulative() -> None:

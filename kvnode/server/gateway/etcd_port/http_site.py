@@ -114,7 +114,7 @@ class HttpSite:
         keys = 0
         if member.view.store is not None and not status.quarantine:
             with member.view.begin_read() as txn:
-                _, keys = counts.total(txn)
+                keys, _ = counts.total(txn)
         members = [] if status.quarantine else [row.id for row in member.members()]
         certificates = self.listener.certificates
         expiries = dict(certificates.expiries) if certificates else {}
@@ -136,6 +136,7 @@ class HttpSite:
                 certificates=expiries,
                 leases_renewed=member.counters.get(LEASES_RENEWED),
                 leases_expired=member.counters.get(LEASES_EXPIRED),
+                is_extensive=self.config.metrics == "extensive",
             )
             return render(readings)
 

@@ -37,7 +37,6 @@ from math import inf
 from kvnode._core.gateway.dispatcher import Dispatcher
 from kvnode._core.gateway.proposer import Proposer
 from kvnode._core.gateway.responses import ResponseWriter
-from kvnode._core.shared import metrics
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Code
 from kvnode.base.failpoint import armed, hit
@@ -202,7 +201,6 @@ class OpenProposals:
         if self.open[number].repeated:
             self.turns.loop.call_later(DISK_FULL_RETRY_SECONDS, self._resend, number)
             return
-        metrics.PROPOSALS_FAILED.add()
         self._end(number, refusal.code)
         self.forget_finished()
 

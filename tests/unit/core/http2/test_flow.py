@@ -6,8 +6,6 @@ import base64
 import os
 import random
 import struct
-from dataclasses import replace
-from pathlib import Path
 
 import h2.events
 import h2.exceptions
@@ -15,13 +13,9 @@ import pytest
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
 from kvnode._core.http2.connection import Connection
-from kvnode._core.shared import meters, metrics
-from kvnode.api.metrics import render
 from kvnode.config.memory_plan import GatewayBudget
-from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
 from tests.fuzz.fuzz_h2 import fuzz, mutate, session
 from tests.support.clients.h2_client import SECOND, SETTINGS_FRAME, Answer, Pair, Server, message
-from tests.support.metrics import readings, values
 
 
 @pytest.fixture
@@ -424,35 +418,6 @@ def test_local_long_message(server: Server) -> None:
     for _ in range(100):
         server.http2.flush()
     assert [len(m) for m in local.messages] == [3_000_000] and local.ends == [(0, "")]
-
-
-def test_counters(server: Server, pair: Pair, tmp_path: Path) -> None:
-    put, watch = "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
-    methods = EchoMethods(server.http2, [])
-    server.http2.routes.add(put.encode(), methods, ECHO)
-    server.http2.routes.add(watch.encode(), methods, CHAT, True, True)
-    (tmp_path / "counters").touch()
-    meters.create(str(tmp_path / "counters"), 1)
-    meters.attach(str(tmp_path / "counters"), meters.GATEWAY)
-    pair.call(put, message(b"abc"))
-    stream = pair.open(watch, grpc_timeout="1S")
-    pair.run()
-    server.later(2 * SECOND)
-    pair.run()
-    assert pair.answers[stream].status == 4
-
-    region = meters.Region(str(tmp_path / "counters"), meters.GATEWAY)
-    got = values(render(replace(readings(), regions=[region] * (meters.GATEWAY + 1))).decode())
-    put = "grpc_method=Put,grpc_service=etcdserverpb.KV,grpc_type=unary"
-    watch = "grpc_method=Watch,grpc_service=etcdserverpb.Watch,grpc_type=bidi_stream"
-    for name in ("started_total", "msg_received_total", "msg_sent_total", "handling_seconds_count"):
-        assert got[f"grpc_server_{name}", put] == 1
-    assert region.read(metrics.GRPC_RECEIVED_BYTES) == region.read(metrics.GRPC_SENT_BYTES) == [3]
-    assert got["grpc_server_handled_total", f"grpc_code=OK,{put}"] == 1
-    assert got["grpc_server_handled_total", f"grpc_code=DeadlineExceeded,{watch}"] == 1
-    assert got["grpc_server_handling_seconds_bucket", f"{watch},le=0.5"] == 0
-    assert got["grpc_server_handling_seconds_bucket", f"{watch},le=1.0"] == 1
-    assert 1.0 <= got["grpc_server_handling_seconds_sum", watch] < 1.2
 
 
 def test_the_response_reader_skips_incomplete_messages() -> None:
