@@ -49,6 +49,12 @@ backup:
   serviceAccountName: ""  # for a cloud's workload identity
   resources: {}
 
+# Objects for the Prometheus Operator, whose custom resource definitions must be installed.
+monitoring:
+  podMonitor: false       # scrapes the members and the archiver
+  prometheusRule: false   # has the alerts of alerts.yml; one release is enough for all clusters
+  labels: {}              # labels by which your Prometheus selects both, such as release: prometheus
+
 # Numbers of members, such as [0]. This STOPS THE CLUSTER, and starts an idle pod on the volume of
 # each listed member, in which you can run `kvnode recover` or `kvnode backup restore`.
 maintenance: []

@@ -13,6 +13,8 @@ from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 from kvnode.client.credentials import Credentials
 from tests.deploy.kubelets import Kubelets
 from tests.support.paths import ROOT
@@ -31,6 +33,17 @@ def run(*words: str | Path, stdin: str = "") -> str:
     done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=SECONDS_MAX)
     assert done.returncode == 0, f"{done.stdout}{done.stderr}"
     return done.stdout
+
+
+def render(values: object, *flags: str, release: str = "kvnode") -> list[Any]:
+    text = run(
+        program("helm"), "template", release, CHART, "--values=-", *flags, stdin=json.dumps(values)
+    )
+    return [found for found in yaml.safe_load_all(text) if found]
+
+
+def of_kind(objects: list[Any], kind: str) -> list[Any]:
+    return [found for found in objects if found["kind"] == kind]
 
 
 def tls_storage_flags(endpoints: str, login: Credentials) -> list[str]:

@@ -17,7 +17,7 @@ from kvnode.base.errors import UnavailableError
 from kvnode.cli.commands.backup import backup
 from kvnode.config.loader import load_config
 from kvnode.server.bootstrap import bootstrap_record
-from tests.deploy.kubernetes import CHART, ApiServer, Namespace, api_server, run
+from tests.deploy.kubernetes import CHART, ApiServer, Namespace, api_server, of_kind, render, run
 from tests.support.servers.programs import program
 
 pytestmark = pytest.mark.deploy
@@ -59,17 +59,6 @@ VALUES = {
         "backup": {"archive": "s3://bucket/kvnode", "serviceAccountName": "default"},
     },
 }
-
-
-def render(values: object, *flags: str, release: str = "kvnode") -> list[Any]:
-    text = run(
-        program("helm"), "template", release, CHART, "--values=-", *flags, stdin=json.dumps(values)
-    )
-    return [found for found in yaml.safe_load_all(text) if found]
-
-
-def of_kind(objects: list[Any], kind: str) -> list[Any]:
-    return [found for found in objects if found["kind"] == kind]
 
 
 def pods_of(objects: list[Any]) -> list[Any]:
@@ -145,6 +134,7 @@ def test_the_network_policy_closes_only_the_peer_port() -> None:
         ({"flags": {"initial-cluster-state": "new"}}, "initial-cluster-state"),
         ({"flags": {"-name": "a"}}, "-name"),
         ({"maintenance": [5]}, "maintenance"),
+        ({"monitoring": {"serviceMonitor": True}}, "serviceMonitor"),
     ],
 )
 def test_the_schema_refuses(values: object, wrong: str) -> None:

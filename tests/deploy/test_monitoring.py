@@ -3,88 +3,34 @@
 from __future__ import annotations
 
 import json
-import math
 import re
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlencode
 
 import pytest
 import yaml
 
+from tests.deploy.prometheus import Prometheus, scraping, static_job
 from tests.support.clients.http_requests import ask
 from tests.support.files.archives import ArchiverProcess
 from tests.support.paths import ROOT
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster
+from tests.support.servers.etcd import require
 from tests.support.servers.node import CLI, Node
-from tests.support.servers.process import Server, free_ports
 from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.deploy
 
-ALERTS = ROOT / "deploy/monitoring/alerts.yml"
+ALERTS = ROOT / "deploy/chart/alerts.yml"
 RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]
 DASHBOARD = json.loads((ROOT / "deploy/monitoring/dashboard.json").read_text())
 JOB = "kvnode"
 WAIT_SECONDS_MAX = 180
-
-
-class Prometheus(Server):
-    """A Prometheus that has the unchanged rules, and scrapes a cluster."""
-
-    name = "prometheus"
-
-    def __init__(self, folder: Path, cluster: Cluster) -> None:
-        (self.port,) = free_ports(1)
-        targets = [node.address for node in cluster.nodes]
-        self.archiver = ArchiverProcess(folder / "archive", targets[0])  # a test may start it
-        (folder / "prometheus.yml").write_text(
-            yaml.safe_dump(
-                {
-                    "global": {"evaluation_interval": "1s", "scrape_interval": "2s"},
-                    "rule_files": [str(ALERTS)],
-                    "scrape_configs": [
-                        {"job_name": JOB, "static_configs": [{"targets": targets}]},
-                        {
-                            "job_name": "archiver",
-                            "static_configs": [{"targets": [self.archiver.address]}],
-                        },
-                    ],
-                }
-            )
-        )
-        super().__init__(
-            [
-                str(program("prometheus")),
-                f"--config.file={folder}/prometheus.yml",
-                f"--storage.tsdb.path={folder}/prometheus",
-                f"--web.listen-address=127.0.0.1:{self.port}",
-            ],
-            lambda line: "ready to receive web requests" in line,
-        )
-
-    def get(self, path: str, **parameters: str) -> Any:
-        status, body = ask(self.port, "GET", f"/api/v1/{path}?{urlencode(parameters)}")
-        assert status == 200, (parameters, body)
-        return json.loads(body)["data"]
-
-    def has_data(self, query: str) -> bool:
-        rows = self.get("query", query=query)["result"]
-        return any(math.isfinite(float(row["value"][1])) for row in rows)
-
-    def alerts(self, name: str, state: str = "") -> list[dict[str, Any]]:
-        """Returns the active alerts of a rule. `state` selects pending or firing ones."""
-        return [
-            alert
-            for alert in self.get("alerts")["alerts"]
-            if alert["labels"]["alertname"] == name and state in ("", alert["state"])
-        ]
 
 
 @pytest.fixture
@@ -98,14 +44,18 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def prometheus(tmp_path: Path, cluster: Cluster) -> Iterator[Prometheus]:
-    server = Prometheus(tmp_path, cluster)
-    try:
-        server.start()
-        yield server
-    finally:
-        server.kill()
-        server.archiver.kill()
+def archiver(tmp_path: Path, cluster: Cluster) -> Iterator[ArchiverProcess]:
+    """An archiver that a test may start."""
+    made = ArchiverProcess(tmp_path / "archive", cluster.nodes[0].address)
+    yield made
+    made.kill()
+
+
+@pytest.fixture
+def prometheus(tmp_path: Path, cluster: Cluster, archiver: ArchiverProcess) -> Iterator[Prometheus]:
+    members = static_job(JOB, [node.address for node in cluster.nodes])
+    with scraping(tmp_path, [members, static_job("archiver", [archiver.address])], ALERTS) as made:
+        yield made
 
 
 def call(node: Node, path: str, **request: object) -> None:
@@ -223,9 +173,63 @@ def test_native_errors_count_beside_a_busy_grpc_port(
     check_firing(tmp_path, "KvnodeRequestsFail", series, {"20m": alerts})
 
 
+@pytest.mark.parametrize(
+    "method, code, alerts",
+    [
+        ("Put", "DeadlineExceeded", 1),
+        ("Lock", "DeadlineExceeded", 0),
+        ("Campaign", "DeadlineExceeded", 0),
+        ("Leader", "Unknown", 0),
+    ],
+)
+def test_waiting_is_not_a_failure(tmp_path: Path, method: str, code: str, alerts: int) -> None:
+    calls = 'grpc_server_handled_total{{grpc_type="unary", grpc_method="{}", grpc_code="{}"}}'
+    series = {calls.format("Range", "OK"): "0+10x30", calls.format(method, code): "0+10x30"}
+    check_firing(tmp_path, "KvnodeRequestsFail", series, {"20m": alerts})
+
+
+def member_series(values: str, labels: str = "") -> dict[str, str]:
+    """Returns the series by which the rules know that a member answers."""
+    return {f"{name}{{{labels}}}": values for name in ("up", "kvnode_process_restarts_total")}
+
+
+def test_a_cluster_whose_pods_vanish_is_down_for_an_hour(tmp_path: Path) -> None:
+    archiver = {f'{name}{{instance="b"}}': "1x120" for name in ("up", "kvnode_archive_lag_seconds")}
+    series = member_series("1x30 stale") | archiver
+    check_firing(tmp_path, "Kvnode.*", series, {"30m": 0, "32m": 1, "89m": 1, "92m": 0})
+
+
+def test_a_cluster_in_another_namespace_does_not_hide_an_outage(tmp_path: Path) -> None:
+    series = member_series("1x30 stale", 'namespace="a"') | member_series("1x60", 'namespace="b"')
+    check_firing(tmp_path, "KvnodeClusterDown", series, {"30m": 0, "40m": 1})
+
+
+def test_a_replaced_pod_with_other_labels_is_no_outage(tmp_path: Path) -> None:
+    old = member_series("1x30 stale", 'node="old"')
+    new = member_series("_x30 1x60", 'instance="b", node="new"')
+    check_firing(tmp_path, "Kvnode.*", old | new, {"33m": 0, "60m": 0})
+
+
+@pytest.mark.parametrize(
+    "entered, is_quarantined, counts",
+    [
+        ("0x30 1x120", "0x150", {"20m": 0, "40m": 1, "100m": 0}),
+        ("_x30 1x120", "_x30 1x5 0x115", {"20m": 0, "40m": 1, "100m": 0}),
+        ("0x30 1x120", "0x30 1x120", {"140m": 1}),
+    ],
+    ids=["between two scrapes", "before the first scrape", "for hours"],
+)
+def test_a_quarantine_is_noticed(
+    tmp_path: Path, entered: str, is_quarantined: str, counts: dict[str, int]
+) -> None:
+    series = {"kvnode_quarantines_total": entered, "kvnode_quarantined": is_quarantined}
+    check_firing(tmp_path, "KvnodeMemberQuarantined", series, counts)
+
+
 def of_member(series: str) -> str:
     name, _, labels = series.removesuffix("}").partition("{")
-    return f'{name}{{job="{JOB}", instance="a", {labels}}}'
+    instance = "" if "instance=" in labels else 'instance="a", '
+    return f'{name}{{job="{JOB}", {instance}{labels}}}'
 
 
 def test_the_archiver_does_not_count_as_a_member(tmp_path: Path) -> None:
@@ -268,7 +272,9 @@ def check_firing(folder: Path, alert: str, series: dict[str, str], counts: dict[
     )
 
 
-def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: Prometheus) -> None:
+def test_every_query_returns_data(
+    tmp_path: Path, cluster: Cluster, archiver: ArchiverProcess, prometheus: Prometheus
+) -> None:
     node = cluster.leader()
     subprocess.run(
         [
@@ -282,7 +288,7 @@ def test_every_query_returns_data(tmp_path: Path, cluster: Cluster, prometheus: 
         check=True,
         timeout=WAIT_SECONDS_MAX,
     )
-    prometheus.archiver.start()
+    archiver.start()
     missing = set(queries())
     assert len(missing) > len(RULES)
 
@@ -355,3 +361,20 @@ def test_killed_members_fire_their_alerts(cluster: Cluster, prometheus: Promethe
     wait_until(lambda: prometheus.alerts("KvnodeNoLeader"), seconds=WAIT_SECONDS_MAX, pause=0.5)
     third.kill()
     wait_until(lambda: prometheus.alerts("KvnodeClusterDown"), seconds=WAIT_SECONDS_MAX, pause=0.5)
+
+
+def test_requests_that_time_out_raise_their_alert(cluster: Cluster, prometheus: Prometheus) -> None:
+    """etcdctl resets a call at its deadline, just before the member would end it."""
+    node = cluster.leader()
+    put = [require("etcdctl"), "--endpoints", node.address, "--command-timeout=2s", "put", "k", "v"]
+    wait_until(lambda: prometheus.has_data("sum(up) == 3"), seconds=WAIT_SECONDS_MAX, pause=0.5)
+    for follower in cluster.followers():
+        follower.kill()
+
+    def is_raised() -> bool:
+        assert subprocess.run(put, capture_output=True, timeout=WAIT_SECONDS_MAX).returncode
+        return prometheus.has_data(
+            'grpc_server_handled_total{grpc_method="Put", grpc_code="DeadlineExceeded"} > 0'
+        ) and bool(prometheus.alerts("KvnodeRequestsFail"))
+
+    wait_until(is_raised, seconds=WAIT_SECONDS_MAX)

@@ -40,7 +40,7 @@ def find(name: str, build: bool = True) -> Path | None:
     found = _existing(name)
     if found or not build:
         return found
-    go = shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
+    go = _find_go()
     if go and name not in _build_errors:
         (PEERS / "bin").mkdir(exist_ok=True)
         with open(PEERS / "bin" / "lock", "w") as lock:
@@ -71,6 +71,27 @@ def etcdctl_or_kvnode() -> list[str]:
 def server_kinds() -> list[type[Node | Etcd]]:
     """Returns Node, followed by Etcd if this machine has it."""
     return [Node, Etcd] if find("etcd") else [Node]
+
+
+def module_folder(module: str) -> Path:
+    """Returns the files of a Go module, or skips the test. Without @VERSION, go.mod decides."""
+    if not (go := _find_go()):
+        pytest.skip(why_missing())
+    done = subprocess.run(
+        [go, "mod", "download", "-json", module],
+        cwd=PEERS,
+        text=True,
+        capture_output=True,
+        timeout=BUILD_SECONDS_MAX,
+        env=os.environ | {"GOTOOLCHAIN": "local"},
+    )
+    if done.returncode != 0:
+        pytest.skip(f"Go could not download {module}: {done.stdout}{done.stderr}")
+    return Path(json.loads(done.stdout)["Dir"])
+
+
+def _find_go() -> str | None:
+    return shutil.which("go") or shutil.which("go", path="/usr/local/go/bin")
 
 
 def _sources(name: str) -> tuple[Path, Path]:
