@@ -45,6 +45,7 @@ DEBIAN = {
     "debootstrap": "debootstrap",
     "ip": "iproute2",
     "iptables": "iptables",
+    "jsonnet": "jsonnet",
     "mkfs.ext4": "e2fsprogs",
     "netavark": "netavark",
     "podman": "podman",
