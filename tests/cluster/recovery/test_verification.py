@@ -17,6 +17,7 @@ from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import MIB
 from kvnode.base.trees import TREE_KEYS
 from kvnode.storage.layout import DATA, PREVIOUS
+from kvnode.storage.quarantine import write_quarantine
 from kvnode.storage.store import open_for_write
 from kvnode.storage.verification import is_verified
 from tests.cluster.recovery.runbook import BLOCKS
@@ -249,6 +250,34 @@ def test_a_copy_takes_the_space_of_the_previous_database(tmp_path: Path, copy: s
             (node if copy == "received" else other).start()
         cluster.settle()
         node.wait_line("deleted the previous database")
+
+
+def test_a_repair_that_lacks_space_names_the_previous_database(tmp_path: Path) -> None:
+    if reason := why_not("mount"):
+        pytest.skip(reason)
+    env = {"KVNODE_TEST_LOG_KEPT_BYTES": str(KEPT_BYTES)}
+    with small_disk(tmp_path, 160) as disk:
+        cluster = Cluster(tmp_path, 3, *FLAGS, env=env, folders={0: disk / "data"})
+        node, *others = cluster.nodes
+        with serving(cluster), Client(others[0].endpoint, timeout=60) as client:
+            for number in range(30):
+                client.put(b"large/%d" % number, bytes(MIB))
+            cluster.settle()
+            node.stop()
+            cut_logs(cluster, others, client)
+            node.env[PAUSE] = str(pause := tmp_path / "pause")
+            pause.touch()
+            node.start()
+            cluster.settle()
+            node.stop()
+
+            previous = previous_file(node).parent
+            write_quarantine(previous.parent, 0, "a test")
+            fill(disk, leave_bytes=40 * MIB)
+            node.begin()
+            node.wait_line(f"or delete {previous},")
+            shutil.rmtree(previous)
+            node.wait_line("clients are served again")
 
 
 def test_a_corrupt_snapshot_is_rejected_and_not_fetched_for_ever(cluster: Cluster) -> None:
