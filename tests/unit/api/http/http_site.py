@@ -36,6 +36,7 @@ class FakeCall:
         self.end = on_end
         self.got: list[Any] = []
         self.half_closed = self.cancelled = self.paused = False
+        self.timeout: float | None = None
         self.on_got: Callable[[FakeCall, Any], None] | None = None
 
     def send(self, raw: bytes) -> None:
@@ -56,6 +57,9 @@ class FakeCall:
 
     def half_close(self) -> None:
         self.half_closed = True
+
+    def set_timeout(self, seconds: float) -> None:
+        self.timeout = seconds
 
     def cancel(self) -> None:
         self.cancelled = True

@@ -89,7 +89,7 @@ def test_metadata_and_deadlines() -> None:
         got = await served.ask("POST", "/v3/kv/put", b"{}", grpc_timeout="10m")
         assert got[0] == 504
         assert got[2] == b'{"code":4,"message":"context deadline exceeded"}'
-        assert site.calls[-1].cancelled
+        assert site.calls[-1].cancelled and site.calls[-1].timeout == 0.01
         got = await served.ask("POST", "/v3/kv/put", b"{}", grpc_timeout="x")
         assert (got[0], got[2]) == (400, b'{"code":3,"message":"invalid grpc-timeout: x"}')
 
