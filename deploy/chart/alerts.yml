@@ -167,17 +167,18 @@ groups:
 
       # Only gRPC has the label grpc_type, so each port is judged by itself. Lock and Campaign wait
       # until their deadline by design, and Leader fails whenever an election has no candidate.
+      # Check is gRPC's health check, whose job is to turn clients away from a member.
       - alert: KvnodeRequestsFail
         expr: |-
           sum without (grpc_code, grpc_method, grpc_service) (
             rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary",
-              grpc_method!~"Lock|Campaign|Leader",
+              grpc_method!~"Lock|Campaign|Leader|Check",
               grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])
             or rate(kvnode_native_handled_total{
               grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
           / sum without (grpc_code, grpc_method, grpc_service) (
             rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary",
-              grpc_method!~"Lock|Campaign|Leader"}[5m])
+              grpc_method!~"Lock|Campaign|Leader|Check"}[5m])
             or rate(kvnode_native_handled_total[5m])) > 0.05
         for: 5m
         labels: {severity: critical}

@@ -180,9 +180,12 @@ def test_native_errors_count_beside_a_busy_grpc_port(
         ("Lock", "DeadlineExceeded", 0),
         ("Campaign", "DeadlineExceeded", 0),
         ("Leader", "Unknown", 0),
+        ("Check", "Unavailable", 0),
     ],
 )
-def test_waiting_is_not_a_failure(tmp_path: Path, method: str, code: str, alerts: int) -> None:
+def test_expected_errors_are_no_failures(
+    tmp_path: Path, method: str, code: str, alerts: int
+) -> None:
     calls = 'grpc_server_handled_total{{grpc_type="unary", grpc_method="{}", grpc_code="{}"}}'
     series = {calls.format("Range", "OK"): "0+10x30", calls.format(method, code): "0+10x30"}
     check_firing(tmp_path, "KvnodeRequestsFail", series, {"20m": alerts})
