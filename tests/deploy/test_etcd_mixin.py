@@ -107,7 +107,8 @@ def take_turns_at_a_lock(server: Server) -> None:
         time.sleep(LOCK_SECONDS)
         call(server, "Unlock", key=key)
 
-    leases = [call(server, "LeaseGrant", TTL=600).ID for _ in range(2)]
+    # A lock's key contains the lease's ID, so random ones would change the number of bytes put.
+    leases = [call(server, "LeaseGrant", ID=lease, TTL=600).ID for lease in (1, 2)]
     with ThreadPoolExecutor(2) as pool:
         for _ in range(5):  # This outlasts two scrapes, which a rate needs.
             list(pool.map(job, leases))
