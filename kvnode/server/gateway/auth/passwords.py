@@ -83,7 +83,6 @@ class PasswordHasher:
         self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2 // gateways)
         self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
         self.free_hashes = self.free_threads  # so a login waits for at most one new hash
-        self.dummy_hash = b""
 
     def create_hash(self, password: str, done: Callable[[bytes], None]) -> Cancel:
         """Call done(hash) later, unless it is cancelled before its turn. Raises ValueError."""
@@ -152,18 +151,22 @@ class PasswordHasher:
         self.logins.on_checked(attempt, matches)
         attempt.done(matches)
 
+    def _salt(self) -> bytes:
+        import bcrypt
+
+        return bcrypt.gensalt(self.cost, b"2a")
+
     def _hash(self, password: bytes) -> bytes:
         import bcrypt
 
-        return bcrypt.hashpw(password, bcrypt.gensalt(self.cost, b"2a"))
+        return bcrypt.hashpw(password, self._salt())
 
     def _matches(self, password: bytes, stored: bytes | None) -> bool:
         import bcrypt
 
-        if not self.dummy_hash:  # for known users too, so that the first check reveals nothing
-            self.dummy_hash = self._hash(b"nobody's")
         try:
-            return bcrypt.checkpw(password, stored or self.dummy_hash) and stored is not None
+            # For an unknown user, bcrypt computes a whole hash too, which never equals a bare salt.
+            return bcrypt.checkpw(password, stored or self._salt())
         except ValueError:
             return False  # a client stored something that is not a bcrypt hash
 

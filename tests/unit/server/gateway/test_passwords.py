@@ -74,8 +74,8 @@ def test_a_login_burst_with_one_password_costs_one_check() -> None:
 
 @pytest.mark.parametrize(
     ("password", "stored"),
-    [(b"wrong", STORED), (b"", STORED), (b"right", CHANGED), (b"right", None), (b"nobody's", None)],
-    ids=["wrong", "empty", "changed", "deleted", "the dummy's"],
+    [(b"wrong", STORED), (b"", STORED), (b"right", CHANGED), (b"right", None), (b"", None)],
+    ids=["wrong", "empty", "changed", "deleted", "unknown and empty"],
 )
 def test_every_miss_costs_a_full_check(loop: Loop, password: bytes, stored: bytes | None) -> None:
     for _ in range(3):

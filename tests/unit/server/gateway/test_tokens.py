@@ -9,7 +9,8 @@ import hmac
 import re
 import struct
 import time
-from functools import cache
+from collections.abc import Callable
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -318,7 +319,7 @@ def test_passwords() -> None:
         assert stored.startswith(b"$2a$04$")
         assert await check("é" * 36, stored)
         assert not await check("e", stored)
-        assert not await check("e", None) and made.dummy_hash
+        assert not await check("e", None)
         assert not await check("e", b"no hash")
         with pytest.raises(ValueError, match="72 bytes"):
             made.create_hash("x" * 73, print)
@@ -336,3 +337,23 @@ def test_unknown_user_has_the_same_bcrypt_cost(monkeypatch: pytest.MonkeyPatch) 
     made._matches(b"x", made._hash(b"y"))
     made._matches(b"x", None)
     assert costs == [b"$2a$05$"] * 2
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_the_first_login_computes_exactly_one_hash(
+    monkeypatch: pytest.MonkeyPatch, is_known: bool
+) -> None:
+    """A check that raises would refuse too, but at once. So only calls that return are counted."""
+    import bcrypt
+
+    stored = bcrypt.hashpw(b"right", bcrypt.gensalt(4)) if is_known else None
+    results = []
+
+    def counted(function: Callable[..., object], *arguments: bytes) -> object:
+        results.append(function(*arguments))
+        return results[-1]
+
+    for name in "hashpw", "checkpw":
+        monkeypatch.setattr(bcrypt, name, partial(counted, getattr(bcrypt, name)))
+    assert not PasswordHasher(None, 4)._matches(b"wrong", stored)  # type: ignore[arg-type]
+    assert results == [False]
