@@ -115,6 +115,8 @@ class ProcessContext:
     """The relay's socket for outgoing connections, and then its listeners."""
     starts: bytes = b""
     """The random number of each start of the data directory. See server/bootstrap/identity."""
+    ends_cutover: bool = False
+    """Whether this is the process's first start after etcd was stopped for a live migration."""
 
     def ready(self, users: bool = False) -> None:
         """Notifies the supervisor that this process is ready.

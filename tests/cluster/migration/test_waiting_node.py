@@ -20,6 +20,8 @@ from tests.support.migration.guide import FINISH
 from tests.support.migration.installation import running_etcd
 from tests.support.servers.authority import Authority, Certificate
 from tests.support.servers.migrating_cluster import Machine, MigratingCluster
+from tests.support.servers.node import Node
+from tests.support.servers.node_storage import metric
 from tests.support.servers.process import free_ports, send_signal
 from tests.support.waiting import wait_until
 
@@ -119,6 +121,42 @@ def test_only_a_sound_node_of_the_same_version_allows_the_fence(
         send_signal(machine.node.pid, signal.SIGCONT)
         cluster.finish()
         cluster.check_moved()
+
+
+def test_only_the_first_start_after_the_cutover_does_not_wait_for_the_scrubber(
+    tmp_path: Path,
+) -> None:
+    pause = tmp_path / "pause"
+    pause.touch()
+
+    def scrubbing_for(seconds: int) -> dict[str, str]:
+        return {
+            "KVNODE_TEST_SCRUB_PAUSE_FILE": str(pause),
+            "KVNODE_TEST_SCRUB_START_SECONDS": str(seconds),
+        }
+
+    with MigratingCluster(tmp_path, 1) as cluster:
+        (machine,) = cluster.machines
+        node = machine.node
+        node.port = machine.etcd.port  # which it takes over
+        node.env |= scrubbing_for(3600)
+        cluster.follow()
+        cluster.finish()
+        cluster.check_moved()
+        assert metric(node, "kvnode_database_verified") == 0
+        pause.unlink()
+        wait_until(lambda: metric(node, "kvnode_database_verified") == 1)
+
+        pause.touch()
+        node.stop()
+        node.env |= scrubbing_for(4)
+        node.start()  # The directory still has the migrator's files.
+        assert node.ready_seconds > 4
+
+    restored = tmp_path / "restored"
+    assert run(["snapshot", "restore", str(tmp_path / "snapshot"), f"--data-dir={restored}"]) == 0
+    with Node(restored, env=scrubbing_for(4)) as other:
+        assert other.ready_seconds > 4
 
 
 def test_a_node_whose_quota_is_too_small_blocks_the_migration(tmp_path: Path) -> None:

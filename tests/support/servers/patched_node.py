@@ -25,6 +25,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_SCRUB_PAUSE_FILE=PATH | the scrubber makes no progress while this file exists |
 | KVNODE_TEST_SCRUB_PHASE=NAME | the scrubber runs only this method of its StoreChecker |
 | KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's steps |
+| KVNODE_TEST_SCRUB_START_SECONDS | how long a start verifies before it serves |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/files/live_database) |
 | KVNODE_TEST_START_SPEED=N | a start is checked, reported and given up N times sooner |
 """
@@ -217,6 +218,12 @@ def scrub_slice_bytes(text: str) -> None:
     scrub.STEP_RANGE_BYTES = int(text)  # type: ignore[attr-defined]
 
 
+def scrub_start_seconds(text: str) -> None:
+    from kvnode.server.applier import scrub_job
+
+    scrub_job.START_SECONDS = float(text)
+
+
 def share_tables(_: str) -> None:
     from kvnode.server.applier import applier_io
     from tests.support.files.live_database import share
@@ -263,6 +270,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         scrub_pause_file,
         scrub_phase,
         scrub_slice_bytes,
+        scrub_start_seconds,
         share_tables,
         busy_file,
         start_speed,

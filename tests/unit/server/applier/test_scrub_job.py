@@ -33,7 +33,12 @@ class Member:
     """A started job on a virtual clock. The step with the number `flaw` has a finding."""
 
     def __init__(
-        self, steps: int, flaw: int = 0, period: float = 3600, in_use: bool = False
+        self,
+        steps: int,
+        flaw: int = 0,
+        period: float = 3600,
+        in_use: bool = False,
+        ends_cutover: bool = False,
     ) -> None:
         self.steps, self.flaw = steps, flaw
         self.now = self.worked = 0.0
@@ -51,7 +56,7 @@ class Member:
         )
         self.send = Mock()
         self.job = ScrubJob(Mock(generation=1), loop, Mock(send=self.send), self.io, period)
-        self.job.start()
+        self.job.start(ends_cutover)
 
     def on_step(self) -> None:
         self.now += STEP_SECONDS
@@ -102,6 +107,15 @@ def test_a_restart_of_only_the_applier_does_not_block() -> None:
     assert member.now == 0
     member.run(1)
     assert member.job.is_verified
+
+
+@pytest.mark.parametrize("period", [0, 3600])
+@pytest.mark.parametrize("flaw", [0, 5])
+def test_a_cutover_does_not_block_but_still_verifies(period: float, flaw: int) -> None:
+    member = Member(steps=10, flaw=flaw, period=period, ends_cutover=True)
+    assert member.now == 0 and not member.job.is_verified
+    member.run(1)
+    assert member.job.is_verified == (not flaw) and member.send.called == bool(flaw)
 
 
 @pytest.mark.parametrize(("steps", "fails"), [(10**6, False), (100, True)])
