@@ -1,8 +1,11 @@
 """Measures a live migration from etcd, and the rollback.
 
 It runs the shell blocks of docs/guides/migrate-from-etcd.md on three members with mutual TLS and
-users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s.
-With a million keys, a round takes about four minutes, and needs 12 GB on the disk.
+users. A script stands in for systemd. Four Go clients write, watch, and hold sessions of 10 s. Two
+log in with a certificate, and two with a password.
+
+With a million keys, a migration takes about five minutes, and needs 12 GB on the disk. With
+`--against`, each round migrates to both builds.
 """
 
 from __future__ import annotations
@@ -10,10 +13,11 @@ from __future__ import annotations
 import random
 import time
 from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Event, Thread
@@ -21,11 +25,13 @@ from typing import Self
 
 from msgspec import UNSET, structs
 
+from bench.harness.other_build import python_of
 from bench.harness.rows import Options, Row, kvnode_row
+from bench.harness.servers import alternate
 from kvnode import put
 from kvnode.client.client import Client
 from kvnode.live_migration.directory import MigrationDirectory, MigrationProgress
-from tests.support.migration.guide import FOLDER, Machine
+from tests.support.migration.guide import FOLDER, KVNODE_BIN, THIS_KVNODE, Machine
 from tests.support.migration.installation import USER, Installation, running_etcd
 from tests.support.migration.witness import Witness
 
@@ -35,7 +41,7 @@ RATE = 1000
 SESSION_SECONDS = 10
 CLIENT_FLAGS = ("--clients=4", f"--rate={RATE}", f"--ttl={SESSION_SECONDS}", f"--user={USER}")
 SAMPLE_SECONDS = 0.05
-GAP_SECONDS_MAX = 5
+GAP_SECONDS_MAX = {"certificates": 3, "passwords": 5}
 LAG_SECONDS_MAX = 1
 MEMORY_MIB_MAX = 512
 GROWTH_MIB_MAX = 16
@@ -118,19 +124,29 @@ def longest_lag(client: Client, machines: Sequence[Machine], seconds: float) -> 
 
 
 def rows(options: Options, rolls_back: bool = False) -> Iterator[Row]:
-    """Migrates a new cluster in each round."""
-    rounds = []
-    for _ in range(options.rounds):
+    """Migrates a new cluster in each round, and another one to the other build, if there is one."""
+
+    def migrate(kvnode: Mapping[str, str]) -> dict[str, Row]:
         with TemporaryDirectory(dir=options.folder.parent) as folder:
-            rounds.append(list(_migrate(replace(options, folder=Path(folder)), rolls_back)))
-    for same_rows in zip(*rounds, strict=True):
-        yield structs.replace(same_rows[0], kvnode=[row.kvnode[0] for row in same_rows])
+            found = _migrate(replace(options, folder=Path(folder)), kvnode, rolls_back)
+            return {row.name: row for row in found}
+
+    builds = [THIS_KVNODE]
+    if options.other_build:
+        builds.append({KVNODE_BIN: str(python_of(options.other_build).parent)})
+    own, *other = alternate(options.rounds, builds, migrate)
+    for name, row in own[0].items():
+        yield structs.replace(
+            row,
+            baseline=[found[name].kvnode[0] for found in chain(*other)],
+            kvnode=[found[name].kvnode[0] for found in own],
+        )
 
 
-def _migrate(options: Options, rolls_back: bool) -> Iterator[Row]:
+def _migrate(options: Options, kvnode: Mapping[str, str], rolls_back: bool) -> Iterator[Row]:
     settings = {"max-txn-ops": str(TXN_PUTS)}
     with (
-        running_etcd(options.folder, "3.7", settings=settings) as (site, operator),
+        running_etcd(options.folder, "3.7", settings=settings, kvnode=kvnode) as (site, operator),
         site.client("n1") as client,
         MemorySampler(operator.machines) as memory,
     ):
@@ -158,7 +174,9 @@ def _migrate(options: Options, rolls_back: bool) -> Iterator[Row]:
         yield kvnode_row("Its peak of private memory", "MiB", max(memory.samples), MEMORY_MIB_MAX)
         yield kvnode_row("Its growth in the second half of the load", "MiB", growth, GROWTH_MIB_MAX)
         yield kvnode_row("From `--finish` to kvnode's first writes", "s", moved_at - finish_begun)
-        yield kvnode_row(GAP, "s", report.gap_seconds, GAP_SECONDS_MAX)
+        yield kvnode_row(GAP, "s", max(report.gap_seconds.values()))
+        for logins, limit in GAP_SECONDS_MAX.items():
+            yield kvnode_row(f"That gap, with {logins}", "s", report.gap_seconds[logins], limit)
         yield kvnode_row("Writes refused with DATA_LOSS", "", report.refused)
         yield kvnode_row("Watches reopened after `invalid auth token`", "", report.reopened)
         for fault in FAULTS:
@@ -168,7 +186,7 @@ def _migrate(options: Options, rolls_back: bool) -> Iterator[Row]:
                 operator.restore_etcd()
                 operator.lift_fence()
                 report = witness.report()
-            yield kvnode_row("Rollback: longest gap", "s", report.gap_seconds)
+            yield kvnode_row("Rollback: longest gap", "s", max(report.gap_seconds.values()))
             yield kvnode_row("Rollback: watches reopened", "", report.reopened)
             for fault in FAULTS:
                 limit = UNSET if fault == "sessions lost" else 0  # etcd's start may take longer

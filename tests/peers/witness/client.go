@@ -184,5 +184,9 @@ func (c *client) finish(found *report) {
 	found.Acknowledged += len(c.acknowledged)
 	found.Refused += len(c.refused)
 	found.Reopened += c.reopened
-	found.GapSeconds = max(found.GapSeconds, c.gap.Seconds())
+	logins := "certificates"
+	if c.store.Username != "" {
+		logins = "passwords"
+	}
+	found.GapSeconds[logins] = max(found.GapSeconds[logins], c.gap.Seconds())
 }

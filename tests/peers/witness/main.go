@@ -27,11 +27,11 @@ const patience = 5 * time.Minute
 
 // report has the fields of Report in tests/support/migration/witness.py, which describes them.
 type report struct {
-	Acknowledged int            `json:"acknowledged"`
-	Refused      int            `json:"refused"`
-	Reopened     int            `json:"reopened"`
-	GapSeconds   float64        `json:"gap_seconds"`
-	Faults       map[string]int `json:"faults"`
+	Acknowledged int                `json:"acknowledged"`
+	Refused      int                `json:"refused"`
+	Reopened     int                `json:"reopened"`
+	GapSeconds   map[string]float64 `json:"gap_seconds"`
+	Faults       map[string]int     `json:"faults"`
 }
 
 func must[T any](value T, err error) T {
@@ -88,7 +88,7 @@ func main() {
 	}
 
 	stopWriting()
-	found := report{Faults: map[string]int{}}
+	found := report{GapSeconds: map[string]float64{}, Faults: map[string]int{}}
 	for _, c := range clients {
 		c.finish(&found)
 	}

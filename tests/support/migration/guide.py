@@ -21,7 +21,8 @@ SETTINGS, SHELL = MIGRATION_GUIDE["1. Prepare"]
 [FINISH] = MIGRATION_GUIDE["6. Cut over"]
 MEMBERS = "n1=https://10.0.0.1:2380,n2=https://10.0.0.2:2380,n3=https://10.0.0.3:2380"
 FOLDER = "/var/lib/kvnode-move"
-THIS_KVNODE = {"/opt/kvnode/bin": str(Path(sys.executable).parent)}
+KVNODE_BIN = "/opt/kvnode/bin"
+THIS_KVNODE = {KVNODE_BIN: str(Path(sys.executable).parent)}
 STAND_INS = Path(__file__).parent
 """The folder with `systemctl`."""
 MIGRATOR_STATUS = "systemctl status --full --lines=25 kvnode-migrator || true"

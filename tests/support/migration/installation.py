@@ -103,7 +103,9 @@ def start_etcd(machines: list[Machine]) -> None:
     machines[0].run(ADD_USERS)
 
 
-def _machine(root: Path, site: Installation, settings: Mapping[str, str]) -> Machine:
+def _machine(
+    root: Path, site: Installation, settings: Mapping[str, str], kvnode: Mapping[str, str]
+) -> Machine:
     for folder in ("etc/default", "etc/systemd/system", "run"):
         (root / folder).mkdir(parents=True)
     flags = {**site.settings(root.name), "data-dir": f"{root}/var/lib/etcd", **settings}
@@ -113,17 +115,24 @@ def _machine(root: Path, site: Installation, settings: Mapping[str, str]) -> Mac
     folders = {folder: f"{root}{folder}" for folder in ("/etc/", "/var/", "/run/")}
     return Machine(
         ["env", f"MACHINE={root}", f"PATH={STAND_INS}:{os.defpath}"],
-        site.own(root.name) | THIS_KVNODE | folders,
+        site.own(root.name) | dict(kvnode) | folders,
     )
 
 
 @contextmanager
 def running_etcd(
-    folder: Path, release: str = "3.7", count: int = 3, settings: Mapping[str, str] | None = None
+    folder: Path,
+    release: str = "3.7",
+    count: int = 3,
+    settings: Mapping[str, str] | None = None,
+    kvnode: Mapping[str, str] = THIS_KVNODE,
 ) -> Iterator[tuple[Installation, Operator]]:
-    """Runs etcd with these extra flags. After a failure, it prints the end of each unit's log."""
+    """Runs etcd with these extra flags. After a failure, it prints the end of each unit's log.
+
+    `kvnode` says which folder replaces KVNODE_BIN in the guides.
+    """
     site = Installation(folder, release, count)
-    machines = [_machine(folder / name, site, settings or {}) for name in site.names]
+    machines = [_machine(folder / name, site, settings or {}, kvnode) for name in site.names]
     try:
         start_etcd(machines)
         yield site, Operator(machines)

@@ -20,8 +20,9 @@ class Report(NamedTuple):
     """The writes that failed with DATA_LOSS."""
     reopened: int
     """The watches that ended with `invalid auth token`, and were opened again."""
-    gap_seconds: float
-    """The longest time between two acknowledged writes of one client."""
+    gap_seconds: dict[str, float]
+    """The longest time between two acknowledged writes of one client, by how the clients log in:
+    with "certificates" or with "passwords"."""
     faults: dict[str, int]
     """How often each kind happened, such as "writes lost". It is empty if all is well."""
 
