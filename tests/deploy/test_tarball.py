@@ -148,6 +148,16 @@ def test_no_folder_of_the_build_is_searched(folder: Path) -> None:
     assert all(Path(path).is_relative_to(folder) for path in of_python)
 
 
+def test_python_runs_with_the_chosen_series_of_openssl(folder: Path) -> None:
+    version = run(folder / "bin/python3", "-c", "import ssl; print(ssl.OPENSSL_VERSION)")
+    assert version.startswith(f"OpenSSL {runtime.OPENSSL_SERIES}.")
+
+
+@pytest.mark.parametrize("machine", runtime.PLATFORMS)
+def test_each_lock_file_has_that_series(machine: str) -> None:
+    assert f"\nopenssl={runtime.OPENSSL_SERIES}." in runtime.lock_file(machine).read_text()
+
+
 def test_checksums_and_permissions(folder: Path) -> None:
     tarball = release_tarball()
     run("env", "-C", tarball.parent, "sha256sum", "--check", f"{tarball}.sha256")

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any
 
 PYTHON_VERSION = "3.11"
+OPENSSL_SERIES = "3.5"
+"""A series with long-term support. docs/internals/releasing.md says when that ends."""
 STANDARD_LIBRARY = f"lib/python{PYTHON_VERSION}"
 SITE_PACKAGES = f"{STANDARD_LIBRARY}/site-packages"
 GLIBC_MINOR = 28
@@ -64,7 +66,7 @@ def install(folder: Path, built_in_prefix: Path) -> None:
 
 
 def update_lock(machine: str) -> None:
-    packages = _resolve(machine, f"python={PYTHON_VERSION}")
+    packages = _resolve(machine, f"python={PYTHON_VERSION}", f"openssl={OPENSSL_SERIES}")
     line = "{name}={version}={build}[sha256={sha256}]\n"
     lock_file(machine).write_text("".join(map(line.format_map, packages)))
 
