@@ -444,7 +444,11 @@ def test_control_frame_floods(server: Server, pair: Pair, frame: bytes) -> None:
         assert pair.transport.total < 1 << 20
     server.later(2 * SECOND)
     assert pair.transport.closed
-    assert server.http2.goaways == 1
+    pair.on_bytes(pair.take())
+    assert pair.goaway and pair.goaway[0] == h2.errors.ErrorCodes.ENHANCE_YOUR_CALM
+    # nghttp2 1.70 doesn't pass PRIORITY frames on. It ends their flood itself, without a text.
+    ended_by_nghttp2 = frame == PRIORITY_FRAME and pair.goaway[1] is None
+    assert ended_by_nghttp2 or server.http2.goaways == 1
 
 
 def test_control_frame_flood_to_a_client_that_reads_nothing(server: Server, pair: Pair) -> None:
