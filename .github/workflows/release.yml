@@ -28,8 +28,18 @@ jobs:
           [ "$GITHUB_REF_TYPE" != tag ] || [ "$GITHUB_REF_NAME" = "v$version" ]
           grep -x "__version__ = \"$version\"" kvnode/__init__.py
           helm show chart deploy/chart | grep -x "appVersion: $version"
+          helm show chart deploy/chart | grep -x "version: $version"
           echo "version=$version" >> "$GITHUB_OUTPUT"
-      - run: helm package deploy/chart --destination dist
+      # The publishing workflow pushes the image to this address, which must be in lower case.
+      - id: chart
+        name: package the chart, with the address of the image
+        env:
+          REGISTRY: ghcr.io
+        run: |
+          line="  repository: $REGISTRY/${GITHUB_REPOSITORY,,}"
+          sed -i "s|^  repository: kvnode$|$line|" deploy/chart/values.yaml
+          grep -xF "$line" deploy/chart/values.yaml
+          helm package deploy/chart --destination dist
       - run: pipx run build --sdist
       - uses: actions/upload-artifact@v4
         with:
@@ -88,7 +98,7 @@ jobs:
           path: dist
           if-no-files-found: error
 
-  # A registry has no drafts, so the image is a file for `docker load`.
+  # A registry has no drafts, so the image is a file until the publishing workflow pushes it.
   image:
     needs: chart-and-source
     runs-on: ${{ matrix.machine }}

@@ -3,7 +3,8 @@
 # 3 or 5. Before you lower it, remove the last two members with `kvnode member remove`.
 members: 3
 
-# Build the image from deploy/Containerfile, and push it to your registry.
+# The chart of a release has the address of that release's image. With the chart from the source
+# code, build the image from deploy/Containerfile, and push it to your registry.
 image:
   repository: kvnode
   tag: ""                 # default: the chart's appVersion

@@ -36,11 +36,16 @@ CONDA = {
 }
 """The conda-forge package of each program. It is installed into CACHE."""
 
-DEBIAN_UNPACKED = {"containerd": "containerd", "promtool": "prometheus"}
+DEBIAN_UNPACKED = {
+    "containerd": "containerd",
+    "docker-registry": "docker-registry",
+    "promtool": "prometheus",
+}
 """These Debian packages are only unpacked into CACHE, because installing them starts services."""
 
 DEBIAN = {
     "aardvark-dns": "aardvark-dns",
+    "buildah": "buildah",
     "conntrack": "conntrack",
     "debootstrap": "debootstrap",
     "ip": "iproute2",
