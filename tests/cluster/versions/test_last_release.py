@@ -68,7 +68,7 @@ def old() -> Build:
 class Upgrade:
     """A cluster under checked load, with an archiver of each version on one archive.
 
-    An upgraded member has `gateways` gateways. The others have one.
+    Each member has `gateways` gateways, with either version.
     """
 
     def __init__(self, cluster: SecureCluster, trial: Trial, old: Build, gateways: int) -> None:
@@ -91,10 +91,8 @@ class Upgrade:
             others = [other for other in self.cluster.nodes if other is not node]
             with self.cluster.root_client(others[0]) as root:
                 cut_logs(self.cluster, others, root)
-        gateways = self.gateways if build is NEW else 1
-        node.env["KVNODE_GATEWAYS"] = str(gateways)
         build.adopt(node).start()
-        wait_until(lambda: len(node.gateway_pids()) == gateways, "all gateways run")
+        wait_until(lambda: len(node.gateway_pids()) == self.gateways, "all gateways run")
         if lagging:
             wait_until(lambda: generation(node) > before, "the snapshot is installed")
         self.trial.wait_ops(30)
@@ -181,12 +179,14 @@ class Upgrade:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, old: Build, monkeypatch: pytest.MonkeyPatch) -> Iterator[SecureCluster]:
+def cluster(
+    tmp_path: Path, old: Build, gateways: int, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[SecureCluster]:
     """A running cluster of the release. Commands run in its folder, and reach it as root."""
     made = SecureCluster(tmp_path)
     for node in made.nodes:
         node.tail = deque()  # keeps the whole log
-        node.env["KVNODE_GATEWAYS"] = "1"
+        node.env["KVNODE_GATEWAYS"] = str(gateways)
     try:
         made.start([old.adopt(node) for node in made.nodes])
         made.add_users()
