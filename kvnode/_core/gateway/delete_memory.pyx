@@ -186,11 +186,13 @@ cdef Status add_keys(Estimator *estimator, const Scan *scan, uint64_t *size) exc
         if entry_is_live(&index_iter.entry):
             rc = measure_key(estimator, &index_iter, scan, size)
             estimate.keys_left -= 1
+        # A Range that has reached its limit ends as if it had no further keys.
         rc = rc or (iter_next(&index_iter) if estimate.keys_left else STATUS_NOT_FOUND)
         if work_clock() >= estimator.until:
             break
     estimate.next_key.clear()
     if rc == STATUS_OK:
+        # The step has ended at a key that is not counted yet. The next one starts there.
         estimate.next_key.assign(index_iter.key.p, index_iter.key.p + index_iter.key.n)
     iter_close(&index_iter)
     if rc not in (STATUS_OK, STATUS_NOT_FOUND):
@@ -206,6 +208,7 @@ cdef Status count_scans(Estimator *estimator, vector[Scan] &scans) except STATUS
     cdef Status rc = STATUS_OK
     while rc == STATUS_OK:
         started = estimate.scans.size()
+        # Finish the last scan that was started, and then start the next.
         if not estimate.next_key.empty():
             rc = add_keys(estimator, &scans[started - 1], &estimate.scans[started - 1])
         elif started < scans.size():
@@ -277,6 +280,7 @@ cdef uint64_t sum_scans(const Estimator *estimator, const TxnReq *txn, size_t *p
         if op.kind == OP_TXN:
             size = sum_scans(estimator, op.body.txn_req, position)
         elif is_scan(estimator, op) and position[0] < estimator.estimate.scans.size():
+            # Only the scans that count_scans has started have an item in `estimate.scans`.
             size = estimator.estimate.scans[position[0]]
             position[0] += 1
         if i < txn.success_n:
@@ -403,5 +407,6 @@ cdef Status estimate_step(
     code[0] = CODE_OK
     if rc in (STATUS_OK, STATUS_PAUSED):
         return rc
+    # The write is too large, or a read has failed. The estimate ends with a refusal (invariant 1).
     code[0] = CODE_DELETE_TOO_LARGE if rc == STATUS_TOO_LARGE else fail_read(rc)
     return STATUS_OK

@@ -78,17 +78,22 @@ cdef class Dispatcher:
             raise MemoryError
         if n > ARENA_KEEP_REQUEST_BYTES:
             kv_arena_free(&self.arena)
+        # A Txn without writes never enters the Raft log, so it may exceed `bytes_max` by the
+        # overhead.
         cdef bint read_only = kind == KIND_TXN and shape.writes == 0
         if code == CODE_OK and n > bytes_max and not read_only:
             code = CODE_REQUEST_TOO_LARGE
         if code or self.closed_code:
             return code or self.closed_code
+        # A purge may enter the Raft log only once the format in force has lease owners.
         if kind == KIND_LEASE_PURGE and self.proposer.format < FORMAT_LEASE_OWNERS:
             return CODE_NEEDS_UPGRADE
         if read_only:
+            # The Txn needs no read index only if it has Ranges, and all of them are serializable.
             stale = shape.serializable != 0 and shape.linearizable == 0
             self.reads.add_read(ref, READ_TXN | (READ_SERIALIZABLE if stale else 0), p, n)
             return CODE_OK
+        # Pressure 0 means that all disks have room. The critical level refuses even deletes.
         cdef uint64_t pressure = disk_pressure_of(self.proposer.counters)
         if pressure and (pressure == PRESSURE_CRITICAL or may_add_data(kind, p, n, &self.arena)):
             return CODE_NO_SPACE

@@ -155,8 +155,10 @@ cdef class KvMethods(MethodHandler):
                     &ref, READ_STREAM | (READ_SERIALIZABLE if req.serializable else 0), p, n
                 )
         else:
+            # With a start time, `slow_requests` reports the call to the logs. A RangeStream keeps
+            # an `arrived_us` of 0, so the HTTP/2 layer reports it.
             ref.arrived_us = self.calls.take_start(call)
-            code = self.dispatcher.take(&ref, method, NULL, p, n)
+            code = self.dispatcher.take(&ref, method, NULL, p, n)  # gRPC has no sessions
         if self.dispatcher.accounts.for_execution(self.dispatcher.held_bytes()) != GO:
             self.dispatcher.accounts.set_overloaded(True)  # stop reading now, not after this turn
         if code:

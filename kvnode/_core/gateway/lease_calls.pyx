@@ -103,7 +103,7 @@ cdef struct LeaseRequest:
     uint64_t callback  # its key in `callbacks` if it is from Python, otherwise 0
     uint32_t user
     int64_t lease
-    bint keys
+    bint keys  # LeaseTimeToLive also asks for the attached keys
 
 # An open keep-alive stream.
 cdef struct KeepAliveStream:
@@ -128,10 +128,10 @@ cdef class LeaseBatch:
 
     cdef int method
     cdef vector[LeaseRequest] requests
-    cdef bytes payload
+    cdef bytes payload  # the frame, kept for resending
     cdef double deadline
-    cdef int64_t revision
-    cdef bytes reply
+    cdef int64_t revision  # this member's, from before the frame was sent
+    cdef bytes reply  # None until consensus has answered
 
 
 cdef class ListingJob:
@@ -324,7 +324,10 @@ cdef class LeaseCalls(MethodHandler):
                 elif method == LEASES:
                     self.hold_back_lists(batch)
             if batch.requests.empty():
+                # The checks above may have refused all requests, or queued them again.
                 continue
+            # The frame has the token that its reply repeats, and then the id of each request's
+            # lease.
             self.scratch.n = 0
             kv_put_u64(&self.scratch, self.next_token)
             if method != LEASES:
@@ -357,6 +360,7 @@ cdef class LeaseCalls(MethodHandler):
         cdef Status rc
         requests.swap(batch.requests)
         for request in requests:
+            # The request stays paused if its user's share or the turn is used up already.
             rc = STATUS_PAUSED
             while (
                 rc == STATUS_PAUSED
@@ -376,6 +380,7 @@ cdef class LeaseCalls(MethodHandler):
             elif work[request.user]:
                 of_served_users.push_back(request)  # these go last in the next turn
             else:
+                # The turn ended before this user got any of it, so the user goes first in the next.
                 self.queued[KEEP_ALIVE].push_back(request)
         for request in of_served_users:
             self.queued[KEEP_ALIVE].push_back(request)
@@ -505,9 +510,12 @@ cdef class LeaseCalls(MethodHandler):
             self.end_job(job, CODE_CANCELLED)
             return True
         if not job.request.callback and self.calls.request_space(job.request.call) <= 0:
+            # The client is not reading. Its listing is dropped, and `on_space` queues the request
+            # again (invariant 4).
             self.forget_job(job)
             self.blocked[key_of(job.request.call)] = job.request
             return True
+        # Only one listing at a time may grow beyond LARGE_BYTES. The others wait (invariant 6).
         if job.listing.held_bytes > LARGE_BYTES:
             if self.large is not None and self.large is not job:
                 return False
@@ -577,6 +585,7 @@ cdef class LeaseCalls(MethodHandler):
         cdef const uint8_t *times
         cdef size_t i
         cdef LeaseRequest request
+        # A request that goes on as a listing is counted again by `add_job`.
         self.open_count -= batch.requests.size()
         for i in range(batch.requests.size()):
             request = batch.requests[i]

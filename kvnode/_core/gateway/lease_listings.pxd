@@ -16,8 +16,8 @@ cdef class Listing:
     cdef size_t held_bytes  # about the size of what it has gathered
     cdef int64_t revision  # for the header
     cdef Code code  # once it has ended
-    cdef size_t listed
-    cdef uint64_t until  # the work at which the step ends
+    cdef size_t listed  # how many keys or ids have been handled for `out`
+    cdef uint64_t until  # the work_clock() at which the step ends
 
     # Runs one step. Returns STATUS_PAUSED, or STATUS_OK once the listing has ended.
     cdef Status step(
@@ -27,8 +27,8 @@ cdef class Listing:
 
 cdef class KeyListing(Listing):
     cdef int64_t lease
-    cdef bint is_alive
-    cdef Attachment at
+    cdef bint is_alive  # the leader knows the lease; otherwise no keys are listed
+    cdef Attachment at  # the revision at which gathering continues
     cdef bint gathered  # it has all keys
     cdef kv_buf keys  # see push_key
     cdef kv_buf order  # a u32 offset into `keys` for each

@@ -94,7 +94,7 @@ cdef class KeyListing(Listing):
                 visit_lease_keys(reader.txn, self.lease, &self.at, gather_key, <void *> self)
             )
         check_memory(self.keys.err or self.order.err)
-        self.at.sub += 1
+        self.at.sub += 1  # the next step starts after the last key that was visited
         self.held_bytes = self.keys.n
         if self.held_bytes > LEASE_KEYS_BYTES_MAX:
             report_refused_call("its lease has too many keys to list: read them with a Range")
@@ -108,11 +108,14 @@ cdef class KeyListing(Listing):
         cdef kv_slice key
         cdef Status rc
         self.until = work_clock() + STEP_WORK
+        # The listing gathers the keys, sorts them, and encodes them. Each phase can pause.
         if not self.gathered:
+            # Each step has a new snapshot, so the permission is checked again (invariant 2).
             rc = admission.admit_lease(reader, user, self.lease, write=False, code=&self.code)
             if rc == STATUS_OK and self.code == CODE_OK:
                 self.code = self.gather(reader)
             if rc != STATUS_OK or self.code != CODE_OK:
+                # Either the check has paused, or the listing ends with the refusal in `code`.
                 return rc
         cdef size_t count = self.order.n // sizeof(uint32_t)
         if not self.gathered:

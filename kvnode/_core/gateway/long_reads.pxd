@@ -46,7 +46,7 @@ cdef cppclass LongRead:
     uint64_t left  # unsent bytes of the current message
     uint64_t steps  # so far
     uint64_t sent  # bytes of all chunks so far
-    uint64_t queued_ns
+    uint64_t queued_ns  # when the first read of its set in `read_queue` arrived
     uint64_t started_ns
     int64_t charged  # bytes of `out` charged to the client's account
     int64_t held  # bytes of the request charged to it

@@ -29,12 +29,12 @@ cdef cppclass ClientConnection:
     int64_t queued  # bytes of large messages that libzmq holds
     int64_t charged  # response bytes charged to the account
     uint32_t user
-    uint64_t session
+    uint64_t session  # of its HELLO; 0 if it has none
     uint64_t inflight  # bytes of unanswered requests
-    uint64_t credit
+    uint64_t credit  # the limit for `inflight`
     uint64_t blocked_us  # when it was last able to send
     uint64_t receiving_us  # when RECEIVING was last sent
-    uint64_t seen_us
+    uint64_t seen_us  # when a message or the backlog of its client was last handled
     uint32_t streams  # open streams (native_streams)
     uint32_t held  # requests that wait for a rate limit
     uint32_t responses  # in `out`

@@ -187,6 +187,8 @@ cdef class NativeConnections(ResponseWriter):
         cdef uint32_t routing_id = kv_load_u32(<const uint8_t *> self.zmq.data(ident) + 1)
         if self.by_routing_id.count(routing_id):
             return self.by_routing_id[routing_id]
+        # The routing id is new. Find its TCP connection by the descriptor that the message came
+        # from.
         self.sockets.poll()
         cdef AcceptedSocket socket = self.sockets.open.get(self.zmq.get(body, ZMQ_SRCFD_))
         if socket is None or socket.ended:
@@ -201,6 +203,8 @@ cdef class NativeConnections(ResponseWriter):
         else:
             conn = self.unused.back()
             self.unused.pop_back()
+        # A reused connection keeps `queued` and `active`. libzmq may still hold messages for the
+        # previous client, and subtracts them from `queued` when it frees them.
         conn.phase = AWAITING_HELLO
         conn.blocked = False
         holder = AccountHolder(self.accounts, partial(self.evict, conn.number))
@@ -346,10 +350,12 @@ cdef class NativeConnections(ResponseWriter):
                 if not conn.blocked:
                     conn.blocked_us = self.now_us
                 conn.blocked = not self.send_responses(conn)
+            # Sending drops the connection if its client is gone.
             if not in_use(conn):
                 conn.active = False
                 continue
             is_queued = self.charge(conn)
+            # It stays active while libzmq holds its bytes, so that a later flush refunds them.
             conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
@@ -382,6 +388,7 @@ cdef class NativeConnections(ResponseWriter):
         if queued_bytes(conn) > QUEUED_MAX or not allocate_counted(self, conn, &message, n):
             return False
         if not self.send_ident(conn):
+            # EAGAIN means that the client's queue in libzmq is full, so a later turn retries.
             is_gone = self.zmq.err() != EAGAIN
             self.zmq.close(&message)
             if is_gone:
@@ -411,11 +418,15 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint send_responses(self, ClientConnection *conn) noexcept:
         """Sends the batch. Returns False if the socket is full or the client is gone."""
         if conn.out.err:
+            # An allocation has failed, so the batch is incomplete and can't be sent.
             self.drop(conn)
             return False
+        # Finish the message that is partly sent, because later responses must not overtake it.
         if conn.long_out.n and not self.send_pieces(conn):
             return False
         if conn.responses and conn.out.n > PIECE_BYTES:
+            # The batch is too large for one message (invariant 5). Its buffer becomes `long_out`,
+            # and new responses go into a new one.
             write_header(conn.out.p, OP_RESPONSES, conn.responses)
             conn.long_out = conn.out
             kv_buf_init(&conn.out)
@@ -536,7 +547,7 @@ cdef class NativeConnections(ResponseWriter):
         free_buffers(conn)
         if conn.streams:
             conn.streams = 0
-            self.ended.push_back(key_of(conn))
+            self.ended.push_back(key_of(conn))  # NativeStreams.flush ends them
         self.accounts.count_out(conn.account, -conn.charged)
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests

@@ -180,8 +180,8 @@ cdef class NativeRequests:
     """
 
     cdef:
-        bint was_empty
-        uint64_t sends_when_empty
+        bint was_empty  # the last `drain` found nothing, and no input is expected
+        uint64_t sends_when_empty  # `conns.sends` before that `drain`
         NativeConnections conns
         Dispatcher dispatcher
         NativeStreams streams
@@ -271,6 +271,8 @@ cdef class NativeRequests:
         cdef bint more
         cdef ClientConnection *conn
         connections.start_reading(now_us)
+        # Each call serves one backlog. That counts as a message, so that the caller does not take
+        # the socket for empty.
         if self.backlogs:
             count += 1
             self.serve_backlog(next(iter(self.backlogs)), pending_max)
@@ -284,6 +286,8 @@ cdef class NativeRequests:
                     continue
                 connections.sockets.on_router_empty()
                 break
+            # The ROUTER puts the routing id before the client's frames. Further frames are received
+            # only to discard them, and `on_frames` then refuses the message.
             size = self.next_frame(&body)
             more = connections.zmq.more(&body)
             while more:  # the protocol allows only one frame
@@ -298,6 +302,7 @@ cdef class NativeRequests:
                 try:
                     self.on_frames(conn, &body, size)
                 except Exception as error:
+                    # An unexpected error ends only this client's connection, not the gateway.
                     connection_errors.report(error)
                     connections.disconnect(conn)
         connections.zmq.close(&ident)
@@ -322,6 +327,7 @@ cdef class NativeRequests:
             except Exception as error:
                 connection_errors.report(error)
                 connections.disconnect(conn)
+        # Unless `resume` has put it back, this backlog is finished, replaced or abandoned.
         if self.backlogs.get(key) is not backlog:
             backlog.holder.close()
         return 0
@@ -366,6 +372,7 @@ cdef class NativeRequests:
         socket.on_message(size)
         RECEIVED_BYTES.add(connections.zmq.size(first))
         if socket.ended:
+            # The gateway has disconnected this client, so what libzmq still delivers is ignored.
             connections.drop(conn)
         elif not connections.zmq.more(first):
             self.on_message(
@@ -387,6 +394,7 @@ cdef class NativeRequests:
     cdef int on_message(self, ClientConnection *conn, const uint8_t *p, size_t n) except -1:
         cdef NativeConnections connections = self.conns
         cdef const NativeHeader *header = read_header(p, n)
+        # A message must not overtake the backlog of its connection.
         if self.backlogs and key_of(conn) in self.backlogs:
             return self.postpone(conn, p[:n])
         if header == NULL:
@@ -462,6 +470,7 @@ cdef class NativeRequests:
         if conn.long_in.err:
             raise MemoryError
         connections.holder_of[conn.number].add(n)
+        # On a slow link, the whole message takes long. Show the client that its pieces arrive.
         if connections.now_us > conn.receiving_us + RECEIVING_US:
             conn.receiving_us = connections.now_us
             connections.send_plain(conn, OP_RECEIVING, b"")
@@ -486,6 +495,7 @@ cdef class NativeRequests:
         cdef NativeConnections connections = self.conns
         cdef size_t at = 0
         cdef NativeHeader rest = header[0]
+        # Session 0 means that these requests use no session.
         if header.session != 0 and header.session != conn.session:
             return connections.fail(
                 conn, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO"
@@ -517,7 +527,7 @@ cdef class NativeRequests:
         cdef const Item *item
         login = connections.login_of[conn.number]
         if login is not None and login.has_expired():
-            conn.user = USER_INVALID
+            conn.user = USER_INVALID  # admission then refuses the requests that need a login
         for i in range(header.count):
             if work_done() >= until:
                 header.count -= i
@@ -546,6 +556,8 @@ cdef class NativeRequests:
                 return False  # it was disconnected at its memory limit
             at += item.size
         if connections.accounts.for_read(conn.account) == REFUSE:
+            # Too many of the client's requests wait in its account (invariant 3 of
+            # native_connections).
             connections.disconnect_for(conn, NO_MEMORY)
         elif at != n:
             connections.fail(conn, CODE_MALFORMED, b"bytes after the last item")
@@ -569,6 +581,7 @@ cdef class NativeRequests:
             &conn.account.client, conn.user, item.kind, kv_slice(p, item.size)
         ):
             return self.start_item(conn, &ref, item, &position, p)
+        # The client is over its rate limit. The request is copied, because it outlives the message.
         cdef HeldRequest held = HeldRequest()
         held.ref = ref
         held.item = item[0]
@@ -661,6 +674,7 @@ cdef class NativeRequests:
         if self.conns.accounts.for_request(conn.account) == REFUSE:
             self.conns.disconnect_for(conn, NO_MEMORY)
             return 0
+        # `NativeConnections.respond_to_request` refunds this charge.
         self.conns.holder_of[conn.number].add(event_cost(ref.size))
         self.conns.add_event(
             (

@@ -87,12 +87,14 @@ cdef class NativeStream(LocalClient):
                 return 0
             n = self.next_chunk(stream, PART_BYTES)
             if n == 0 and self.left:
+                # `left` counts the bytes of the current message that are still to be sent. Here
+                # only the message's length prefix was queued, so there is no part to send yet.
                 break
             dst = conns.add_response(
                 self.conn, self.id, CODE_OK, RESPONSE_MORE | (RESPONSE_PART if self.left else 0), n
             )
             self.streams.take_output(stream, dst, n)
-            self.window -= n
+            self.window -= n  # a message that has begun may make it negative
         if stream.finished:
             code, detail = code_of(
                 stream.status, stream.text.p[: stream.text.n].decode("utf-8", "replace")

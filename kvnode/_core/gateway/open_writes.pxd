@@ -60,9 +60,9 @@ cdef class OpenWrites:
         dict batches  # their bytes, by number
         list finished  # the numbers of proposals that are fully answered
         ordered_set[uint64_t] own_open  # unanswered sequences of the gateway's own session
-        uint64_t incarnation
+        uint64_t incarnation  # tells this gateway process from earlier ones
         uint8_t format  # in force
-        int64_t response_max
+        int64_t response_max  # in bytes; a larger response is replaced with APPLIED
         readonly bint session_ended  # the gateway's session has expired, so nothing is executed
         readonly uint64_t sealed_bytes  # of the sealed proposals that are not finished
         int sealed_scans  # in those proposals

@@ -249,6 +249,8 @@ cdef class OpenWrites:
             verdict = res_next_group(&reader, &group)
             if verdict != ITEM_READ:
                 break
+            # A late or repeated result finds no slot (invariant 1). A result for an earlier gateway
+            # process could find a wrong one, so the incarnation must match too.
             slot = self.slots.find(group.slot)
             if slot != NULL and group.incarnation == self.incarnation:
                 self.answer_group(slot, &group, last_resent, now)
@@ -267,6 +269,8 @@ cdef class OpenWrites:
         cdef Code code
         cdef Code refusal = group.code
         if slot.sequence and group.code == CODE_OUTCOME_UNKNOWN:
+            # The applier has evicted the gateway's own session or this outcome, so the gateway must
+            # restart. These clients don't know that session, and get an ambiguous error.
             self.session_ended = True
             refusal = CODE_UNAVAILABLE
         elif refused and slot.proposal <= last_resent:
@@ -277,6 +281,7 @@ cdef class OpenWrites:
         while res_next(&results, &left, &result) == ITEM_READ and i < slot.count:
             self.maybe_note_end(slot, i, result.code, result.body.n, now_ns)
             code = refusal if refused else result.code
+            # The body of this refusal becomes a detail in the text of the client's error.
             if code == CODE_TOO_MUCH_WORK and result.kind == KIND_TXN:
                 if self.format < FORMAT_FREE_PASSES:
                     result.body = slice_of(UPGRADE_ADVICE)
@@ -284,6 +289,7 @@ cdef class OpenWrites:
             self.settle(&refs[i], code, group.state, result.body.p, result.body.n)
             i += 1
             if not slot.counted_as_failed:
+                # Only a request without a result counts as failed, not one that returns an error.
                 meter_response(result.kind, failed=False, ns=now_ns - slot.since_ns, times=1)
         # The remaining requests have no result.
         code = refusal if refused else CODE_UNAVAILABLE
@@ -315,6 +321,7 @@ cdef class OpenWrites:
 
     cdef int note_end(self, GroupSlot *slot, uint32_t item, Code code, size_t size) except -1:
         """Finds a write in its proposal, and reports it. Its response has `size` bytes."""
+        # The slot has only handles, so the request's kind and body come from the proposal.
         cdef bytes batch = self.batches.get(slot.proposal, b"")
         cdef kv_rd reader, requests
         cdef uint32_t _, groups, left
@@ -402,11 +409,12 @@ cdef class OpenWrites:
         while envelope_next_group(&reader, &left, &group) == ITEM_READ:
             slot = self.slots.find(group.slot)
             if slot == NULL:
-                continue
+                continue  # this group has been answered already
             refs = requests_of(slot)
             failed = False
             for i in range(slot.count):
                 if writer is not None:
+                    # The handle of a physical compaction names `compactions` as its writer.
                     if self.compactions.original_writer(&refs[i]) != <int> writer.number:
                         continue
                 failed = True
@@ -414,6 +422,7 @@ cdef class OpenWrites:
                 if writer is None:
                     self.settle(&refs[i], code, STATE_REFUSED, NULL, 0)
                 else:
+                    # The write stays open in its account until its slot ends.
                     self.writers.of(&refs[i]).refuse(&refs[i], code)
             if failed:
                 count_failed(slot, &group)

@@ -41,15 +41,15 @@ cdef class Proposer:
         vector[RequestHandle] own_refs  # the next group of the gateway's own session
         kv_buf own_body  # the encoded requests of that group
         kv_buf grant  # a completed LeaseGrantRequest
-        uint64_t lease_seed
-        int64_t lease_ttl_min
+        uint64_t lease_seed  # the state of the generator of lease ids
+        int64_t lease_ttl_min  # in seconds; 0 until `complete_grants` is called
         uint64_t member
-        uint64_t incarnation
-        uint64_t own_session
-        uint64_t own_sequence
-        uint64_t proposal_next
+        uint64_t incarnation  # tells this gateway process from earlier ones
+        uint64_t own_session  # 0 until it is registered
+        uint64_t own_sequence  # for the next group of that session
+        uint64_t proposal_next  # the number of the current proposal
         uint64_t since_ns  # when the current proposal was started
-        uint64_t soft_bytes
+        uint64_t soft_bytes  # PROPOSAL_BYTES_SOFT (invariant 3)
         int batch_scans  # in the current proposal
 
     # Returns the size of the current proposal.

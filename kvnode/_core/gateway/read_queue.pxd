@@ -36,9 +36,9 @@ cdef class ReadQueue:
         ResponseWriters writers
         MemoryAccounts accounts
         Admission admission
-        ReadSet waiting
-        ReadSet arriving
-        ReadSet serializable
+        ReadSet waiting  # a read index has been requested for them (invariant 1)
+        ReadSet arriving  # they get the next read index
+        ReadSet serializable  # they need none
         LongReads longs
         RespHeader head
         uint64_t queued_ns  # when the first read of the current set arrived

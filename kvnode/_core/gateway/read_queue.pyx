@@ -252,6 +252,9 @@ cdef class ReadQueue:
                 self.note_end(&item, kv_slice(p, item.n), CODE_CANCELLED, size=0)
                 continue
             account = self.accounts.of(&item.ref)
+            # The read waits if its client has no room, or has had its share of the turn (invariants
+            # 3 and 5). It is queued again later, and then gets a new read index unless it is
+            # serializable.
             had_share = self.accounts.used_turn_budget(account) or work_clock_reached(until)
             if had_share or self.accounts.for_read(account) != GO:
                 self.postpone(&item.ref, item.flags, p, item.n)
@@ -279,6 +282,7 @@ cdef class ReadQueue:
         if code == CODE_OK and self.admission.auth_enabled and item.ref.user != USER_NODE:
             code = self.admission.admit_read(reader, item.ref.user, req.key, req.range_end)
         cdef kv_slice body = kv_slice(p, item.n)
+        # A request may name a time instead of a revision. A `time_ms` of 0 means that it doesn't.
         if code == CODE_OK and req.time_ms:
             code = self.resolve_time(reader, &req, &body)
         if code:
@@ -290,6 +294,7 @@ cdef class ReadQueue:
         elif req.range_end.n:
             self.serve_short(reader, writer, item, &req, body)
         else:
+            # A single key needs no steps, so it is read directly into the response.
             out = writer.open_response(&item.ref)
             base = out.n
             code = reader_serve(reader, KIND_RANGE, body.p, body.n, &self.head, out)
@@ -351,6 +356,8 @@ cdef class ReadQueue:
             state.items_bytes_max = self.longs.sort_space()
             rc = read_step(reader, &state, out, self.longs.first_work(needs_sorting(req)))
             if rc == STATUS_PAUSED:
+                # The Range needs more steps (invariant 2). `longs` takes over the state and the
+                # output so far, so the open response is withdrawn.
                 done = kv_slice(out.p + base, out.n - base)
                 self.longs.take(self.start_of(item, body), &state, phase, done)
                 return writer.undo_response(&item.ref)

@@ -61,6 +61,8 @@ def outline(message):
     memset(counts, 0, sizeof(counts))
     while seen < FIELDS_MAX and next_field(&fields):
         seen += 1
+        # Fields without bytes or a message are counted under the number 0, which the result leaves
+        # out.
         number = delimited_number(&fields)
         if number < NUMBERS:
             if counts[number] == 0:
@@ -135,6 +137,8 @@ cdef class SlowRequests:
     ) except -1:
         cdef Account *account = self.accounts.of(ref)
         cdef uint64_t ended_us = meter_now_ns() // 1000
+        # `queued_ns` belongs to a whole proposal or set of reads, and may precede this request's
+        # arrival. A write has no start of its own, so its end is used.
         times = (
             ref.arrived_us,
             max(ref.arrived_us, queued_ns // 1000),

@@ -207,6 +207,7 @@ cdef class WriteScheduler:
             return WAIT_WRITE_WINDOW
         if not self.accounts.may_start_write(client, write.returns_values):
             return WAIT_UNREAD_OUTPUT
+        # If another write already waits for the open scans to end, this one must not overtake it.
         if write.scans:
             if self.scans_wait:
                 return WAIT_RANGE_SCANS
@@ -243,6 +244,7 @@ cdef class WriteScheduler:
         cdef int i
         cdef bint progressed = False
         cdef uint64_t until = work_clock() + QUEUE_WORK
+        # `record_wait` sets `scans_wait` and `held_clients` again for the writes that still wait.
         self.scans_wait = False
         self.accounts.start_turn(backlogged)
         self.window_sharers = self.held_clients
@@ -313,12 +315,16 @@ cdef class WriteScheduler:
             if work_clock_reached(until) or self.accounts.used_turn_budget(account):
                 return True
             waiting = &account.waiting[queue].front()
+            # A request whose caller has left is only removed from the queue.
             if self.writers.of(&waiting.ref).alive(&waiting.ref):
                 code = CODE_OK
                 if waiting.needs_estimate and self.charge_deletes(waiting, &code) == STATUS_PAUSED:
+                    # The write stays first in its queue. Its estimate continues in the next
+                    # iteration, unless the client's share of the turn is used up.
                     self.record_wait(waiting, WAIT_DELETE_ESTIMATE)
                     progressed = True
                     continue
+                # If the first request must go on waiting, so must those after it (invariant 1).
                 if code == CODE_OK and not self.release_request(waiting, queue):
                     break
                 if code != CODE_OK:
@@ -397,6 +403,8 @@ cdef class WriteScheduler:
             code[0] = reader_or_code  # the code that says why there is no snapshot
             return STATUS_OK
         cdef RangeReader reader = reader_or_code
+        # Permission is checked before the first step. A refusal for its size would otherwise tell a
+        # user how much data a forbidden range holds.
         if not estimate_has_started(&waiting.estimate):
             count_work(body.n // DECODED_PER_WORK)
             self.admission.use_snapshot(reader)
