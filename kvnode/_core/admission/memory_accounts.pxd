@@ -36,7 +36,7 @@ cdef enum Queue:
     VALUE_WRITES  # their responses can contain stored values; also all native writes
     QUEUES
 
-# Why a write is not proposed yet, in the order in which gateway/write_scheduler checks.
+# Why a write is not proposed yet. gateway/write_scheduler returns the first reason that it finds.
 cdef enum WaitReason:
     NO_WAIT
     WAIT_EARLIER_WRITE  # an earlier write of its client waits in the same queue
@@ -110,9 +110,9 @@ cdef cppclass Account:
     int64_t expected  # the estimated size of the responses to its open writes
     int64_t estimate  # the estimated size of the next such response
     int64_t turn_bytes  # response bytes queued during `turn`
-    uint64_t turn
-    uint64_t work  # done for it during `served_turn`
-    uint64_t served_turn
+    uint64_t turn  # the last one in which output was queued for it
+    uint64_t work  # in units of the work clock, spent on it during `served_turn`
+    uint64_t served_turn  # the last one in which work was charged to it
     uint64_t write_turn  # the last one in which a waiting write was served
     uint64_t write_bytes  # of its open writes
     int running_reads  # long reads that don't wait for room
@@ -149,12 +149,12 @@ cdef class MemoryAccounts:
     cdef readonly int64_t shared_bytes  # counted once for each recipient
     cdef int64_t buffered_bytes  # the part of in_bytes that is in libraries, such as transports
     cdef readonly uint32_t clients
-    cdef uint64_t turn
+    cdef uint64_t turn  # the number of the current turn
     cdef readonly int64_t fixed_bytes  # the cost of the open connections themselves
     cdef readonly bint overloaded  # too many requests are in execution, so no client is read
     cdef public bint exhausted  # the measured memory is at its limit
     cdef public object measure  # updates `exhausted`
-    cdef uint64_t measured_ns
+    cdef uint64_t measured_ns  # when `measure` last ran
     cdef readonly set holders
     cdef dict connections  # by source address: an OrderedDict whose keys are AccountHolders
     cdef object paused  # how to resume each waiting AccountHolder, oldest first
@@ -272,11 +272,11 @@ cdef class AccountHolder:
     cdef Account *account  # NULL once it is closed
     cdef readonly object evict
     cdef object end_if_idle
-    cdef str source
+    cdef str source  # its key in MemoryAccounts.connections
     cdef uint64_t opened_ns
-    cdef int64_t fixed
-    cdef int64_t added
-    cdef int64_t buffered
+    cdef int64_t fixed  # bytes that the idle connection costs; 0 if it does not count as one
+    cdef int64_t added  # bytes charged through `add`, which `close` refunds
+    cdef int64_t buffered  # the part of `added` that a library holds
     cdef bint admitted  # it may finish its message despite congestion
 
     cdef bint give_way(self) except -1
