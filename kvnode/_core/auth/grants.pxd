@@ -21,7 +21,7 @@ cdef struct Rights:
     bint exists  # a user has this number
     bint root
     PermittedSpan *spans  # those for reading, then those for writing
-    size_t reads
+    size_t reads  # the number of spans for reading
     size_t writes
 
 cdef struct Grants:

@@ -100,7 +100,7 @@ cdef struct PermissionCheck:
     StoreTxn txn
     const Rights *rights
     uint32_t user
-    uint64_t until  # the work at which checks of leases pause
+    uint64_t until  # the work_clock() at which checks of leases pause
     bint undecided  # one of them has paused
 
 cdef struct LeaseCheck:
@@ -236,6 +236,7 @@ cdef Rights *load(PermissionCheck *check, uint32_t user) noexcept with gil:
         record = tree.get(number_key(user))
         if record is None:
             return &NO_USER  # not cached, because an invented number would enlarge the cache
+        # The cache is indexed by user number. NULL marks a user who is not loaded yet.
         if user >= grants.users_n:
             grown = <Rights **>realloc(grants.users, n * sizeof(Rights *))
             if grown == NULL:
@@ -259,10 +260,13 @@ cdef inline Code identify(PermissionCheck *check, uint32_t user) noexcept nogil:
     if user == USER_NOBODY:
         return CODE_USER_EMPTY
     if user == USER_UNKNOWN:
+        # A certificate or a signed token names a user who does not exist.
         return CODE_PERMISSION_DENIED
     if user >= USER_UNRESOLVED:
+        # The remaining special numbers mean that the token is unknown here, invalid or expired.
         return CODE_INVALID_AUTH_TOKEN
     if user & user_old():
+        # The signed token is older than the last change to users or roles.
         return CODE_AUTH_OLD_REVISION
     if user < check.grants.users_n and check.grants.users[user] != NULL:
         check.rights = check.grants.users[user]
@@ -293,8 +297,9 @@ cdef Code check_keys(const Rights *rights, kv_slice key, kv_slice end, bint writ
     if low == 0:
         return CODE_PERMISSION_DENIED
     spans += low - 1
-    if spans.end.n == 0:
+    if spans.end.n == 0:  # the span has no end
         return CODE_OK
+    # Spans neither overlap nor touch, so a permitted range lies within this one span.
     if open_end or kv_slice_cmp(key, spans.end) >= 0 or kv_slice_cmp(end, spans.end) > 0:
         return CODE_PERMISSION_DENIED
     return CODE_OK
@@ -317,6 +322,7 @@ cdef bint permits_attached(void *context, kv_slice key) noexcept nogil:
 
 cdef Code check_lease(PermissionCheck *check, int64_t lease, bint write) noexcept nogil:
     """Checks the keys that were attached since the last check, up to the first forbidden one."""
+    # Lease 0 means no lease. After a pause, CODE_OK grants nothing: `end_check` replaces it.
     if check.rights.root or lease == 0 or check.undecided:
         return CODE_OK
     if check.grants.known_leases == NULL:
@@ -336,6 +342,8 @@ cdef Code check_lease(PermissionCheck *check, int64_t lease, bint write) noexcep
         fail_read(rc)
         return CODE_CORRUPT
     check.undecided = lease_check.paused
+    # Remember where the next check starts, if this one has paused or was expensive. After a
+    # refusal, `at` stays at the forbidden key, so the next check finds it at once.
     if check.undecided or work_done() - before >= KNOWN_WORK_MIN:
         if check.undecided:
             at.sub += 1  # the check paused at a key that is permitted

@@ -332,6 +332,7 @@ class AuthChange:
         parts = parse(given[-1])
         key = value_of(parts, FIELD_PERMISSION_KEY)
         end = value_of(parts, FIELD_PERMISSION_RANGE_END)
+        # An empty end means one key, and a zero byte means all following keys.
         if not key or (end and end != b"\0" and key >= end):
             raise AuthRefusal(CODE_INVALID_AUTH_MGMT)
         name = value_of(message, FIELD_ROLE_GRANT_PERMISSION_NAME)
@@ -341,10 +342,12 @@ class AuthChange:
             (FIELD_PERMISSION_KEY, key),
             (FIELD_PERMISSION_RANGE_END, end),
         )
+        # As in proto3, fields with their default value are not stored.
         new = [(field, value) for field, value in fields if value]
         ranges = [key_range(permission) for permission in permissions]
         replaced = [at for at, granted in enumerate(ranges) if granted == (key, end)]
         if self.format < FORMAT_GRANT_REPLACES:
+            # The permissions are sorted by key, so this is the one that etcd's search finds.
             first = next((at for at, (start, _) in enumerate(ranges) if start >= key), None)
             replaced = [first] if first in replaced else []
         if replaced:
