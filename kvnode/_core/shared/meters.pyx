@@ -119,6 +119,7 @@ cdef class Meter(Metric):
         self.unit = unit
         self.width = width
         self.series_count = PEER_SERIES if peer_label else len(self.labels) or series_count
+        # Gauges have their own part of a region, which `attach` clears when a process restarts.
         if isinstance(self, Gauge):
             self.first_cell = gauges_end
             gauges_end += width * self.series_count
@@ -210,6 +211,7 @@ cdef class Histogram(Meter):
         size_t series_count=1,
     ):
         assert len(bounds) <= BOUNDS_MAX
+        # A series has a cell for each bound, one for larger values, and one for the sum.
         Meter.__init__(
             self, "histogram", name, help, len(bounds) + 2, labels, peer_label, unit, series_count
         )
