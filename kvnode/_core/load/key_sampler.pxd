@@ -15,7 +15,7 @@ cdef class KeySampler:
     cdef int64_t stride  # one of this many chances is taken
     cdef int64_t chances_left  # until the next sample
     cdef uint64_t taken  # in this period, including those without a key
-    cdef uint64_t random
+    cdef uint64_t random  # the state of the random number generator
 
     # Offers a request of `size` bytes that has `items`, or with no items its response.
     cdef inline int offer(self, int kind, kv_slice body, uint64_t items, uint64_t size) except -1:

@@ -90,6 +90,8 @@ cdef class KeySampler:
             body = self.any_field(body, FIELD_PUT_BATCH_PUTS, FIELD_PUT_BATCH_PUTS)
             kind = KIND_TXN if kind == KIND_TXN_BATCH else KIND_PUT
         if kind == KIND_TXN:
+            # Choose an operation of either branch. A nested Txn leaves `body` empty, so it has no
+            # key.
             operation = self.any_field(body, FIELD_TXN_SUCCESS, FIELD_TXN_FAILURE)
             body = self.any_field(
                 operation, FIELD_REQUEST_OP_REQUEST_RANGE, FIELD_REQUEST_OP_REQUEST_DELETE_RANGE
@@ -103,4 +105,5 @@ cdef class KeySampler:
         # All these messages number their key and its end as a Range does.
         key = self.any_field(body, FIELD_RANGE_KEY, FIELD_RANGE_KEY)
         key.n = min(key.n, <size_t> KEY_BYTES_MAX)
+        # A put has its value under the field number of `range_end`.
         return bytes_of(key), kind != KIND_PUT and count_fields(body, FIELD_RANGE_RANGE_END) > 0
