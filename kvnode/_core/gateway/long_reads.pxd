@@ -43,13 +43,13 @@ cdef cppclass LongRead:
     bint more  # `more` and `count` are known once the last message has been sized
     int64_t count
     int64_t keys_max  # of the current message
-    uint64_t left  # unsent bytes of the current message
+    uint64_t unsent_bytes  # of the current message
     uint64_t steps  # so far
-    uint64_t sent  # bytes of all chunks so far
+    uint64_t sent_bytes  # of all chunks so far
     uint64_t queued_ns  # when the first read of its set in `read_queue` arrived
     uint64_t started_ns
-    int64_t charged  # bytes of `out` charged to the client's account
-    int64_t held  # bytes of the request charged to it
+    int64_t charged_bytes  # of `out`, charged to the client's account
+    int64_t held_bytes  # of the request, charged to it
 
 
 cdef class LongReads:
