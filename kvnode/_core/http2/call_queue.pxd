@@ -17,6 +17,14 @@ cdef cppclass QueuedCall:
     int64_t data_bytes  # the payload of its DATA frames
     vector[uint8_t] frames
 
+# The frame that is arriving.
+cdef struct ArrivingFrame:
+    uint8_t header[FRAME_HEADER_BYTES]
+    size_t header_bytes
+    size_t payload_left
+    bint in_header_block  # a CONTINUATION must follow
+    QueuedCall *target  # NULL if the frame goes to nghttp2
+
 
 cdef class CallQueue:
     cdef MemoryAccounts accounts
@@ -24,19 +32,14 @@ cdef class CallQueue:
     cdef AccountHolder holder  # is charged for the queue; None while that is empty
     cdef deque[QueuedCall] calls  # ordered by id
     cdef int64_t data_bytes  # of all `calls`
-    cdef uint32_t urgent_id  # the calls up to this need no slot, because trailers follow them
-    cdef int64_t slots[<int> SLOTS]  # the number of open calls in each Slot
+    cdef uint32_t slot_exempt_id  # the calls up to this need no slot, because trailers follow them
+    cdef int64_t slots_taken[<int> SLOTS]  # the number of open calls in each Slot
     # The call that has last left the queue.
     cdef vector[uint8_t] starting  # its frames, until nghttp2 has them all
-    cdef size_t starting_at
+    cdef size_t starting_passed_bytes
     cdef int64_t early_data_bytes  # what the newest call sent while it was queued
-    # The frame that is arriving.
-    cdef uint8_t header[FRAME_HEADER_BYTES]
-    cdef size_t header_bytes
-    cdef size_t payload_left
-    cdef bint is_behind
-    cdef bint in_header_block  # a CONTINUATION must follow
-    cdef QueuedCall *target  # NULL if the frame goes to nghttp2
+    cdef ArrivingFrame frame
+    cdef bint must_queue_next
     cdef uint32_t newest_id
 
     # Whether `next_piece` has something to do without further input.
@@ -45,7 +48,7 @@ cdef class CallQueue:
     # Takes one step, which may consume the start of `unread`. Returns the next bytes for nghttp2,
     # if any. They are valid until the next step.
     cdef kv_slice next_piece(self, kv_slice *unread) except *
-    cdef void move(self, Stream *stream, Slot slot) noexcept
+    cdef void set_slot(self, Stream *stream, Slot slot) noexcept
     cdef int close(self) except -1
     cdef int check(self, Stream *first) except -1
 
@@ -56,4 +59,4 @@ cdef class CallQueue:
     cdef QueuedCall *find_call(self, uint32_t id) noexcept
     cdef void start_oldest(self) noexcept
     cdef kv_slice continue_start(self) except *
-    cdef void on_behind(self) noexcept
+    cdef void queue_next_call(self) noexcept

@@ -53,7 +53,7 @@ cdef class CallQueue:
     def __cinit__(self, MemoryAccounts accounts not None, evict):
         self.accounts = accounts
         self.evict = evict
-        self.payload_left = PREFACE_BYTES
+        self.frame.payload_left = PREFACE_BYTES
 
     cdef kv_slice next_piece(self, kv_slice *unread) except *:
         # Input comes first, because it may have frames of open calls.
@@ -63,9 +63,9 @@ cdef class CallQueue:
             return self.read_piece(unread)
         return self.continue_start()
 
-    cdef void on_behind(self) noexcept:
+    cdef void queue_next_call(self) noexcept:
         """Queues the next call even if a slot is free, because calls are slow to start."""
-        self.is_behind = True
+        self.must_queue_next = True
 
     cdef int close(self) except -1:
         if self.holder is not None:
@@ -87,20 +87,21 @@ cdef class CallQueue:
             slots[first.slot] += 1
             first = first.next
         for i in range(NO_SLOT + 1, SLOTS):
-            assert slots[i] == self.slots[i]
+            assert slots[i] == self.slots_taken[i]
         return 0
 
     # --- slots ------------------------------------------------------------------------------------
 
-    cdef void move(self, Stream *stream, Slot slot) noexcept:
+    cdef void set_slot(self, Stream *stream, Slot slot) noexcept:
         if stream.slot != NO_SLOT:
-            self.slots[<int> stream.slot] -= 1
+            self.slots_taken[<int> stream.slot] -= 1
         if slot != NO_SLOT:
-            self.slots[<int> slot] += 1
+            self.slots_taken[<int> slot] += 1
         stream.slot = slot
 
     cdef bint has_free_slot(self) noexcept:
-        return self.slots[<int> BRIEF] + self.slots[<int> LASTING] < self.accounts.slots()
+        cdef int64_t taken = self.slots_taken[<int> BRIEF] + self.slots_taken[<int> LASTING]
+        return taken < self.accounts.slots()
 
     cdef bint is_full(self) noexcept:
         return self.holder is not None and self.accounts.for_request(self.holder.account) == REFUSE
@@ -110,9 +111,9 @@ cdef class CallQueue:
             return True
         if self.calls.empty():
             return False
-        if self.target == NULL and (self.payload_left or self.in_header_block):
+        if self.frame.target == NULL and (self.frame.payload_left or self.frame.in_header_block):
             return False  # invariant 1
-        may_start = self.has_free_slot() or self.calls.front().id <= self.urgent_id
+        may_start = self.has_free_slot() or self.calls.front().id <= self.slot_exempt_id
         return self.is_full() or (may_start and not self.accounts.overloaded)
 
     # --- into the queue ---------------------------------------------------------------------------
@@ -120,21 +121,21 @@ cdef class CallQueue:
     cdef kv_slice read_piece(self, kv_slice *unread) except *:
         """Consumes a frame's header, or a part of its payload. Returns it unless it was queued."""
         cdef kv_slice piece
-        if self.payload_left:
-            piece = cut(unread, min(self.payload_left, <size_t> PIECE_BYTES))
-            self.payload_left -= piece.n
+        if self.frame.payload_left:
+            piece = cut(unread, min(self.frame.payload_left, <size_t> PIECE_BYTES))
+            self.frame.payload_left -= piece.n
         else:
-            piece = cut(unread, FRAME_HEADER_BYTES - self.header_bytes)
-            memcpy(self.header + self.header_bytes, piece.p, piece.n)
-            self.header_bytes += piece.n
-            if self.header_bytes < FRAME_HEADER_BYTES:
+            piece = cut(unread, FRAME_HEADER_BYTES - self.frame.header_bytes)
+            memcpy(self.frame.header + self.frame.header_bytes, piece.p, piece.n)
+            self.frame.header_bytes += piece.n
+            if self.frame.header_bytes < FRAME_HEADER_BYTES:
                 return kv_slice(NULL, 0)
-            self.header_bytes = 0
+            self.frame.header_bytes = 0
             self.begin_frame()
-            piece = kv_slice(&self.header[0], FRAME_HEADER_BYTES)
-        if self.target == NULL:
+            piece = kv_slice(&self.frame.header[0], FRAME_HEADER_BYTES)
+        if self.frame.target == NULL:
             return piece
-        cdef vector[uint8_t] *frames = &self.target.frames
+        cdef vector[uint8_t] *frames = &self.frame.target.frames
         cdef size_t before = frames.capacity()
         frames.insert(frames.end(), piece.p, piece.p + piece.n)
         self.holder.add(frames.capacity() - before)
@@ -142,33 +143,33 @@ cdef class CallQueue:
 
     cdef int begin_frame(self) except -1:
         """Counts the work of the frame in `header`, and chooses its target."""
-        cdef size_t length = kv_load_be32(self.header) >> 8
-        cdef int kind = self.header[3], flags = self.header[4]
-        cdef uint32_t id = kv_load_be32(self.header + 5) & STREAM_ID_MASK
+        cdef size_t length = kv_load_be32(self.frame.header) >> 8
+        cdef int kind = self.frame.header[3], flags = self.frame.header[4]
+        cdef uint32_t id = kv_load_be32(self.frame.header + 5) & STREAM_ID_MASK
         cdef bint is_new_call = id > self.newest_id
         cdef size_t bytes_per_work = BYTES_PER_WORK if kind == NGHTTP2_DATA else PARSED_PER_WORK
         count_work(WORK_FRAME + length // bytes_per_work)
-        self.payload_left = length
-        if self.in_header_block:
-            self.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
+        self.frame.payload_left = length
+        if self.frame.in_header_block:
+            self.frame.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
         elif kind == NGHTTP2_HEADERS:
-            self.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
+            self.frame.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
             if is_new_call:
                 self.newest_id = id
             else:
                 # These are trailers. They can't overtake the queued headers (invariant 1), and
                 # their call may hold a slot until they arrive. So the queued calls need none.
-                self.urgent_id = self.newest_id
+                self.slot_exempt_id = self.newest_id
             self.early_data_bytes = 0
-            self.target = NULL
-            must_wait = self.is_behind or not self.has_free_slot()
+            self.frame.target = NULL
+            must_wait = self.must_queue_next or not self.has_free_slot()
             if not self.calls.empty() or (is_new_call and must_wait):
-                self.is_behind = False
-                self.target = self.add_call()
+                self.must_queue_next = False
+                self.frame.target = self.add_call()
         else:
-            self.target = self.find_call(id)
-            if self.target != NULL and kind == NGHTTP2_DATA:
-                self.target.data_bytes += length
+            self.frame.target = self.find_call(id)
+            if self.frame.target != NULL and kind == NGHTTP2_DATA:
+                self.frame.target.data_bytes += length
                 self.data_bytes += length
         return 0
 
@@ -200,20 +201,20 @@ cdef class CallQueue:
     cdef void start_oldest(self) noexcept:
         cdef QueuedCall *call = &self.calls.front()
         self.starting.swap(call.frames)
-        self.starting_at = 0
+        self.starting_passed_bytes = 0
         self.early_data_bytes = call.data_bytes
         self.data_bytes -= call.data_bytes
-        if self.target == call:
-            self.target = NULL
+        if self.frame.target == call:
+            self.frame.target = NULL
         self.calls.pop_front()
         self.holder.add(-QUEUED_CALL_BYTES)
 
     cdef kv_slice continue_start(self) except *:
         """Returns the next piece of `starting`, or frees it after the last one."""
         cdef kv_slice rest = kv_slice(self.starting.data(), self.starting.size())
-        cut(&rest, self.starting_at)
+        cut(&rest, self.starting_passed_bytes)
         cdef kv_slice piece = cut(&rest, PIECE_BYTES)
-        self.starting_at += piece.n
+        self.starting_passed_bytes += piece.n
         count_work(piece.n // PARSED_PER_WORK)
         if piece.n == 0:
             self.holder.add(-<int64_t> self.starting.capacity())

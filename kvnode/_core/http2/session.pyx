@@ -333,7 +333,7 @@ cdef class Http2Session:
             if self.headers.stream == stream:
                 self.headers.end()
             self.windows.end_reservation(stream)
-            self.queue.move(stream, NO_SLOT)
+            self.queue.set_slot(stream, NO_SLOT)
             self.stream_count -= 1
             stream.link[0] = stream.next
             if stream.next != NULL:
@@ -353,17 +353,17 @@ cdef class Http2Session:
         if self.refuse_if_over_limit(stream):
             return 0
         if stream.route != NULL and stream.route.ends_soon:
-            self.queue.move(stream, BRIEF)
+            self.queue.set_slot(stream, BRIEF)
         elif self.must_slow_down():
             # A stream may last for ever, so it can't keep a slot. But Go's KeepAliveOnce opens one
             # for a single message, and a burst of those must queue up too. So it takes a slot
             # until the next `tick`.
-            self.queue.move(stream, LASTING)
+            self.queue.set_slot(stream, LASTING)
         if stream.route != NULL and waits_for_another_call(stream.route):
             # Each Lock starts a Python task, which counts as 1/16 of QUEUE_WORK. So this has the
             # next calls queued. Otherwise a keep-alive that arrives after 200 Locks would wait
             # until all have started.
-            self.queue.on_behind()
+            self.queue.queue_next_call()
         if self.web and stream.route == NULL and not headers.is_grpc:
             stream.route = self.streams.routes.web
             return self.streams.open_call(stream)
@@ -427,9 +427,9 @@ cdef class Http2Session:
 
     cdef void free_lasting_slots(self) noexcept:
         cdef Stream *stream = self.first
-        while self.queue.slots[<int> LASTING]:
+        while self.queue.slots_taken[<int> LASTING]:
             if stream.slot == LASTING:
-                self.queue.move(stream, NO_SLOT)
+                self.queue.set_slot(stream, NO_SLOT)
             stream = stream.next
 
     cdef bint refuse_if_over_limit(self, Stream *stream) except -1:
