@@ -7,8 +7,8 @@ from kvnode._core.loadgen.history cimport Ticket
 from kvnode._core.loadgen.key_set cimport KeySet
 
 # In the order of KINDS.
-cdef enum Action:
-    PUT, BATCH, SWAP, DELETE, READ_MODIFY_WRITE, RANGE, LIST, COUNT, KEEP_ALIVE, GRANT, COMPACT
+cdef enum Step:
+    PUT, BATCH, SWAP, DELETE, READ_BEFORE_PUT, RANGE, LIST, COUNT, KEEP_ALIVE, GRANT, COMPACT
     REVOKE
 
 cdef enum Outcome:
@@ -30,7 +30,7 @@ cdef enum ProbeState:
 
 cdef class RequestTemplate:
     cdef int number
-    cdef Action action
+    cdef Step first_step
     cdef KeySet keys
     cdef bint new_keys
     cdef bint latest_keys
@@ -52,7 +52,7 @@ cdef class RequestTemplate:
 cdef class LoadRequest:
     cdef RequestTemplate template
     cdef KeySet keys
-    cdef Action action
+    cdef Step step
     cdef int64_t planned  # nanoseconds
     cdef int64_t index  # of its first key
     cdef uint64_t random

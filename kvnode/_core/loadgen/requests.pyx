@@ -138,7 +138,7 @@ cdef class RequestTemplate:
 
     def __init__(self, number, operation, KeySet keys not None):
         self.number = number
-        self.action = KINDS.index(operation.kind)
+        self.first_step = KINDS.index(operation.kind)
         self.keys = keys
         self.new_keys = operation.distribution == "new"
         self.latest_keys = operation.distribution == "latest"
@@ -148,7 +148,7 @@ cdef class RequestTemplate:
         self.txn_ops = operation.txn_ops
         self.limit_min, self.limit_max = operation.limits
         self.compact_at = keys.revision
-        if keys.verify and self.action == RANGE and self.limit_max:
+        if keys.verify and self.first_step == RANGE and self.limit_max:
             keys.sort_model()
 
     def __dealloc__(self):
@@ -174,7 +174,7 @@ cdef class LoadRequest:
         cdef kv_slice key
         self.template = template
         self.keys = keys
-        self.action = template.action
+        self.step = template.first_step
         self.random = random
         self.key_count = template.txn_ops
         if template.new_keys:
@@ -189,16 +189,16 @@ cdef class LoadRequest:
         self.compared_revision = self.list_revision = self.compact_revision = 0
         self.unlisted = 0
         self.probe = NO_PROBE
-        if self.action == LIST or self.action == COUNT:
+        if self.step == LIST or self.step == COUNT:
             self.start = keys.prefix
         elif template.limit_max:
             key = keys.key(index)
             self.start = key.p[:key.n]
-        elif self.action == COMPACT:
+        elif self.step == COMPACT:
             self.compact_revision = template.take_compact_revision()
-        elif self.action == KEEP_ALIVE:
+        elif self.step == KEEP_ALIVE:
             self.lease = keys.leases[index % len(keys.leases)]
-        elif self.action == SWAP or self.action == DELETE:
+        elif self.step == SWAP or self.step == DELETE:
             self.compared_revision = keys.revision_of(index)
         if keys.verify:
             self.plan_probe()
@@ -207,7 +207,7 @@ cdef class LoadRequest:
         cdef int64_t position_in_period = self.template.take_request_number() % PROBE_PERIOD
         if position_in_period >= 2:
             return
-        if self.action not in (SWAP, DELETE):
+        if self.step not in (SWAP, DELETE):
             self.probe = PROBE_DUE
             return
         # One probe compares with an older revision, and the other claims that the key is new.
@@ -224,7 +224,7 @@ cdef class LoadRequest:
         return self.kind == KIND_PUT or self.kind == KIND_TXN
 
     cdef int64_t planned_ns(self) noexcept:
-        if self.action == DELETE:
+        if self.step == DELETE:
             return DELETE_PLANNED_NS
         return self.planned
 
@@ -232,28 +232,28 @@ cdef class LoadRequest:
         """Returns the next request, and sets `kind` and `stored_bytes`."""
         cdef kv_buf *body = &self.template.body
         kv_buf_clear(body)
-        if self.action == PUT:
+        if self.step == PUT:
             self.kind = KIND_PUT
             self.keys.encode_put(body, self.index, self.planned, self.random)
-        elif self.action in (BATCH, SWAP, DELETE):
+        elif self.step in (BATCH, SWAP, DELETE):
             self.kind = KIND_TXN
             self.encode_txn(body, &self.template.part)
-        elif self.action in (READ_MODIFY_WRITE, RANGE, LIST, COUNT):
+        elif self.step in (READ_BEFORE_PUT, RANGE, LIST, COUNT):
             self.kind = KIND_RANGE
             self.encode_range(body)
-        elif self.action == COMPACT and self.probe == PROBING:
+        elif self.step == COMPACT and self.probe == PROBING:
             self.kind = KIND_RANGE
             put_bytes_field(body, TAG_RANGE_KEY, slice_of(self.keys.prefix))
             put_int_field(body, TAG_RANGE_REVISION, self.compact_revision - 1)
-        elif self.action == COMPACT:
+        elif self.step == COMPACT:
             self.kind = KIND_COMPACT
             put_int_field(body, TAG_COMPACTION_REVISION, self.compact_revision)
             put_int_field(body, TAG_COMPACTION_PHYSICAL, self.template.physical)
-        elif self.action == GRANT:
+        elif self.step == GRANT:
             self.kind = KIND_LEASE_GRANT
             put_int_field(body, TAG_LEASE_GRANT_TTL, GRANT_SECONDS)
         else:
-            self.kind = KIND_LEASE_REVOKE if self.action == REVOKE else KIND_LEASE_KEEP_ALIVE
+            self.kind = KIND_LEASE_REVOKE if self.step == REVOKE else KIND_LEASE_KEEP_ALIVE
             put_int_field(body, TAG_LEASE_REVOKE_ID, self.lease)
         if body.err:
             raise MemoryError
@@ -270,21 +270,21 @@ cdef class LoadRequest:
 
     cdef int encode_txn(self, kv_buf *body, kv_buf *part) except -1:
         cdef int64_t index
-        if self.action != BATCH:
+        if self.step != BATCH:
             put_int_field(part, TAG_COMPARE_TARGET, COMPARE_MOD)
             put_bytes_field(part, TAG_COMPARE_KEY, self.keys.key(self.index))
             kv_put_u8(part, TAG_COMPARE_MOD_REVISION)  # written even if it is 0
             kv_put_varint(part, self.compared_revision)
             put_message_field(body, TAG_TXN_COMPARE, part.p, part.n)
             kv_buf_clear(part)
-        if self.action == DELETE:
+        if self.step == DELETE:
             put_bytes_field(part, TAG_DELETE_RANGE_KEY, self.keys.key(self.index))
             move_operation(body, TAG_TXN_SUCCESS, TAG_REQUEST_OP_REQUEST_DELETE_RANGE, part)
         else:
             for index in range(self.index, self.index + self.key_count):
                 self.keys.encode_put(part, index, self.planned, self.random)
                 move_operation(body, TAG_TXN_SUCCESS, TAG_REQUEST_OP_REQUEST_PUT, part)
-        if self.action != BATCH:
+        if self.step != BATCH:
             put_bytes_field(part, TAG_RANGE_KEY, self.keys.key(self.index))
             move_operation(body, TAG_TXN_FAILURE, TAG_REQUEST_OP_REQUEST_RANGE, part)
 
@@ -298,7 +298,7 @@ cdef class LoadRequest:
             put_int_field(body, TAG_RANGE_REVISION, self.list_revision)
         put_int_field(body, TAG_RANGE_SERIALIZABLE, self.template.serializable)
         put_int_field(body, TAG_RANGE_KEYS_ONLY, self.template.keys_only)
-        put_int_field(body, TAG_RANGE_COUNT_ONLY, self.action == COUNT)
+        put_int_field(body, TAG_RANGE_COUNT_ONLY, self.step == COUNT)
 
     cdef int64_t limit(self) noexcept:
         cdef int64_t least = self.template.limit_min
@@ -310,10 +310,10 @@ cdef class LoadRequest:
         """Returns an Outcome."""
         if self.is_write():
             return self.on_write(slice_of(response))
-        if self.action in (READ_MODIFY_WRITE, RANGE, LIST, COUNT):
+        if self.step in (READ_BEFORE_PUT, RANGE, LIST, COUNT):
             return self.on_range(slice_of(response))
         self.key_count = 0
-        if self.action != COMPACT:
+        if self.step != COMPACT:
             return self.on_lease(slice_of(response))
         if self.probe == PROBING:
             return self.report_wrong("a compacted revision can still be read")
@@ -326,12 +326,12 @@ cdef class LoadRequest:
         """Returns an Outcome."""
         if self.is_write():
             self.on_unknown_outcome()
-        elif self.action == COMPACT and text == COMPACTED:
+        elif self.step == COMPACT and text == COMPACTED:
             if self.probe == PROBING:
                 self.keys.history.checked.compactions += 1
                 return DONE
             return NO_WORK
-        elif self.action == REVOKE and text == LEASE_NOT_FOUND and self.keys.verify:
+        elif self.step == REVOKE and text == LEASE_NOT_FOUND and self.keys.verify:
             if self.probe == PROBING:
                 return DONE
             return self.report_wrong("a lease that was granted does not exist")
@@ -350,20 +350,20 @@ cdef class LoadRequest:
     cdef void on_unknown_outcome(self) noexcept:
         cdef int64_t index
         for index in range(self.index, self.index + self.key_count):
-            self.keys.on_unknown_change(index, is_delete=self.action == DELETE)
+            self.keys.on_unknown_change(index, is_delete=self.step == DELETE)
 
     cdef int on_lease(self, kv_slice response) except -1:
         cdef int64_t lease = int_at(response, FIELD_LEASE_GRANT_RESPONSE_ID)
         cdef int64_t seconds = int_at(response, FIELD_LEASE_GRANT_RESPONSE_TTL)
         if self.keys.verify:
             self.keys.history.checked.leases += 1
-        if self.action == GRANT:
+        if self.step == GRANT:
             if self.keys.verify and (not lease or seconds < GRANT_SECONDS):
                 return self.report_wrong("a new lease has no ID, or too little time")
-            self.action = REVOKE
+            self.step = REVOKE
             self.lease = lease
             return NEXT_STEP
-        if self.action == REVOKE:
+        if self.step == REVOKE:
             if self.probe == PROBING:
                 return self.report_wrong("a lease that was revoked still exists")
             if self.probe == PROBE_DUE:
@@ -382,7 +382,7 @@ cdef class LoadRequest:
         cdef KeySet keys = self.keys
         cdef int64_t index
         cdef int64_t revision = header_revision(response)
-        cdef bint compares = self.action in (SWAP, DELETE)
+        cdef bint compares = self.step in (SWAP, DELETE)
         cdef bint probed = self.probe == PROBING
         cdef kv_slice otherwise
         if keys.verify and (problem := self.check_write(response)):
@@ -397,7 +397,7 @@ cdef class LoadRequest:
                 bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)
             ).revision
             return NEXT_STEP if probed else CONFLICT
-        if self.action == DELETE and not self.compared_revision:
+        if self.step == DELETE and not self.compared_revision:
             self.key_count = 0  # the key did not exist
         for index in range(self.index, self.index + self.key_count):
             keys.on_change(index, revision, self.planned_ns())
@@ -415,11 +415,11 @@ cdef class LoadRequest:
             self.keys.history.checked.reads += 1
             if problem := self.check_range(response, header_revision(response), self.key_count):
                 return self.report_wrong(problem)
-        if self.action == READ_MODIFY_WRITE:
-            self.action = PUT
+        if self.step == READ_BEFORE_PUT:
+            self.step = PUT
             self.key_count = 1
             return NEXT_STEP
-        if self.action == LIST and int_at(response, FIELD_RANGE_RESPONSE_MORE):
+        if self.step == LIST and int_at(response, FIELD_RANGE_RESPONSE_MORE):
             key = decode_record(last).key
             self.start = key.p[:key.n] + b"\0"
             self.list_revision = self.list_revision or header_revision(response)
@@ -431,13 +431,13 @@ cdef class LoadRequest:
 
     cdef str check_write(self, kv_slice response):
         cdef int64_t revision = header_revision(response)
-        cdef bint succeeded = self.action == PUT or int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED)
+        cdef bint succeeded = self.step == PUT or int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED)
         cdef kv_slice result = kv_slice(NULL, 0)
         cdef KeyValueFields current
         # Only the delete of an absent key changes nothing.
-        cdef int64_t changes = 0 if self.action == DELETE and not self.compared_revision else 1
+        cdef int64_t changes = 0 if self.step == DELETE and not self.compared_revision else 1
         self.keys.history.checked.writes += 1
-        if self.action != PUT:
+        if self.step != PUT:
             if problem := self.check_results(response, succeeded, &result):
                 return problem
         if not succeeded:
@@ -447,7 +447,7 @@ cdef class LoadRequest:
             return self.check_range(result, revision, count_records(result))
         if self.probe == PROBING and self.compared_revision:
             return FALSE_COMPARISON
-        if self.action == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != changes:
+        if self.step == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != changes:
             return "a delete reports the wrong number of keys"
         if revision < self.ticket.revision + changes:
             return "a write is not newer than an earlier response"
@@ -464,7 +464,7 @@ cdef class LoadRequest:
         cdef int64_t expected_results = 1
         cdef int tag = TAG_REQUEST_OP_REQUEST_RANGE
         if succeeded:
-            if self.action == DELETE:
+            if self.step == DELETE:
                 tag = TAG_REQUEST_OP_REQUEST_DELETE_RANGE
             else:
                 tag = TAG_REQUEST_OP_REQUEST_PUT
@@ -476,13 +476,13 @@ cdef class LoadRequest:
             if header_revision(last[0]) not in (0, revision):
                 return "a transaction has several revisions"
             results += 1
-        if results != expected_results or (self.action == BATCH and not succeeded):
+        if results != expected_results or (self.step == BATCH and not succeeded):
             return WRONG_RESULTS
 
     cdef int claim_write(self, int64_t revision) except -1:
         cdef WriteClaim write = WriteClaim.__new__(WriteClaim)
         cdef int64_t compared = NOT_CLAIMED
-        if self.action in (SWAP, DELETE):
+        if self.step in (SWAP, DELETE):
             compared = self.compared_revision
         write.init(self.index, self.key_count, self.planned_ns(), compared, self.template.new_keys)
         self.keys.history.add(write, self.keys.model, revision, self.template.number)
@@ -500,7 +500,7 @@ cdef class LoadRequest:
         if revision < (NO_REVISION if self.template.serializable else self.ticket.revision):
             return OLD_READ
         self.keys.history.observe_revision(revision)
-        if self.action == LIST:
+        if self.step == LIST:
             revision = self.list_revision or revision
         if revision < self.keys.history.start:  # this member may have an earlier load's keys
             self.keys.history.checked.skipped += 1
@@ -533,14 +533,14 @@ cdef class LoadRequest:
                 return "keys are out of order"
             previous = record.key
         if self.start is not None and not self.list_revision:  # `check_count` covers later pages
-            index = self.index if self.action == RANGE else <int64_t> NO_INDEX
+            index = self.index if self.step == RANGE else <int64_t> NO_INDEX
             read.claim_count(int_at(response, FIELD_RANGE_RESPONSE_COUNT), first=index)
         keys.history.add(read, keys.model, revision, self.template.number)
 
     cdef str check_count(self, kv_slice response, int64_t returned):
         cdef int64_t count = int_at(response, FIELD_RANGE_RESPONSE_COUNT)
-        cdef int64_t wanted = 0 if self.action == COUNT else min(count, self.limit() or count)
-        cdef bint more = self.action != COUNT and count > returned
+        cdef int64_t wanted = 0 if self.step == COUNT else min(count, self.limit() or count)
+        cdef bint more = self.step != COUNT and count > returned
         if count < 0 or returned != wanted or int_at(response, FIELD_RANGE_RESPONSE_MORE) != more:
             return "the number of keys does not match the count"
         if self.list_revision and count != self.unlisted:

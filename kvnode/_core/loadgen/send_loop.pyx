@@ -161,7 +161,7 @@ cdef class LoadClient(LoadRequest):
         self.own_delay = own_delay
 
     cdef void on_sent(self, PolledConnection link, int64_t now, int64_t timeout) noexcept:
-        if self.action == COMPACT:
+        if self.step == COMPACT:
             timeout *= COMPACTION_TIMEOUTS
         self.link = link
         self.deadline = now + timeout
@@ -246,7 +246,7 @@ cdef class SendLoop:
             self.remaining = total or INT64_MAX
             self.sending = True
             while self.in_flight or self.has_more():
-                self.step()
+                self.run_turn()
             self.sending = False
             self.end_gap()
             for source in self.sources:
@@ -266,7 +266,7 @@ cdef class SendLoop:
                 break
             if self.now > deadline:
                 raise UnavailableError(f"the load can't start: {waiting[0].error or 'timed out'}")
-            self.step()
+            self.run_turn()
 
     cdef bint has_more(self) except -1:
         cdef RequestSource source
@@ -329,11 +329,11 @@ cdef class SendLoop:
             while not stream.is_current():
                 if self.stopped or self.now >= self.last_event + self.timeout:
                     return 0
-                self.step()
+                self.run_turn()
 
     # --- waiting ----------------------------------------------------------------------------------
 
-    cdef int step(self) except -1:
+    cdef int run_turn(self) except -1:
         """Waits until a link has input or a request is due, and handles both."""
         cdef PolledConnection link
         cdef int i
@@ -450,7 +450,7 @@ cdef class SendLoop:
         client.begin(template, source.peek(KEY), source.peek(RANDOM))
         source.advance()
         self.in_flight += 1
-        if client.action == COMPACT:
+        if client.step == COMPACT:
             self.compactions += 1
         elif not self.waiting_since:
             self.waiting_since = self.now
@@ -516,7 +516,7 @@ cdef class SendLoop:
         if outcome == FAILED or outcome == NO_WORK:
             return self.release(client)
         cdef bint measured = self.now >= self.tally.start_ns
-        if client.action != COMPACT:
+        if client.step != COMPACT:
             self.end_gap()
         if outcome == WRONG:
             self.tally.report_wrong(number, client.problem)
@@ -540,7 +540,7 @@ cdef class SendLoop:
 
     cdef int release(self, LoadClient client) except -1:
         self.in_flight -= 1
-        if client.action == COMPACT:
+        if client.step == COMPACT:
             self.compactions -= 1
         client.become_idle(self.now)
 
