@@ -30,6 +30,7 @@ cdef inline void *reallocate(void *old, size_t size, void *user) noexcept:
     cdef bint is_new = old == NULL
     cdef void *block = realloc(old, size)
     cdef uintptr_t page = getpagesize()
+    # Only the pages that lie wholly inside the block may be given back to the kernel.
     cdef uintptr_t start = (<uintptr_t> block + page - 1) // page * page
     cdef uintptr_t end = (<uintptr_t> block + size) // page * page
     if is_new and block != NULL and start < end:

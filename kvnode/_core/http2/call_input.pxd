@@ -16,7 +16,7 @@ cdef class CallInput:
     cdef Admission admission
     cdef uint64_t max_message_bytes
     cdef dict parked  # messages by (number, generation); None: half-close
-    cdef public object on_parked
+    cdef public object on_parked  # called with (number, generation); it must lead to `unpark`
     cdef dict held  # a deque of messages by stream number; None: half-close
 
     cdef void on_metadata(self, Stream *stream, kv_slice name, kv_slice value) noexcept

@@ -115,11 +115,13 @@ cdef class CallInput:
         if not is_open(stream) or not stream.opened or n == 0:
             return 0
         if stream.route.raw:
+            # A web request has no messages. Its body stays in `input` until the method takes it.
             self.buffer_input(stream, p, n)
             return (<MethodHandler> stream.route.methods).on_message(
                 stream.call, stream.route.method, p, n
             )
         if not stream.route.client_streams:
+            # `half_close` delivers the only message, once it is certain that no second one follows.
             self.buffer_input(stream, p, n)
             size = framed_size(stream.input.p, stream.input.n)
             if self.enforce_size(stream, size) and stream.input.n > size:
@@ -133,9 +135,12 @@ cdef class CallInput:
         while n and is_open(stream):
             part = framed_size(p, n)
             if stream.input.n == 0 and part <= n:
+                # A whole message is in the caller's buffer, so it is delivered without a copy.
                 if self.enforce_size(stream, part):
                     self.deliver(stream, p, part)
             else:
+                # This buffers up to the end of the prefix first, and then up to the end of the
+                # message.
                 part = min(n, framed_size(stream.input.p, stream.input.n) - stream.input.n)
                 self.buffer_input(stream, p, part)
                 size = framed_size(stream.input.p, stream.input.n)
@@ -177,6 +182,7 @@ cdef class CallInput:
         if not stream.route.raw and 0 < stream.input.n < size:
             return self.streams.refuse(stream, GRPC_INTERNAL, b"unexpected EOF")
         if stream.route.client_streams:
+            # The half-close must not overtake held messages, so None stands for it in their queue.
             return self.hold_message(stream, None) if stream.held else self.end_input(stream)
         if stream.input.n == 0:
             return self.streams.refuse(
@@ -194,6 +200,7 @@ cdef class CallInput:
         )
 
     cdef int deliver_input(self, Stream *stream) except -1:
+        # If the method ends the call, `end_call` must not free the bytes that it is still reading.
         stream.delivering = True
         self.deliver(stream, stream.input.p, stream.input.n)
         stream.delivering = False
@@ -224,9 +231,11 @@ cdef class CallInput:
             return self.streams.refuse_for_memory(stream)
         inflate = zlib.decompressobj(wbits=GZIP_WBITS)
         try:
+            # One byte above the limit shows that the message is too large, so it stops there.
             message = inflate.decompress(p[:n], self.max_message_bytes + 1)
             count_work(len(message) // DECODED_PER_WORK)
         except zlib.error as error:
+            # zlib does not say how much it had decompressed, so this counts the worst case.
             count_work(self.max_message_bytes // DECODED_PER_WORK)
             return self.streams.refuse(
                 stream,
@@ -301,6 +310,7 @@ cdef class CallInput:
         cdef bytes message
         messages = self.held[call.number]
         stream.started_us = self.streams.now()  # the wait is not the node's slowness
+        # The rate limit has already let the first message pass. Each later one must pass it too.
         while True:
             message = messages.popleft()
             self.streams.charge(call, -PARKED_BYTES - len(message or b""))
@@ -330,6 +340,7 @@ cdef class CallInput:
             &stream.account.client, stream.user, route.kind, kv_slice(p, n)
         )
         if route.need != NEED_NOTHING:
+            # A message must not overtake a parked one, even if admission would now accept it.
             if stream.parked or self.admission.admit(stream.user, route.need) != CODE_OK:
                 return self.park(stream, p[:n])
         return (<MethodHandler> route.methods).on_message(stream.call, route.method, p, n)
@@ -356,6 +367,8 @@ cdef class CallInput:
         messages = self.parked.pop((number, generation))
         stream.parked = False
         if not code and is_unresolved(stream.user):
+            # The credentials were unknown here. The database has caught up since, so they are
+            # looked up again (invariant 1).
             if not stream.has_token:
                 stream.user = self.admission.resolve(token=b"", name=<bytes> stream.name)
             for name, value in metadata_of(stream):
@@ -366,6 +379,7 @@ cdef class CallInput:
             self.streams.refuse_with_code(stream, code)
         for message in messages:
             if not self.streams.alive(call):
+                # The refusal above, or the method, has ended the call.
                 break
             if message is None:
                 (<MethodHandler> stream.route.methods).on_half_close(call, stream.route.method)

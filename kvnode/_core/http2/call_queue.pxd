@@ -15,39 +15,42 @@ cdef enum:
 cdef cppclass QueuedCall:
     uint32_t id  # of its stream
     int64_t data_bytes  # the payload of its DATA frames
-    vector[uint8_t] frames
+    vector[uint8_t] frames  # as they arrived, each with its header
 
 # The frame that is arriving.
 cdef struct ArrivingFrame:
     uint8_t header[FRAME_HEADER_BYTES]
-    size_t header_bytes
-    size_t payload_left
+    size_t header_bytes  # how much of `header` has arrived; 0 once it is complete
+    size_t payload_left  # bytes that must arrive before the next header
     bint in_header_block  # a CONTINUATION must follow
     QueuedCall *target  # NULL if the frame goes to nghttp2
 
 
 cdef class CallQueue:
     cdef MemoryAccounts accounts
-    cdef object evict
+    cdef object evict  # ends the connection
     cdef AccountHolder holder  # is charged for the queue; None while that is empty
     cdef deque[QueuedCall] calls  # ordered by id
     cdef int64_t data_bytes  # of all `calls`
-    cdef uint32_t slot_exempt_id  # the calls up to this need no slot, because trailers follow them
+    cdef uint32_t slot_exempt_id  # calls up to this id wait for no slot: trailers follow them
     cdef int64_t slots_taken[<int> SLOTS]  # the number of open calls in each Slot
-    # The call that has last left the queue.
+    # The call that nghttp2 is starting.
     cdef vector[uint8_t] starting  # its frames, until nghttp2 has them all
-    cdef size_t starting_passed_bytes
-    cdef int64_t early_data_bytes  # what the newest call sent while it was queued
+    cdef size_t starting_passed_bytes  # how much of `starting` nghttp2 has received
+    cdef int64_t early_data_bytes  # the DATA that it sent while queued; 0 if it was not queued
+    # The input.
     cdef ArrivingFrame frame
-    cdef bint must_queue_next
-    cdef uint32_t newest_id
+    cdef bint must_queue_next  # the next new call is queued even if a slot is free
+    cdef uint32_t newest_id  # the highest stream id whose headers have begun to arrive
 
     # Whether `next_piece` has something to do without further input.
     cdef bint is_ready(self) noexcept
+    # Whether the queue's account is above its limit (invariant 2).
     cdef bint is_full(self) noexcept
     # Takes one step, which may consume the start of `unread`. Returns the next bytes for nghttp2,
     # if any. They are valid until the next step.
     cdef kv_slice next_piece(self, kv_slice *unread) except *
+    # Frees the stream's slot, if any, and gives it one of this kind, unless that is NO_SLOT.
     cdef void set_slot(self, Stream *stream, Slot slot) noexcept
     cdef int close(self) except -1
     cdef int check(self, Stream *first) except -1

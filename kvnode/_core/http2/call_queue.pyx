@@ -13,6 +13,18 @@ validation to nghttp2:
     offset 0 u24 length, 3 u8 type, 4 u8 flags, 5 u31 stream id; all big-endian
     00 00 07 00 01 00 00 00 03      7 bytes of DATA, which end stream 3
 
+For example, with only two slots, and the calls 1 and 3 open:
+
+    HEADERS of 5, HEADERS of 7   both calls are queued, because no slot is free
+    DATA of 5                    joins the queued call 5
+    WINDOW_UPDATE of 1           goes to nghttp2 at once
+    call 1 ends                  call 5 starts in its slot, and call 7 still waits
+
+A client may end a request with trailers. If those of call 3 arrive now, they are queued after call
+7 (invariant 1). But call 3 keeps its slot until it gets them, and if call 5 does the same, no slot
+ever becomes free. So the calls that were queued before trailers, here call 7, start without waiting
+for a slot.
+
 Invariants:
   1. nghttp2 gets whole frames. Each stream's frames keep their order, and so do all header blocks,
      because they share HPACK's table.
@@ -53,6 +65,7 @@ cdef class CallQueue:
     def __cinit__(self, MemoryAccounts accounts not None, evict):
         self.accounts = accounts
         self.evict = evict
+        # The client's preface is not a frame. It passes to nghttp2 as if it were a payload.
         self.frame.payload_left = PREFACE_BYTES
 
     cdef kv_slice next_piece(self, kv_slice *unread) except *:
@@ -114,6 +127,7 @@ cdef class CallQueue:
         if self.frame.target == NULL and (self.frame.payload_left or self.frame.in_header_block):
             return False  # invariant 1
         may_start = self.has_free_slot() or self.calls.front().id <= self.slot_exempt_id
+        # A full queue starts its calls even without a slot (invariant 2).
         return self.is_full() or (may_start and not self.accounts.overloaded)
 
     # --- into the queue ---------------------------------------------------------------------------
@@ -135,6 +149,7 @@ cdef class CallQueue:
             piece = kv_slice(&self.frame.header[0], FRAME_HEADER_BYTES)
         if self.frame.target == NULL:
             return piece
+        # The account is charged for the vector's capacity, because that is what was allocated.
         cdef vector[uint8_t] *frames = &self.frame.target.frames
         cdef size_t before = frames.capacity()
         frames.insert(frames.end(), piece.p, piece.p + piece.n)
@@ -142,7 +157,7 @@ cdef class CallQueue:
         return kv_slice(NULL, 0)
 
     cdef int begin_frame(self) except -1:
-        """Counts the work of the frame in `header`, and chooses its target."""
+        """Counts the work of a frame whose header is complete, and chooses its target."""
         cdef size_t length = kv_load_be32(self.frame.header) >> 8
         cdef int kind = self.frame.header[3], flags = self.frame.header[4]
         cdef uint32_t id = kv_load_be32(self.frame.header + 5) & STREAM_ID_MASK
@@ -151,6 +166,7 @@ cdef class CallQueue:
         count_work(WORK_FRAME + length // bytes_per_work)
         self.frame.payload_left = length
         if self.frame.in_header_block:
+            # Only a CONTINUATION is valid here. It keeps the target of its HEADERS frame.
             self.frame.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
         elif kind == NGHTTP2_HEADERS:
             self.frame.in_header_block = not flags & NGHTTP2_FLAG_END_HEADERS
@@ -163,10 +179,13 @@ cdef class CallQueue:
             self.early_data_bytes = 0
             self.frame.target = NULL
             must_wait = self.must_queue_next or not self.has_free_slot()
+            # No header block may overtake a queued one, even if a slot is free (invariant 1).
             if not self.calls.empty() or (is_new_call and must_wait):
                 self.must_queue_next = False
                 self.frame.target = self.add_call()
         else:
+            # A frame of a queued call joins that call. Frames of open calls, and of the connection
+            # itself (id 0), are not found and go to nghttp2 at once.
             self.frame.target = self.find_call(id)
             if self.frame.target != NULL and kind == NGHTTP2_DATA:
                 self.frame.target.data_bytes += length
@@ -205,6 +224,7 @@ cdef class CallQueue:
         self.early_data_bytes = call.data_bytes
         self.data_bytes -= call.data_bytes
         if self.frame.target == call:
+            # The call's last frame is incomplete. Its rest goes directly to nghttp2.
             self.frame.target = NULL
         self.calls.pop_front()
         self.holder.add(-QUEUED_CALL_BYTES)
@@ -221,5 +241,6 @@ cdef class CallQueue:
             self.starting.clear()
             self.starting.shrink_to_fit()
             if self.calls.empty():
+                # An empty queue needs no account. `add_call` opens a new one.
                 self.close()
         return piece

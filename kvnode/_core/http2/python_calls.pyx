@@ -212,6 +212,7 @@ cdef class LocalClient:
         """
         cdef uint8_t prefix[PREFIX_BYTES]
         cdef Account *account = stream.account
+        # For a call's first message, everything that the client holds counts as added.
         cdef Py_ssize_t held = account.in_bytes if stream.has_started else 0
         write_prefix(prefix, n)
         self.streams.call_input.feed(stream, prefix, PREFIX_BYTES)
@@ -257,7 +258,7 @@ cdef class LocalCall(LocalClient):
     cdef AccountHolder holder
     cdef list chunks  # of the current response message
     cdef bint paused
-    cdef bint draining
+    cdef bint draining  # `drain` is running, and it releases the stream if a callback cancels
     cdef readonly bint done
     cdef readonly object peer
 
@@ -319,6 +320,7 @@ cdef class LocalCall(LocalClient):
         cdef bytes chunk
         self.draining = True
         while stream.queued and not self.done and not self.paused:
+            # A long message arrives over several flushes. Its chunks are charged until it is whole.
             chunk = PyBytes_FromStringAndSize(NULL, self.next_chunk(stream, stream.queued))
             self.streams.take_output(stream, chunk, len(chunk))
             self.chunks.append(chunk)
@@ -339,6 +341,7 @@ cdef class LocalCall(LocalClient):
                 self.chunks = []
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
+        # Unless the call is done or paused, the loop has taken all output, so on_end comes last.
         if stream.finished and not self.done and not self.paused:
             self.done = True
             self.run(
@@ -416,6 +419,7 @@ cdef class InProcessStreams(Streams):
             for name, value in (metadata or {}).items():
                 key = name.lower().encode()
                 if isinstance(value, bytes):
+                    # Binary metadata is base64 on the wire, and `decode_metadata` expects that.
                     encoded = binascii.b2a_base64(value, newline=False)
                 else:
                     encoded = str(value).encode("latin-1", "replace")

@@ -18,7 +18,7 @@ cdef class RequestHeaders:
     cdef int seen  # the bits of the headers so far
     cdef bint is_post
     cdef bint is_grpc
-    cdef bint malformed
+    cdef bint malformed  # the timeout, or binary metadata, can't be decoded
     cdef bint has_timeout
     cdef int64_t timeout_us
     # These three texts are empty for a valid gRPC call.

@@ -73,10 +73,12 @@ cdef class RequestWindows:
             return 0  # inside a reserved message
         self.end_reservation(stream)
         if missing_input(stream) > NARROW_WINDOW:
+            # The rest of the message is large, so it needs a reservation first (invariant 1).
             stream.wants_window = True
             self.waiting.insert(stream.id)
             self.reserve(session)
         elif stream.received - stream.granted >= NARROW_WINDOW // 2:
+            # Small messages need no reservation. Their window is renewed in steps of 1 KiB or more.
             grant(session, stream, stream.received)
         return 0
 
@@ -90,6 +92,7 @@ cdef class RequestWindows:
     cdef void reserve(self, nghttp2_session *session) noexcept:
         """Reserves the messages of the oldest waiting streams."""
         cdef int64_t room = self.holder.accounts.upload_room(self.holder.account)
+        # The last reservation may exceed the room, so a room of 0 allows one message at a time.
         while not self.waiting.empty() and self.reserved <= room:
             stream = stream_of(session, dereference(self.waiting.begin()))
             self.end_reservation(stream)
@@ -105,6 +108,7 @@ cdef class RequestWindows:
         cdef bint narrow = room < 0 or not self.waiting.empty()
         cdef int32_t initial = NARROW_WINDOW if narrow else STREAM_WINDOW
         cdef bint has_much_data = queue.data_bytes > self.holder.accounts.limits.queued_data
+        # Invariant 4. Once the initial window is 0, it stays 0 until the queue is empty.
         if not queue.calls.empty() and (narrow or has_much_data or self.initial == 0):
             initial = 0
             # Queued data uses up the connection's window, and nghttp2 can't give back what it has

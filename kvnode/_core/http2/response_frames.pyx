@@ -78,10 +78,12 @@ cdef ssize_t size_data(
     cdef Stream *stream = stream_of(session, stream_id)
     cdef nghttp2_nv trailers[2]
     if stream == NULL or (stream.truncated and stream.queued == 0):
+        # This error makes nghttp2 reset the stream (invariant 2).
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
     length = min(length, stream.queued)
     flags[0] = NGHTTP2_DATA_FLAG_NO_COPY
     if length == stream.queued and stream.finished and not stream.truncated:
+        # This is the last DATA frame. For gRPC, the trailers after it end the stream.
         flags[0] |= NGHTTP2_DATA_FLAG_EOF
         if not stream.route.raw:  # a plain HTTP response has no trailers
             flags[0] |= NGHTTP2_DATA_FLAG_NO_END_STREAM
@@ -105,6 +107,7 @@ cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept:
         if stream.queued:
             nghttp2_submit_response(session, stream.id, fields, count, &provider)
         elif stream.finished:
+            # The call has ended without a message (invariant 1).
             count += fill_trailers(&fields[count], stream)
             nghttp2_submit_response(session, stream.id, fields, count, NULL)
         else:

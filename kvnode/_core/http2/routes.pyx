@@ -45,6 +45,7 @@ cdef class RouteTable:
         route.wants_metadata = metadata
         route.always_open = False
         route.kind = kind_of_rpc(path.decode())
+        # A method that the table does not list is allowed only for root.
         route.need = NEEDS.get(path.decode(), Need.ROOT)
 
     cdef int add_web(self, MethodHandler methods) except -1:

@@ -31,9 +31,9 @@ cdef class Http2Session:
     cdef nghttp2_session *handle  # NULL after `close`
     cdef InProcessStreams streams
     cdef Account *account
-    cdef bytes name
+    cdef bytes name  # the user that the client's certificate names
     cdef readonly object peer
-    cdef bint web
+    cdef bint web  # it also serves requests that are not gRPC calls
     cdef Stream *first  # of the linked list of its streams
     cdef size_t stream_count
     cdef object error  # raised in a callback

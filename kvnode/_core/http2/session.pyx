@@ -123,6 +123,8 @@ cdef int cb_data(
 ) noexcept:
     cdef Http2Session session = <Http2Session> user
     cdef Stream *stream = stream_of(handle, stream_id)
+    # The connection's window is given back at once, also for data that is ignored. A stream's
+    # window is extended separately, by `request_windows`.
     nghttp2_session_consume_connection(handle, n)
     if stream == NULL or not is_open(stream) or session.closing:
         return 0
@@ -157,9 +159,10 @@ cdef int send_data(
     cdef Http2Session session = <Http2Session> user
     cdef Stream *stream = stream_of(handle, frame.hd.stream_id)
     if session.out.n >= session.out_bytes_max:
+        # This write is full. nghttp2 offers the frame again in the next `take_frames`.
         return NGHTTP2_ERR_WOULDBLOCK
     if stream == NULL or stream.queued < length:
-        return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
+        return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE  # nghttp2 resets only this stream
     cdef uint8_t *dst = kv_buf_grow(session.out, FRAME_HEADER_BYTES + length)
     if dst == NULL:
         return NGHTTP2_ERR_CALLBACK_FAILURE
@@ -303,6 +306,8 @@ cdef class Http2Session:
         return self.calls_changed or not self.queue.calls.empty() or self.account.out_bytes > 0
 
     cdef int on_headers_begin(self, const nghttp2_frame *frame) except -1:
+        # Without a stream, a header block is validated and then ignored. That applies to trailers,
+        # and to all blocks once the connection is closing.
         self.headers.begin(NULL)
         if (
             self.closing
@@ -314,6 +319,7 @@ cdef class Http2Session:
         stream.id = frame.hd.stream_id
         stream.conn = <void *> self
         stream.name = <void *> self.name
+        # The list has the newest stream first, on which `is_awaited` relies.
         stream.next = self.first
         stream.link = &self.first
         if stream.next != NULL:
@@ -388,6 +394,7 @@ cdef class Http2Session:
         elif kind == NGHTTP2_DATA and (frame.hd.length or last):
             self.flood_guard.on_request_data()
         elif kind in (NGHTTP2_DATA, NGHTTP2_SETTINGS, NGHTTP2_PRIORITY):
+            # These frames carry no request, so they are limited (invariant 2). DATA is empty here.
             if kind == NGHTTP2_SETTINGS:  # each setting may change the window of every stream
                 count_work(frame.hd.length // SETTING_BYTES * self.stream_count * WORK_STEP)
             if self.flood_guard.count_useless_frame() and not self.closing:
@@ -406,7 +413,9 @@ cdef class Http2Session:
             self.owner.on_ping_ack()
         elif kind == NGHTTP2_RST_STREAM:
             if stream != NULL and stream.response == NOT_SUBMITTED:
+                # Starting a call and resetting it at once costs the client little (invariant 4).
                 count_work(WORK_RESET)
+        # The rest handles a request's progress: its end, or the window for its next DATA frame.
         if kind != NGHTTP2_DATA and not last:
             return 0
         stream = stream_of(self.handle, frame.hd.stream_id)
@@ -476,6 +485,7 @@ cdef class Http2Session:
         kv_buf_clear(out)
         self.out = out
         self.out_bytes_max = bytes_max
+        # This returns all frames except DATA, which `send_data` appends to `out` during the call.
         while out.n < bytes_max:
             n = nghttp2_session_mem_send(self.handle, &p)
             if n <= 0:

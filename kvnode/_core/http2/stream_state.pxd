@@ -68,8 +68,8 @@ cdef cppclass CallState:
     void *name  # bytes: the user that the client's certificate names; or NULL
     bint has_token  # the token overrides the certificate
     bint needs_leader  # the client wants an error if this member has no leader
-    bint gzip
-    bint used
+    bint gzip  # the client has announced gzip as its encoding
+    bint used  # between `new_stream` and `release`
     bint opened  # it reached open_call
     bint half_closed  # the client has sent everything
     bint finished  # the trailers are queued
@@ -85,7 +85,7 @@ cdef cppclass CallState:
     bint in_message  # between begin_message and end_message
     bint timed_by_method  # it is left out of take_slow
     const char *http_status
-    int status
+    int status  # the gRPC status, once it is finished
     size_t queued  # unsent bytes in all segments
     size_t segments_at  # the first unsent segment
     size_t out_at  # the first unsent byte in `out`

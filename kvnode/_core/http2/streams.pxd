@@ -16,6 +16,7 @@ from kvnode._core.shared.codes cimport Code
 
 cdef class Streams(CallTransport):
     cdef vector[Stream *] streams  # by number
+    # UINT64_MAX means that a stream has no deadline.
     cdef vector[uint64_t] deadlines_us  # by number; dense, so that scanning it is cheap
     cdef vector[Stream *] unused
     cdef vector[Stream *] touched  # streams with new output
@@ -28,13 +29,13 @@ cdef class Streams(CallTransport):
     cdef int closed_status  # new calls are refused with this status, unless it is GRPC_OK
     cdef bytes closed_text
     cdef bint busy  # inside nghttp2 or a flush
-    cdef bint flush_requested
+    cdef bint flush_requested  # `on_work` was called, and the flush has not begun yet
     cdef public object on_work
-    cdef uint64_t fixed_us
+    cdef uint64_t fixed_us  # the time that a test has set, or 0 for the real clock
     cdef kv_buf discarded  # receives the messages of streams that are gone
     cdef readonly RequestReports reports
-    cdef uint64_t slow_us
-    cdef list slow_calls
+    cdef uint64_t slow_us  # a unary call that takes longer is recorded; 0 records none
+    cdef list slow_calls  # the first SLOW_MAX of them since `take_slow`
     cdef uint64_t slow_count
 
     cdef inline Stream *find(self, CallHandle call) noexcept:

@@ -97,6 +97,7 @@ cdef void trim_output(Stream *stream, bint is_in_burst) noexcept:
         stream.out_at = 0
         kv_buf_trim(&stream.out, KEEP_BYTES if is_in_burst else keep)
     elif is_in_burst and stream.out.cap > KEEP_BYTES + SLACK_MAX * unsent:
+        # Most of the buffer is unused, so the unsent bytes move into one that just fits them.
         smaller = <uint8_t *> malloc(unsent)
         if smaller != NULL:
             memcpy(smaller, stream.out.p + stream.out_at, unsent)
@@ -244,6 +245,8 @@ cdef class Streams(CallTransport):
         self.count_queued(stream, -<int64_t> stream.queued)
         self.accounts.count_in(stream.account, -stream.charged - <int64_t> stream.input.n)
         clear_buffers(stream, KEEP_BYTES if self.unused.size() < KEEP_STREAMS else 0)
+        # This keeps the generation. It also keeps `touched` and `unblocked`, because the stream may
+        # still be in those lists.
         memset(<CallState *> stream, 0, sizeof(CallState))
         self.deadlines_us[stream.call.number] = UINT64_MAX
         self.unused.push_back(stream)
@@ -464,6 +467,7 @@ cdef class Streams(CallTransport):
             segment = &stream.segments[stream.segments_at]
             part = min(n, segment.n)
             if segment.shared != NULL:
+                # `segment.n` counts the unsent bytes, which are the last ones of the shared bytes.
                 memcpy(to, segment.shared.data + segment.shared.n - segment.n, part)
                 self.accounts.count_shared(stream.account, -<int64_t> part)
                 if part == segment.n:
@@ -477,11 +481,13 @@ cdef class Streams(CallTransport):
                 stream.segments_at += 1
             to += part
             n -= part
+        # Erasing moves the remaining segments, so it waits until most of them have been sent.
         if stream.segments_at > stream.segments.size() // 2:
             stream.segments.erase(
                 stream.segments.begin(), stream.segments.begin() + stream.segments_at
             )
             stream.segments_at = 0
+        # Trimming could move or drop the message that a method is still writing.
         if not stream.in_message:
             trim_output(stream, is_in_burst=self.streams.size() - self.unused.size() > FEW_STREAMS)
         self.unblock(stream)
@@ -519,6 +525,7 @@ cdef class Streams(CallTransport):
         if stream == NULL:
             return 0
         assert not stream.in_message
+        # The client expects the rest of a long message, so trailers can't follow here.
         stream.truncated = stream.long_left != 0
         stream.long_left = 0
         return self.end_call(stream, grpc_status, text)
@@ -581,6 +588,8 @@ cdef class Streams(CallTransport):
         stream.status = status
         if status != GRPC_OK:
             self.accounts.load.count_error(&stream.account.client, stream.user)
+        # gRPC percent-encodes the status text. A local call has no connection, and gets it as it
+        # is.
         for c in text:
             if stream.conn == NULL or (c' ' <= c <= c'~' and c != c'%'):
                 kv_put_u8(&stream.text, c)
@@ -610,6 +619,7 @@ cdef class Streams(CallTransport):
         # A method can't report when, or from where, a client has given up.
         cdef bint given_up = status in (GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
         cdef bint reported = stream.timed_by_method and not given_up
+        # A call that a rate limit still holds is not slow because of this node.
         if 0 < self.slow_us < us and is_unary(route) and not reported and not stream.held:
             if self.slow_count < SLOW_MAX:
                 self.slow_calls.append(
