@@ -14,7 +14,7 @@ cdef struct CheckCounts:
 # An open request.
 cdef struct Ticket:
     int64_t revision  # the highest that was seen before it was sent
-    int group
+    int group  # 0 or 1; see `History.close`
 
 
 cdef class Claim:
@@ -69,13 +69,13 @@ cdef class NoMissedEventClaim(Claim):
 cdef class History:
     cdef readonly int64_t revision  # the highest in any response
     cdef int64_t start  # the models know nothing of earlier revisions
-    cdef int64_t settled
+    cdef int64_t settled  # no open write can get this revision or a lower one (invariant 2)
     cdef int64_t position  # of the last claim that has left `claims`
     cdef list claims  # sorted by position
     cdef int64_t size_bytes, window_bytes
-    cdef Ticket next_ticket
+    cdef Ticket next_ticket  # the newer group, and the revision at which it began
     cdef int64_t[2] open_requests  # by group
-    cdef uint64_t[::1] digests
+    cdef uint64_t[::1] digests  # of recent claims from watches; see `add_digest`
     cdef Tally tally
     cdef CheckCounts checked
 

@@ -76,6 +76,7 @@ cdef class WriteClaim(Claim):
         cdef int64_t index
         problem = None
         if self.compared > NOT_CLAIMED:
+            # The comparison succeeded, so the key had that revision just before this write.
             problem = self.model.check_key(
                 observation_of_revision(self.index, self.compared), self.at - 1
             )
@@ -209,10 +210,12 @@ cdef class History:
         claim.place(model, at, number)
         self.observe_revision(at)
         if claim.position <= self.position:
+            # The model has already reached this revision, so the claim has nothing to wait for.
             self.check(claim)
         elif is_write or self.size_bytes < WINDOWS_MAX * self.window_bytes:
             self.insert(claim)
         else:
+            # A slow request holds up too many claims, so this one is dropped (invariant 3).
             self.checked.skipped += 1
         if self.size_bytes > self.window_bytes:
             self.advance(STEP_BYTES)
@@ -223,6 +226,7 @@ cdef class History:
         cdef Py_ssize_t high = len(self.claims)
         cdef Py_ssize_t low = high
         cdef Py_ssize_t step = 1
+        # Steps that double find a range that has the place. A binary search then narrows it.
         while low and (<Claim> self.claims[low - 1]).position > claim.position:
             high = low - 1
             low = max(low - step, 0)

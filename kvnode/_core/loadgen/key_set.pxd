@@ -76,7 +76,7 @@ cdef inline uint64_t scatter(uint64_t x) noexcept:
 
 cdef class KeySet:
     cdef readonly bytes prefix
-    cdef readonly bytes end
+    cdef readonly bytes end  # the first key after all that have `prefix`
     cdef readonly size_t key_bytes
     cdef readonly list leases
     cdef readonly dict renewed  # by lease: when its last verified renewal was planned
@@ -92,8 +92,8 @@ cdef class KeySet:
     cdef History history  # these two are None without `verify`
     cdef Model model
     cdef LastChange[::1] last_changes  # by index
-    cdef bytearray text
-    cdef bytes noise
+    cdef bytearray text  # the key that `key` returned last
+    cdef bytes noise  # random bytes, from which all values are cut
     cdef size_t value_min
     cdef size_t value_max
 

@@ -102,6 +102,7 @@ cdef class KeySet:
                 record = decode_record(fields.data)
                 index = self.index_of(record.key)
                 if index != NO_INDEX:
+                    # A short value has no planned time. 1 stands in, because 0 means a delete.
                     self.on_change(index, record.revision, self.planned_ns_of(record.value) or 1)
                     if self.verify:
                         self.model.set(self.observation_of(record), record.revision)
@@ -182,6 +183,7 @@ cdef class KeySet:
         cdef size_t size = self.value_min + scatter(random + index) % size_choices
         cdef size_t planned_ns_bytes = PLANNED_NS_BYTES
         if size < PLANNED_NS_BYTES:
+            # The value is too short for a planned time, so it has only random bytes.
             planned_ns = planned_ns_bytes = 0
         put_bytes_field(out, TAG_PUT_KEY, self.key(index))
         kv_put_u8(out, TAG_PUT_VALUE)
@@ -209,6 +211,7 @@ cdef class KeySet:
         self.newest = max(self.newest, index)
         if index >= self.count or not changed_at(self.last_changes[index]):
             self.created += 1
+        # Responses arrive in any order, so an older change must not replace a newer one.
         if index < self.count and revision > changed_at(self.last_changes[index]):
             self.last_changes[index] = pack_change(
                 revision, is_delete=planned_ns == DELETE_PLANNED_NS
@@ -272,6 +275,7 @@ cdef class KeySet:
             return "a key has the wrong lease"
         if record.revision > revision:
             return "a value is newer than its response or list"
+        # Only the put that creates a key has version 1, and it sets both revisions.
         if not (
             0 < record.created <= record.revision
             and record.version > 0

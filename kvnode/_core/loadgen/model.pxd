@@ -27,7 +27,7 @@ cdef struct KeyState:
     int64_t created
     int64_t version
     int64_t planned_ns
-    int32_t unknown_puts
+    int32_t unknown_puts  # failed writes that may still be executed
     int32_t unknown_deletes
 
 
@@ -58,11 +58,11 @@ cdef class Model:
     cdef KeyState *states
     cdef int64_t size  # keys with a lower index are tracked
     cdef int64_t live  # keys that exist
-    cdef int64_t live_untracked
-    cdef int64_t unknown_puts, unknown_deletes
+    cdef int64_t live_untracked  # those of `live` whose index is `size` or higher
+    cdef int64_t unknown_puts, unknown_deletes  # of all keys, tracked or not
     cdef int64_t counts_since  # the last four fields hold from this revision on
     cdef int64_t last_write  # the revision of the last acknowledged write
-    cdef int64_t last_write_keys
+    cdef int64_t last_write_keys  # how many keys it changed
     cdef int64_t skipped  # checks that it could not make
     cdef bint is_sorted
     cdef int64_t[::1] ranks  # of each key, from 1 for the last key in the store

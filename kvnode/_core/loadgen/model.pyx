@@ -43,7 +43,7 @@ cdef class Model:
     cdef void set(self, Observation observed, int64_t at) noexcept:
         """Changes a key. One that is not tracked must be new."""
         cdef KeyState *state
-        cdef int added = 1
+        cdef int added = 1  # the change in the number of keys that exist: -1, 0 or 1
         if observed.index >= self.size:
             self.live_untracked += 1
         else:
@@ -87,6 +87,7 @@ cdef class Model:
                     UNDETERMINED if state.version == UNDETERMINED else state.version + 1
                 )
         elif is_delete or not is_new:
+            # The key is not tracked, so it may or may not have existed. Counts must allow for both.
             self.add_unknown(index, is_delete, count=1)
             return
         self.set(observed, at)
@@ -140,9 +141,11 @@ cdef class Model:
         if observed.revision == ABSENT:
             if not key_exists(state.change):
                 return None
+            # Only an unknown delete explains this, and it can't share the revision of the put.
             if not state.unknown_deletes or changed_at(state.change) == at:
                 return "a key is missing"
         elif key_exists(state.change) and observed.revision == changed_at(state.change):
+            # The response shows the put that the model has, so their properties must agree.
             if not merge(&state.planned_ns, observed.planned_ns):
                 return "a value is stale"
             if not (
@@ -167,6 +170,7 @@ cdef class Model:
             return problem
         if index < self.size:
             state = &self.states[index]
+            # The key was absent before this revision, so no acknowledged delete has made the event.
             if changed_at(state.change) < at and not state.unknown_deletes:
                 return problem
 
@@ -193,6 +197,7 @@ cdef class Model:
             least = self.count_from(first)
             if end != NO_INDEX:
                 least -= self.count_from(end)
+            # The order of untracked keys is not known, so any of them may be in the range.
             most = least + self.live_untracked
         if count < least - self.unknown_deletes:
             return "a key is missing"

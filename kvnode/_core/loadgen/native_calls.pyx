@@ -75,10 +75,10 @@ cdef class NativeCalls:
 
     cdef int64_t credit_bytes
     cdef readonly bint draining
-    cdef int64_t pending_bytes
+    cdef int64_t pending_bytes  # the credit that sent and unanswered requests have taken
     cdef uint32_t last_id
     cdef dict calls
-    cdef object queue
+    cdef object queue  # (call, body) of each message that has not been sent yet
     cdef kv_buf out
 
     def __init__(self):
@@ -146,6 +146,7 @@ cdef class NativeCalls:
                 raise ValueError("the server sent a malformed response")
             payload = <bytes> body[:head.size]
             if head.state & RESPONSE_MORE:
+                # The stream stays open. RESPONSE_PART means that this message continues too.
                 call.parts.append(payload)
                 if not head.state & RESPONSE_PART:
                     events.append((call.waiter, MESSAGE, b"".join(call.parts)))
@@ -154,6 +155,7 @@ cdef class NativeCalls:
             del self.calls[head.id]
             self.pending_bytes -= call.credit_bytes
             if head.code and head.code in STATUS:
+                # The load generator recognizes an error by its text, as it does over gRPC.
                 payload = STATUS[head.code][1].encode()
             events.append((call.waiter, head.code, payload))
 

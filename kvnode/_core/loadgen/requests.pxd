@@ -6,7 +6,8 @@ from kvnode._core.bytes.buf cimport kv_buf, kv_slice
 from kvnode._core.loadgen.history cimport Ticket
 from kvnode._core.loadgen.key_set cimport KeySet
 
-# In the order of KINDS.
+# What one request of an operation does. Each of KINDS begins with the step at the same position.
+# REVOKE comes last, because it is never a first step.
 cdef enum Step:
     PUT, BATCH, SWAP, DELETE, READ_BEFORE_PUT, RANGE, LIST, COUNT, KEEP_ALIVE, GRANT, COMPACT
     REVOKE
@@ -29,21 +30,21 @@ cdef enum ProbeState:
 
 
 cdef class RequestTemplate:
-    cdef int number
+    cdef int number  # of the operation in the tally
     cdef Step first_step
     cdef KeySet keys
-    cdef bint new_keys
-    cdef bint latest_keys
+    cdef bint new_keys  # each request takes keys that were never used
+    cdef bint latest_keys  # a request's index counts back from the newest key
     cdef bint serializable
     cdef bint keys_only
     cdef bint physical  # a compaction responds only when its work is done
     cdef int64_t txn_ops
     cdef int64_t limit_min
-    cdef int64_t limit_max
-    cdef int64_t compact_at
+    cdef int64_t limit_max  # 0 if its reads have no limit
+    cdef int64_t compact_at  # the revision of the next compaction
     cdef int64_t begun  # verified requests so far
-    cdef kv_buf body
-    cdef kv_buf part
+    cdef kv_buf body  # the request that is being encoded
+    cdef kv_buf part  # one comparison or operation of a transaction, before it moves to `body`
 
     cdef int64_t take_compact_revision(self) noexcept
     cdef int64_t take_request_number(self) noexcept
@@ -52,10 +53,10 @@ cdef class RequestTemplate:
 cdef class LoadRequest:
     cdef RequestTemplate template
     cdef KeySet keys
-    cdef Step step
+    cdef Step step  # what the current request does
     cdef int64_t planned  # nanoseconds
     cdef int64_t index  # of its first key
-    cdef uint64_t random
+    cdef uint64_t random  # selects the sizes of values, and the limit of a read
     cdef int64_t key_count  # keys written or returned
     cdef int64_t compared_revision  # of a swap's or a delete's key; 0 if the key is absent
     cdef int64_t list_revision  # 0 until the first page has arrived
@@ -68,7 +69,7 @@ cdef class LoadRequest:
     cdef bytes start  # of the range, or None for a single key
     cdef int kind  # of the encoded request
     cdef int64_t stored_bytes  # an estimate of the space that it takes in the store
-    cdef str problem
+    cdef str problem  # what was wrong with the response, after the outcome WRONG
 
     cdef int begin(self, RequestTemplate template, int64_t index, uint64_t random) except -1
     cdef void plan_probe(self) noexcept

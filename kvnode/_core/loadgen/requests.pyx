@@ -3,6 +3,13 @@
 The bytes are etcd's messages (proto/rpc.proto), which both protocols carry.
 docs/reference/load-generator.md describes the kinds.
 
+An operation sends one request at a time, and its *step* says what that request does. Most kinds
+have one step, which a list repeats for each page, and a swap or a delete after a conflict. Two
+kinds have a second step:
+
+    read-modify-write   READ_BEFORE_PUT, then PUT
+    grant               GRANT, then REVOKE
+
 With verification, a response is first checked by itself. What it *claims* about the store then goes
 to the history (history.pyx), which compares it with all other responses. A request's *ticket* has
 the highest revision that was seen before it was sent. A linearizable response can't be older.
@@ -177,6 +184,7 @@ cdef class LoadRequest:
         self.step = template.first_step
         self.random = random
         self.key_count = template.txn_ops
+        # `key_count` is cut in the last two cases, so that a transaction stays within the keys.
         if template.new_keys:
             index = keys.take_new_indexes(self.key_count)
         elif template.latest_keys:
@@ -192,6 +200,7 @@ cdef class LoadRequest:
         if self.step == LIST or self.step == COUNT:
             self.start = keys.prefix
         elif template.limit_max:
+            # A range with a limit scans from its key towards the end of the set.
             key = keys.key(index)
             self.start = key.p[:key.n]
         elif self.step == COMPACT:
@@ -213,6 +222,7 @@ cdef class LoadRequest:
         # One probe compares with an older revision, and the other claims that the key is new.
         self.probe = PROBING
         if not self.compared_revision:
+            # The key is not known to exist, so a comparison with 0 could be true.
             self.compared_revision = NO_REVISION
         elif position_in_period == 0:
             self.compared_revision -= 1
@@ -242,6 +252,7 @@ cdef class LoadRequest:
             self.kind = KIND_RANGE
             self.encode_range(body)
         elif self.step == COMPACT and self.probe == PROBING:
+            # The probe reads the last revision that the compaction has discarded.
             self.kind = KIND_RANGE
             put_bytes_field(body, TAG_RANGE_KEY, slice_of(self.keys.prefix))
             put_int_field(body, TAG_RANGE_REVISION, self.compact_revision - 1)
@@ -254,9 +265,11 @@ cdef class LoadRequest:
             put_int_field(body, TAG_LEASE_GRANT_TTL, GRANT_SECONDS)
         else:
             self.kind = KIND_LEASE_REVOKE if self.step == REVOKE else KIND_LEASE_KEEP_ALIVE
+            # Both requests have the lease's ID in the same field.
             put_int_field(body, TAG_LEASE_REVOKE_ID, self.lease)
         if body.err:
             raise MemoryError
+        # Each request needs a ticket of its own, so this closes that of the previous one.
         self.end()
         if self.keys.verify and self.kind in (KIND_PUT, KIND_TXN, KIND_RANGE):
             self.ticket = self.keys.history.open()
@@ -285,6 +298,7 @@ cdef class LoadRequest:
                 self.keys.encode_put(part, index, self.planned, self.random)
                 move_operation(body, TAG_TXN_SUCCESS, TAG_REQUEST_OP_REQUEST_PUT, part)
         if self.step != BATCH:
+            # If the comparison fails, this read returns the revision for the next attempt.
             put_bytes_field(part, TAG_RANGE_KEY, self.keys.key(self.index))
             move_operation(body, TAG_TXN_FAILURE, TAG_REQUEST_OP_REQUEST_RANGE, part)
 
@@ -317,6 +331,7 @@ cdef class LoadRequest:
             return self.on_lease(slice_of(response))
         if self.probe == PROBING:
             return self.report_wrong("a compacted revision can still be read")
+        # The probe reads the revision before this one, and revision 0 would mean the newest.
         if self.keys.verify and self.compact_revision > 1:
             self.probe = PROBING
             return NEXT_STEP
@@ -330,6 +345,7 @@ cdef class LoadRequest:
             if self.probe == PROBING:
                 self.keys.history.checked.compactions += 1
                 return DONE
+            # The store has already been compacted up to this revision.
             return NO_WORK
         elif self.step == REVOKE and text == LEASE_NOT_FOUND and self.keys.verify:
             if self.probe == PROBING:
@@ -367,9 +383,11 @@ cdef class LoadRequest:
             if self.probe == PROBING:
                 return self.report_wrong("a lease that was revoked still exists")
             if self.probe == PROBE_DUE:
+                # The probe revokes the same lease again, and expects it to be missing.
                 self.probe = PROBING
                 return NEXT_STEP
             return DONE
+        # Only KEEP_ALIVE is left. A TTL of 0 means that the lease no longer exists.
         if seconds <= 0:
             return self.report_wrong("a lease ended early")
         if self.keys.verify:
@@ -390,12 +408,15 @@ cdef class LoadRequest:
             return self.report_wrong(problem)
         self.probe = NO_PROBE
         if compares and not int_at(response, FIELD_TXN_RESPONSE_SUCCEEDED):
+            # The comparison failed, so the transaction has read the key instead. The next attempt
+            # compares with that revision, or with 0 if the key is absent.
             otherwise = bytes_at(
                 bytes_at(response, FIELD_TXN_RESPONSE_RESPONSES), FIELD_RESPONSE_OP_RESPONSE_RANGE
             )
             self.compared_revision = decode_record(
                 bytes_at(otherwise, FIELD_RANGE_RESPONSE_KVS)
             ).revision
+            # A probe was meant to fail, so it does not count as a conflict.
             return NEXT_STEP if probed else CONFLICT
         if self.step == DELETE and not self.compared_revision:
             self.key_count = 0  # the key did not exist
@@ -420,6 +441,7 @@ cdef class LoadRequest:
             self.key_count = 1
             return NEXT_STEP
         if self.step == LIST and int_at(response, FIELD_RANGE_RESPONSE_MORE):
+            # The next page starts right after the last key, at the revision of the first page.
             key = decode_record(last).key
             self.start = key.p[:key.n] + b"\0"
             self.list_revision = self.list_revision or header_revision(response)
@@ -445,10 +467,13 @@ cdef class LoadRequest:
             if current.revision == self.compared_revision:
                 return "a comparison failed although it was true"
             return self.check_range(result, revision, count_records(result))
+        # A probe that compares with 0 succeeds rightly if the key was deleted meanwhile. The
+        # history checks that case.
         if self.probe == PROBING and self.compared_revision:
             return FALSE_COMPARISON
         if self.step == DELETE and int_at(result, FIELD_DELETE_RANGE_RESPONSE_DELETED) != changes:
             return "a delete reports the wrong number of keys"
+        # A write that changes something creates a revision (invariant 1 of history.pyx).
         if revision < self.ticket.revision + changes:
             return "a write is not newer than an earlier response"
         if changes:
@@ -462,6 +487,7 @@ cdef class LoadRequest:
         cdef int64_t revision = header_revision(response)
         cdef int64_t results = 0
         cdef int64_t expected_results = 1
+        # A transaction whose comparison has failed has one result: the read of its key.
         cdef int tag = TAG_REQUEST_OP_REQUEST_RANGE
         if succeeded:
             if self.step == DELETE:
@@ -497,10 +523,12 @@ cdef class LoadRequest:
         """Checks a RangeResponse with `returned` keys. `revision` is that of the header."""
         if problem := self.check_count(response, returned):
             return problem
+        # A serializable read may be stale, so any revision that a store can have is allowed.
         if revision < (NO_REVISION if self.template.serializable else self.ticket.revision):
             return OLD_READ
         self.keys.history.observe_revision(revision)
         if self.step == LIST:
+            # A later page shows the keys at the first page's revision, whatever its header says.
             revision = self.list_revision or revision
         if revision < self.keys.history.start:  # this member may have an earlier load's keys
             self.keys.history.checked.skipped += 1
@@ -533,12 +561,14 @@ cdef class LoadRequest:
                 return "keys are out of order"
             previous = record.key
         if self.start is not None and not self.list_revision:  # `check_count` covers later pages
+            # A scan counts the keys from its first one on. A list or a count covers the whole set.
             index = self.index if self.step == RANGE else <int64_t> NO_INDEX
             read.claim_count(int_at(response, FIELD_RANGE_RESPONSE_COUNT), first=index)
         keys.history.add(read, keys.model, revision, self.template.number)
 
     cdef str check_count(self, kv_slice response, int64_t returned):
         cdef int64_t count = int_at(response, FIELD_RANGE_RESPONSE_COUNT)
+        # A limit of 0 means no limit.
         cdef int64_t wanted = 0 if self.step == COUNT else min(count, self.limit() or count)
         cdef bint more = self.step != COUNT and count > returned
         if count < 0 or returned != wanted or int_at(response, FIELD_RANGE_RESPONSE_MORE) != more:

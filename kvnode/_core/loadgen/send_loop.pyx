@@ -118,10 +118,10 @@ cdef class RequestSource:
 
     cdef object plans
     cdef const int64_t[:, ::1] plan
-    cdef Py_ssize_t at
+    cdef Py_ssize_t at  # the column of `plan` that has the next request
     cdef double rate
     cdef int clients
-    cdef object idle
+    cdef object idle  # its free clients; the first has been free for the longest time
 
     def __init__(self, plans, rate, clients):
         self.plans = plans
@@ -181,13 +181,16 @@ cdef class SendLoop:
     cdef int request_links  # the other links carry the watches
     cdef Tally tally
     cdef pollfd *fds
+    # `unconnected_at` is when a due request last found no link, and `last_event` when a watch last
+    # received events.
     cdef int64_t now, timeout, start, next_check, unconnected_at, last_event
     cdef int64_t remaining  # requests that may still be started
-    cdef int in_flight, compactions
+    cdef int in_flight, compactions  # operations in progress, and the compactions among them
     cdef bint sending, stopped
     cdef int64_t waiting_since  # for any success; 0 if no request is waiting
-    cdef readonly int64_t end_ns
+    cdef readonly int64_t end_ns  # no operation is planned at or after this time
     cdef readonly int64_t written_bytes_max
+    # The estimated space in the store for all writes that were sent, and for those that have ended.
     cdef readonly int64_t written_bytes, answered_bytes
     cdef readonly bint full  # it stopped because of `written_bytes_max`
     # These describe the time after the warm-up.
@@ -290,6 +293,7 @@ cdef class SendLoop:
         cdef LoadClient first_free = source.idle[0]
         cdef int64_t until = min(self.now, max(end + GRACE_NS, first_free.idle_since))
         while source.rate and self.remaining and planned < end:
+            # Requests with nearly the same wait share one sample, which has the longest of them.
             first = planned
             unsent = [0] * len(self.templates)
             step_end = min(end, first + 1 + max(until - first, 0) // LATENCY_STEPS)
@@ -356,6 +360,8 @@ cdef class SendLoop:
         cdef int count = len(self.links)
         cdef int64_t until = self.next_check
         cdef int64_t before = clock_ns()
+        # A due request ends the wait only if a link and a client can send it. Otherwise the loop
+        # would spin.
         if self.sending and self.ready_link(home=0) is not None:
             for source in self.sources:
                 if source.idle:
@@ -370,6 +376,7 @@ cdef class SendLoop:
         with nogil:
             poll_ns(self.fds, count, max(until - before, 0))
         self.now = clock_ns()
+        # Only the part of the wait between the warm-up and the end counts as idle time.
         self.idle_ns += max(min(self.now, self.end_ns) - max(before, self.tally.start_ns), 0)
 
     cdef int maintain(self) except -1:
@@ -443,6 +450,7 @@ cdef class SendLoop:
     cdef int begin(self, LoadClient client, RequestSource source) except -1:
         cdef RequestTemplate template = self.templates[source.peek(OPERATION)]
         cdef int64_t planned = self.due(source)
+        # Waiting for a free client or for a connection is not a delay of the loop itself.
         cdef int64_t sendable_since = max(planned, client.idle_since, self.unconnected_at)
         client.on_due(planned, own_delay=self.now - sendable_since)
         if client.idle_since > client.planned >= self.tally.start_ns:
@@ -451,6 +459,7 @@ cdef class SendLoop:
         source.advance()
         self.in_flight += 1
         if client.step == COMPACT:
+            # A compaction may take long, so waiting for one does not count as a gap.
             self.compactions += 1
         elif not self.waiting_since:
             self.waiting_since = self.now
@@ -467,6 +476,7 @@ cdef class SendLoop:
         cdef PolledConnection link = self.ready_link(client.home)
         if client.is_write():
             if self.written_bytes + client.stored_bytes > self.written_bytes_max:
+                # The write would exceed the limit, so the load ends without it (invariant 3).
                 self.full = True
                 self.end_early()
                 return self.release(client)
@@ -525,10 +535,13 @@ cdef class SendLoop:
             if measured and client.own_delay > max(<int64_t> MS, latency // 2):
                 self.delayed += 1
             if outcome == NEXT_PAGE and self.now < self.end_ns and self.remaining:
+                # Each page counts as a request of its own, whose latency starts now.
                 client.on_due(planned=self.now, own_delay=0)
                 self.count_request()
                 return self.send(client)
         elif outcome != CONFLICT or self.may_send():
+            # The operation continues with its next step, or retries after a conflict. It keeps its
+            # planned time, so its latency covers all of its requests.
             if measured and outcome == CONFLICT:
                 self.conflicts += 1
             return self.send(client)
@@ -536,6 +549,7 @@ cdef class SendLoop:
             self.tally.give_up(number, self.now, latency, f"{IN_CONFLICT} when the load ended")
         self.release(client)
         if self.in_flight == self.compactions:
+            # Only compactions are in flight, if anything, so the time from now on is not a gap.
             self.waiting_since = 0
 
     cdef int release(self, LoadClient client) except -1:

@@ -72,7 +72,7 @@ cdef struct WatchPosition:
     int64_t revision  # everything up to here
     int64_t last_revision  # of its last event, or the one before its start
     int64_t last_events  # of that revision
-    int64_t last_index
+    int64_t last_index  # of its last event's key
     int64_t changes  # these two follow the fields of the KeySet
     uint64_t checksum
 
@@ -190,6 +190,8 @@ cdef class WatchVerifier:
         cdef History history = keys.history
         cdef EventClaim claim
         cdef Observation before = observed
+        # The digest includes the watch's previous event, because the claim that nothing was missed
+        # depends on it.
         cdef uint64_t digest = add_to_digest(
             scatter(scatter(scatter(at) + seen.last_revision) + seen.last_events), observed
         )
@@ -206,6 +208,7 @@ cdef class WatchVerifier:
         if not history.add_digest(digest):
             return 0
         if at > seen.last_revision:
+            # This is the revision's first event, so the watch must have missed nothing before it.
             self.claim_quiet(seen, at - 1)
         if previous.key.n:
             claim = PreviousValueClaim.__new__(PreviousValueClaim)
@@ -244,7 +247,7 @@ cdef class LoadWatchStream:
     cdef Tally tally
     cdef WatchVerifier verifier  # None without verification
     cdef dict watches  # by id
-    cdef dict canceled
+    cdef dict canceled  # the watches that the server has ended, by id
     cdef WatchPosition earlier  # what a watch had seen before the stream's last events
     cdef bint prev_kv, progress_notify
     cdef object call
@@ -252,7 +255,7 @@ cdef class LoadWatchStream:
     cdef int64_t ask_every  # 0 if it never asks for progress
     cdef int64_t ask_at  # when the next request or repetition is due; 0 before the load
     cdef int64_t asked_at  # 0 unless a request is unanswered
-    cdef int64_t probe_at
+    cdef int64_t probe_at  # when verification may next ask for progress
     cdef readonly bint is_open
     cdef readonly str error  # why a watch or the stream last ended
     cdef readonly int64_t compacted  # the highest compact revision in a cancellation
@@ -320,6 +323,7 @@ cdef class LoadWatchStream:
             self.tally.give_up(self.progress_number, now, now - self.asked_at, TIMED_OUT)
             self.plan_next_request()
         if not (self.ask_every and (running or self.asked_at)):
+            # The workload has no progress request to send or repeat, but verification adds its own.
             return self.verifier is not None and self.probe_progress(now)
         self.ask_at = self.ask_at or now + <int64_t> (self.phase * self.ask_every)
         if now < self.ask_at:
@@ -388,6 +392,7 @@ cdef class LoadWatchStream:
                 self.verifier.report_wrong("a watch was created twice")
             watch.created = True
         else:
+            # A response without events or flags is a periodic progress notification.
             self.on_progress(watch, header_revision(response))
         return has_events
 
@@ -407,6 +412,7 @@ cdef class LoadWatchStream:
             self.canceled[id] = watch
             # In etcd, a progress notification does not move a watch on.
             needed = max(watch.seen.last_revision, watch.opened_after) + 1
+        # Without a reason, only a compaction of events that the watch still needs explains this.
         if not reason.n and compacted <= needed:
             self.error = "a watch was canceled without a reason"
             self.tally.report_wrong(self.number, self.error)
@@ -424,6 +430,7 @@ cdef class LoadWatchStream:
         self.earlier = watch.seen
         while next_repeated(&fields, FIELD_WATCH_RESPONSE_EVENTS):
             last = fields.data
+            # The first planned time counts. Deletes and short values have none, and give 0.
             planned_ns = planned_ns or self.keys.planned_ns_of(
                 decode_record(bytes_at(last, FIELD_EVENT_KV)).value
             )
