@@ -77,22 +77,22 @@ cdef class GrpcCall:
     cdef bint unary
     # sending
     cdef kv_buf out
-    cdef size_t sent
-    cdef bint last
-    cdef bint deferred
-    cdef bint headers_sent
+    cdef size_t sent  # the bytes of `out` that nghttp2 has taken
+    cdef bint last  # no message follows those in `out`
+    cdef bint deferred  # nghttp2 asks for no output until `send` resumes the stream
+    cdef bint headers_sent  # until then, the server can't have seen the call
     # receiving
     cdef uint8_t[PREFIX_BYTES] prefix
     cdef size_t prefix_got
-    cdef bytes message
+    cdef bytes message  # the one that is arriving; None until its prefix is complete
     cdef size_t message_got
-    cdef bytes response
-    cdef int http_status
+    cdef bytes response  # of a unary call; it is reported with the final status
+    cdef int http_status  # 0 until the response's headers have arrived
     cdef bint has_other_type  # the content-type is not gRPC's
-    cdef int status
+    cdef int status  # the gRPC status, or STATUS_NONE until it has arrived
     cdef bytes text
     cdef readonly bint paused
-    cdef size_t unread_bytes
+    cdef size_t unread_bytes  # received while paused; `resume` gives their window back
 
     def __dealloc__(self):
         kv_buf_free(&self.out)
@@ -158,6 +158,7 @@ cdef class GrpcCall:
 
     cdef ssize_t take_output(self, uint8_t *buf, size_t length, uint32_t *flags) noexcept:
         """Fills the payload of a DATA frame, and returns its size."""
+        # nghttp2 asks for a call's data only after it has written the call's headers.
         self.headers_sent = True
         cdef size_t n = min(length, self.out.n - self.sent)
         memcpy(buf, self.out.p + self.sent, n)
@@ -166,6 +167,7 @@ cdef class GrpcCall:
             if self.last:
                 flags[0] = NGHTTP2_DATA_FLAG_EOF
             elif n == 0:
+                # The stream stays open, but has nothing to send now.
                 self.deferred = True
                 return NGHTTP2_ERR_DEFERRED
         return n
@@ -186,6 +188,7 @@ cdef class GrpcCall:
         """Assembles messages from the bytes of DATA frames."""
         cdef size_t size
         if self.paused:
+            # The stream's window is not given back, so the server has to stop (invariant 2).
             self.unread_bytes += n
         else:
             nghttp2_session_consume_stream(self.calls.session, self.id, n)
@@ -193,6 +196,8 @@ cdef class GrpcCall:
             return 0  # a proxy's page, which `on_close` reports
         while n:
             if self.message is None:
+                # A frame may end anywhere, even inside the prefix that has the next message's
+                # length.
                 size = min(n, PREFIX_BYTES - self.prefix_got)
                 memcpy(self.prefix + self.prefix_got, p, size)
                 self.prefix_got += size
@@ -222,9 +227,11 @@ cdef class GrpcCall:
         status = self.status
         payload = self.text or b""
         if code == NGHTTP2_REFUSED_STREAM or not self.headers_sent:
+            # HTTP/2 guarantees that a refused stream was not processed, so a retry is safe.
             status = UNPROCESSED
             payload = b"the server accepts no more calls on this connection"
         elif status == STATUS_NONE:
+            # No gRPC status has arrived, so the call may have run. The text says what came instead.
             status = LOST
             if self.http_status != HTTP_OK and self.http_status:
                 payload = f"{HTTP_STATUS} {self.http_status}".encode()
@@ -352,9 +359,9 @@ cdef class GrpcCalls:
     cdef bytes authority
     cdef set open_calls
     cdef list events
-    cdef object error
+    cdef object error  # raised in a callback, and kept until nghttp2 has returned
     cdef kv_buf scratch
-    cdef size_t probe_bytes
+    cdef size_t probe_bytes  # invariant 3; 0 means no probes
     cdef size_t unprobed_bytes  # bytes of output since the last probe
     cdef readonly bint draining
     """The connection accepts no more calls."""
@@ -378,6 +385,7 @@ cdef class GrpcCalls:
             nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, cb_data)
             nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, cb_frame)
             nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, cb_close)
+            # `on_data` gives a stream's window back itself, so that a stream can be paused.
             nghttp2_option_set_no_auto_window_update(option, 1)
             nghttp2_option_set_max_send_header_block_length(option, 1 << 20)
             if nghttp2_session_client_new2(&self.session, callbacks, <void *> self, option):
@@ -410,6 +418,7 @@ cdef class GrpcCalls:
         assert len(metadata) <= 2 * (HEADERS_MAX - FIXED_HEADERS)
         headers[0] = header_field(b":method", b"POST")
         headers[1] = header_field(b":scheme", self.scheme)
+        # nghttp2 must copy the path and the metadata, which may be freed before they are sent.
         headers[2] = header_field(b":path", path, NGHTTP2_NV_FLAG_NO_COPY_NAME)
         headers[3] = header_field(b":authority", self.authority)
         headers[4] = header_field(b"content-type", b"application/grpc")
