@@ -48,7 +48,7 @@ cdef class EventLoop(Poller):
     cdef dict callbacks  # by descriptor
     cdef tuple sources  # immutable, because callbacks add and remove sources
     cdef list timers  # a heap of (time, number, callback)
-    cdef unsigned long long timer_count
+    cdef unsigned long long timer_count  # orders timers that have the same time
     cdef list end_callbacks, idle_work
     cdef bint idle_wanted, stopped
     cdef double turn_by  # the deadline for the next turn, or 0
@@ -151,6 +151,8 @@ cdef class EventLoop(Poller):
             for fd in ready:
                 if (callback := self.callbacks.get(fd)) is not None:
                     self.call(callback)
+            # A source may have input that its descriptor does not signal. The loop skips those
+            # whose callback has run above, and those that an earlier callback has removed.
             for source in self.sources:
                 if self.stopped:
                     return
@@ -161,6 +163,7 @@ cdef class EventLoop(Poller):
             for callback in self.end_callbacks:
                 self.call(callback)
             if self.idle_wanted and not ready:
+                # Idle work returns True while it has more to do. The next turn then does not sleep.
                 self.idle_wanted = False
                 for work in self.idle_work:
                     if self.call(work):

@@ -27,14 +27,14 @@ cdef extern from *:
     """
     int64_t kv_shared_add(int64_t *p, int64_t n) noexcept nogil
 
-GONE = 0
+GONE = 0  # the kind of the LinkMessage that reports a lost peer
 LinkMessage = namedtuple("LinkMessage", ["peer", "kind", "payload"])
 
 cdef object new_tuple = tuple.__new__  # a named tuple's own constructor is interpreted
 
 # It precedes the bytes of each frame that libzmq holds.
 cdef struct QueuedFrame:
-    int64_t *held
+    int64_t *held  # the `held` of its Peer
     int64_t size
 
 
@@ -54,7 +54,7 @@ cdef class Peer:
     """The process at the other end of a link. `key` is its routing id."""
 
     cdef readonly object key
-    cdef bint has_spoken
+    cdef bint has_spoken  # a frame has arrived from it
     # The backlog, plus 1 while this object exists. libzmq may hold frames for longer than that, so
     # whoever subtracts the last byte frees the counter.
     cdef int64_t *held
@@ -129,6 +129,7 @@ cdef class ProcessLinks(Poller):
         cdef bytes route = b""
         cdef Peer peer
         if self.routed:
+            # A ROUTER puts the sender's routing id in a part of its own, before the frame.
             route = (<char *> io.z.data(message))[:io.z.size(message)]
             io.receive_part(message)
         cdef char *frame = <char *> io.z.data(message)
@@ -163,6 +164,7 @@ cdef class ProcessLinks(Poller):
     cdef bint send_frame(self, Peer peer, uint8_t kind, tuple parts) except -1:
         """Joins the parts in memory that counts as backlog until libzmq frees it."""
         cdef list pieces = [part if type(part) is bytes else bytes(part) for part in parts]
+        # The first byte is the kind.
         cdef Py_ssize_t size = 1, at = 1
         cdef bytes piece
         cdef zmq_msg message
@@ -179,6 +181,7 @@ cdef class ProcessLinks(Poller):
         if self.io.z.init_data(&message, frame, size, free_frame, queued) < 0:
             free(queued)
             raise MemoryError
+        # `free_frame` subtracts the size again, also if the send fails.
         queued[0] = QueuedFrame(peer.held, size)
         kv_shared_add(peer.held, size)
         return self.io.send_message(&message, 0)

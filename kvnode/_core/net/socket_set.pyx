@@ -47,6 +47,7 @@ cdef class SocketSet(Poller):
                     io.on_activity()
                     break
             else:
+                # This is not a socket's descriptor, but one that the owner has registered.
                 self.woken = True
         for io in self.sockets:
             for _count in range(RECEIVE_MAX):

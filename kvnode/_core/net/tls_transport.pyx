@@ -119,7 +119,7 @@ cdef class TlsTransport:
     def eof_received(self):
         self.end_input()
         self.deliver()
-        return True
+        return True  # keeps the socket open, because `deliver` decides when to close it
 
     def pause_writing(self):
         self.protocol.pause_writing()
@@ -142,9 +142,10 @@ cdef class TlsTransport:
                 data = self.tls_read(RECORD_BYTES)
                 self.unread = self.unread + data if self.unread else data
                 if not data:
+                    # An empty read means that the other side has sent close_notify.
                     self.end_input()
         except SSLWantReadError:
-            pass
+            pass  # the rest of the record has not arrived yet
         except SSLZeroReturnError:  # the end, if this side has ended first
             self.end_input()
         except SSLError as error:
@@ -153,6 +154,7 @@ cdef class TlsTransport:
             self.send(self.outgoing_read())
         cdef double seconds = (meter_now_ns() - started_ns) * 1e-9
         if seconds > <double> SLOW_READ_SECONDS and not self.is_closing():
+            # The loop would read this socket again at once. Pausing lets other connections run.
             self.socket.pause_reading()
             asyncio.get_running_loop().call_soon(self._resume)
         self.deliver()
@@ -169,8 +171,10 @@ cdef class TlsTransport:
                 self.unread = b""
                 protocol.data_received(data)
         if self.paused:
+            # This also pauses the socket, so that `unread` can't grow (invariant 1).
             self.pause_reading()
         elif self.input == ENDED and not self.is_closing():
+            # The protocol has taken all bytes. As in asyncio, it returns True to keep writing.
             self.input = END_REPORTED
             if not self.protocol.eof_received():
                 self.close()
@@ -192,6 +196,7 @@ cdef class TlsTransport:
         records = []
         try:
             while at < len(data):
+                # Each record leaves the MemoryBIO before the next one is written (invariant 2).
                 at += <Py_ssize_t> self.tls_write(part_of(data, at, self.record_bytes))
                 records.append(self.outgoing_read())
         except SSLError as error:

@@ -7,9 +7,9 @@ from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 
 @cython.final
 cdef class SocketIO:
-    cdef Zmq z
+    cdef Zmq z  # libzmq's functions
     cdef readonly object socket
-    cdef void *handle
+    cdef void *handle  # libzmq's socket; NULL after `close`
     cdef int fd
     cdef readonly bint used  # since it was last found empty
     cdef readonly int series  # the peer's series in the metrics (_core/shared/meters)
