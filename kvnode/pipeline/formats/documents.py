@@ -38,17 +38,26 @@ from kvnode.pipeline.formats.tree import (
 )
 from kvnode.pipeline.source.collector import Collector
 
+# A string. Group 1 is the colon that makes it a name: in {"a": "b"}, it matches `"a":` and `"b"`.
 _JSON_STRING = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"\s*(:?)')
-# These two also match strings and an unclosed comment, so that the search skips them.
+# The next two patterns also match whole strings, such as "a \" b", so that the search skips them.
 _SKIPPED_STRING = r'"(?:[^"\\]|\\.)*+"?'
+# Group 1 is a comment: in `"http://a" // b`, it is only `// b`. An unclosed comment matches without
+# the group, so it stays for the parser to report.
 _JSON_COMMENT = re.compile(_SKIPPED_STRING + r"|(//[^\r\n]*|/\*.*?\*/)|/\*.*", re.DOTALL)
+# Group 1 is a comma before a closing bracket: the second one in `[1, 2,]`. The comma in `[,]`
+# follows no item, so it matches without the group and stays an error.
 _TRAILING_COMMA = re.compile(_SKIPPED_STRING + r"|[\[{]\s*+,|(,)(?=\s*+[\]}])")
+# Group 1 is a name in a line: `a` and `"b c"` in `[a."b c"]`, or `x` and `y` in `x = {y = 1}`. It
+# may also match inside a value, which at worst gives an entry the wrong line number.
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
+# A dotted name with at least 100 dots, such as `a.a.a.` and so on.
 _TOML_DEEP_NAME = re.compile(
     r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){100}""", re.M
 )
 """The parser's time and memory grow with the square of a dotted name's length."""
 _YAML_TAG = "tag:yaml.org,2002:"
+# A directive that abbreviates tags, such as `%TAG !e! tag:example.com,2000:`.
 _TAG_DIRECTIVE = re.compile(rb"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
 _DIRECTIVES_MAX = 100
 _DIRECTIVE_BYTES_MAX = 200
