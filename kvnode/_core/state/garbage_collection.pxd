@@ -8,6 +8,10 @@ from kvnode._core.txn.writer cimport KeyWriter
 cdef enum:
     RECORD_BYTES = 64  # a record's size in the GC backlog, besides its key and value
 
+cdef enum WindowPhase:
+    WINDOW_COLLECTING = 0  # steps scan for due records, and add them
+    WINDOW_DELETING = 1  # steps delete them, until the window is empty
+
 # The records that were found due after the cursor, and are not deleted yet. It starts as zeros, and
 # its owner frees `due`.
 ctypedef struct DueWindow:
@@ -15,7 +19,7 @@ ctypedef struct DueWindow:
     size_t bytes_max
     uint64_t end_main  # the next record to examine
     uint32_t end_sub
-    bint is_complete  # collecting has ended
+    WindowPhase phase
 
 # How far this member has got. All but `window` is stored in TREE_META "compact".
 ctypedef struct GcProgress:
@@ -28,15 +32,15 @@ ctypedef struct GcProgress:
 # Returns whether anything is left to free up to `limit`.
 cdef bint gc_pending(const GcProgress *progress, uint64_t limit) noexcept nogil
 
-# Examines or deletes about `budget` records in the writer's transaction. The caller stores the
-# progress and commits. Returns the number deleted, and adds the work to *work_done. The work of a
-# whole pass is the size of the records that it examines. The step also ends after `work_max` on the
-# work clock, unless that is 0.
+# Examines or deletes about `records_max` records in the writer's transaction, and returns how many
+# it deleted. The caller stores the progress and commits. The step also ends after `work_max` on the
+# work clock (shared/work), unless that is 0. It adds to *cleared_bytes how much it has reduced the
+# GC backlog. Over a whole pass, that is the size of the records that the pass examines.
 cdef int64_t gc_step(
     KeyWriter *writer,
     GcProgress *progress,
     uint64_t limit,
-    uint64_t budget,
+    uint64_t records_max,
     uint64_t work_max,
-    uint64_t *work_done,
+    uint64_t *cleared_bytes,
 ) except -1 nogil

@@ -64,7 +64,7 @@ from kvnode._core.storage.store cimport (
 )
 
 cdef enum:
-    BYTES_PER_UNIT = 16384  # a large record counts as several
+    BYTES_PER_EXTRA_RECORD = 16384  # a large record counts as several
     WINDOW_BYTES_MIN = 16 << 10
     WINDOW_BYTES_MAX = 8 << 20
     WINDOW_GROWTH = 4  # each window may be this many times as large as the last
@@ -102,37 +102,45 @@ cdef int pop_oldest(kv_buf *heap, DueRecord *due) except -1 nogil:
 
 # --- steps ----------------------------------------------------------------------------------------
 
-cdef inline bint step_has_ended(uint64_t spent, uint64_t budget, uint64_t until) noexcept nogil:
+cdef inline bint step_has_ended(
+    uint64_t records_done, uint64_t records_max, uint64_t deadline
+) noexcept nogil:
     """A step handles at least one record, so that GC advances however slow the disk is."""
-    return spent >= budget or (spent != 0 and work_clock_reached(until))
+    return records_done >= records_max or (records_done != 0 and work_clock_reached(deadline))
 
 
-cdef int examine(GcProgress *progress, const Record *record, uint64_t *work_done) except -1 nogil:
+cdef int examine(
+    GcProgress *progress, const Record *record, uint64_t *cleared_bytes
+) except -1 nogil:
     """Adds what this record makes due to the window."""
     cdef bint is_tombstone = record.flags & REC_TOMBSTONE != 0
-    cdef bint obsolete = is_tombstone and record.main < progress.pass_limit
-    cdef uint32_t size = RECORD_BYTES + (0 if is_tombstone else record.kv_bytes)
+    cdef bint is_due = is_tombstone and record.main < progress.pass_limit
+    cdef uint32_t record_bytes = RECORD_BYTES + (0 if is_tombstone else record.kv_bytes)
     # If only the scan or only the deletions reduced the backlog, writes would wait for many steps
     # of the other kind in a row. So a record of 400 bytes counts as 100 now, and 300 when its
     # predecessor is deleted. A tombstone that is due itself divides that part between the two
     # deletions.
-    cdef uint32_t share = size - size // SCAN_PART
-    if obsolete:
-        share //= 2
-    work_done[0] += size
+    cdef uint32_t deletion_bytes = record_bytes - record_bytes // SCAN_PART
+    if is_due:
+        deletion_bytes //= 2
+    cleared_bytes[0] += record_bytes
     if record.prev_main:
-        work_done[0] -= share
-        push_due(&progress.window.due, DueRecord(record.prev_main, record.prev_sub, share))
-    if obsolete:
-        work_done[0] -= share
-        push_due(&progress.window.due, DueRecord(record.main, record.sub, share))
+        cleared_bytes[0] -= deletion_bytes
+        push_due(&progress.window.due, DueRecord(record.prev_main, record.prev_sub, deletion_bytes))
+    if is_due:
+        cleared_bytes[0] -= deletion_bytes
+        push_due(&progress.window.due, DueRecord(record.main, record.sub, deletion_bytes))
     # A freed tombstone may be the prev of a newer record, so reads must not reach it.
-    cdef uint64_t lowest_readable = record.main + 1 if obsolete else record.main
+    cdef uint64_t lowest_readable = record.main + 1 if is_due else record.main
     progress.freed = max(progress.freed, lowest_readable)
 
 
 cdef bint collect(
-    KeyWriter *writer, GcProgress *progress, uint64_t budget, uint64_t until, uint64_t *work_done
+    KeyWriter *writer,
+    GcProgress *progress,
+    uint64_t records_max,
+    uint64_t deadline,
+    uint64_t *cleared_bytes,
 ) except -1 nogil:
     """Scans on from the window's end, and adds what is due. Returns whether the pass goes on."""
     cdef DueWindow *window = &progress.window
@@ -140,7 +148,7 @@ cdef bint collect(
     cdef kv_slice key = record_key(space, window.end_main, window.end_sub, chunk=0)
     cdef TreeScan scan = scan_open(writer.txn, TREE_REVS, key)
     cdef uint64_t main
-    cdef uint64_t spent = 0
+    cdef uint64_t records_done = 0
     cdef uint64_t limit = progress.pass_limit
     cdef uint32_t sub, chunk
     cdef Record record
@@ -152,12 +160,12 @@ cdef bint collect(
             window.end_main = main
             window.end_sub = sub
             # Never pause at (limit, 0), because that position means "done".
-            if step_has_ended(spent, budget, until) and (main < limit or sub > 0):
+            if step_has_ended(records_done, records_max, deadline) and (main < limit or sub > 0):
                 must(scan_close(&scan))
                 return True
             must(decode_record(scan.value, main, sub, &record))
-            examine(progress, &record, work_done)
-        spent += 1 + scan.value.n // BYTES_PER_UNIT
+            examine(progress, &record, cleared_bytes)
+        records_done += 1 + scan.value.n // BYTES_PER_EXTRA_RECORD
     window.end_main = limit
     window.end_sub = 0
     progress.freed = max(progress.freed, limit)
@@ -166,20 +174,24 @@ cdef bint collect(
 
 
 cdef int64_t delete_oldest(
-    KeyWriter *writer, DueWindow *window, uint64_t budget, uint64_t until, uint64_t *work_done
+    KeyWriter *writer,
+    DueWindow *window,
+    uint64_t records_max,
+    uint64_t deadline,
+    uint64_t *cleared_bytes,
 ) except -1 nogil:
-    """Deletes about `budget` due records. Returns how many of them still existed."""
+    """Deletes about `records_max` due records. Returns how many of them still existed."""
     cdef kv_buf *copy = &writer.keys
-    cdef uint64_t spent = 0
+    cdef uint64_t records_done = 0
     cdef int64_t deleted = 0
     cdef kv_slice key
     cdef Record record
     cdef DueRecord due
     cdef Status rc
-    while window.due.n and not step_has_ended(spent, budget, until):
+    while window.due.n and not step_has_ended(records_done, records_max, deadline):
         pop_oldest(&window.due, &due)
-        work_done[0] += due.backlog_bytes
-        spent += 1
+        cleared_bytes[0] += due.backlog_bytes
+        records_done += 1
         rc = read_head(writer.txn, due.main, due.sub, &record)
         if exists(rc or key_of_kv(record.kv, &key)):
             kv_buf_clear(copy)
@@ -188,7 +200,7 @@ cdef int64_t delete_oldest(
             key.p = copy.p
             if free_version(writer.txn, key, &record):
                 counter_remove(&writer.counter, key)
-            spent += record.kv_bytes // BYTES_PER_UNIT
+            records_done += record.kv_bytes // BYTES_PER_EXTRA_RECORD
             deleted += 1
     return deleted
 
@@ -202,30 +214,31 @@ cdef int open_window(GcProgress *progress, uint64_t limit) except -1 nogil:
         progress.pass_limit = limit
     window.end_main = progress.cursor_main
     window.end_sub = progress.cursor_sub
-    window.is_complete = False
+    window.phase = WINDOW_COLLECTING
 
 
 cdef int64_t gc_step(
     KeyWriter *writer,
     GcProgress *progress,
     uint64_t limit,
-    uint64_t budget,
+    uint64_t records_max,
     uint64_t work_max,
-    uint64_t *work_done,
+    uint64_t *cleared_bytes,
 ) except -1 nogil:
     cdef DueWindow *window = &progress.window
     cdef int64_t deleted = 0
-    cdef uint64_t until = work_clock_after(work_max)
+    cdef uint64_t deadline = work_clock_after(work_max)
     if not window.due.n:
         open_window(progress, limit)
     if limit != progress.pass_limit:
-        window.is_complete = True
-    elif not window.is_complete:
-        pass_goes_on = collect(writer, progress, budget, until, work_done)
-        window.is_complete = not pass_goes_on or window.due.n >= window.bytes_max
-    if window.is_complete:
+        window.phase = WINDOW_DELETING
+    elif window.phase == WINDOW_COLLECTING:
+        pass_goes_on = collect(writer, progress, records_max, deadline, cleared_bytes)
+        if not pass_goes_on or window.due.n >= window.bytes_max:
+            window.phase = WINDOW_DELETING
+    if window.phase == WINDOW_DELETING:
         # Enough for all that one step can collect: two for each record, and one more record.
-        deleted = delete_oldest(writer, window, 2 * (budget + 1), until, work_done)
+        deleted = delete_oldest(writer, window, 2 * (records_max + 1), deadline, cleared_bytes)
     if not window.due.n:
         progress.cursor_main = window.end_main
         progress.cursor_sub = window.end_sub

@@ -665,8 +665,8 @@ cdef class Machine:
 
     # --- GC and status
 
-    def free_some(self, unsigned long long budget, lowest_reading=None, uint64_t work_max=0):
-        """Runs one step of GC, about `budget` records. Returns whether more is left.
+    def free_some(self, unsigned long long records_max, lowest_reading=None, uint64_t work_max=0):
+        """Runs one step of GC, about `records_max` records. Returns whether more is left.
 
         `lowest_reading` is the lowest revision that is still being read on this node, or None.
         The step also ends after `work_max` on the work clock (shared/work), unless that is 0.
@@ -689,7 +689,7 @@ cdef class Machine:
                     &machine.executor.writer,
                     &machine.gc_progress,
                     limit,
-                    budget or 1,
+                    records_max or 1,
                     work_max,
                     &self.work_done_bytes,
                 )
