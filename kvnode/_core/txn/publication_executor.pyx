@@ -1,14 +1,15 @@
 """Executes a publication: many puts and deletes at one revision, if the compared keys are the same.
 
+This is the PUBLISH request of docs/reference/protocol.md. It must have passed check_publication.
+
 An import compares its files with the store at some revision, and then publishes the differences.
 Nobody may have changed the compared keys in between. A *guard* states that for a key or a range: it
-still has the given number of keys, and none was modified after that revision. The client can
-exclude keys from the ranges by *patterns*, which are globs cut into parts at their stars.
+still has the given number of keys, and none was modified after that revision. For example, an import
+has read 3 keys under "app/" at revision 40. Its guard fails if "app/" now has 2 or 4 keys, or one
+that was put at revision 41.
 
-The *budget* (work_budget.pyx) bounds a request's work. Matching is counted in *ticks*, which are
-fractions of its unit.
-
-The request must have passed check_publication. docs/reference/protocol.md specifies the request.
+The client can exclude keys from the ranges by glob patterns. A pattern arrives as the literal parts
+between its stars, so "a/*.tmp" has the parts "a/" and ".tmp".
 
 A guard needs no history. A put leaves a newer mod revision, and a delete lowers the count. No other
 key can make up for the deleted one, because it would have a newer mod revision.
@@ -65,45 +66,48 @@ from kvnode._core.txn.writer cimport read_value, write_delete, write_put, writer
 
 from kvnode.base.limits import PUBLISH_BYTES_MAX
 
-# The work of matching patterns, in ticks. These are part of the Raft log format.
+# The cost of matching patterns. It is counted in eighths of a unit of the request's work budget
+# (work_budget.pyx), because one comparison is so cheap. These are part of the Raft log format.
 cdef enum:
-    TICKS_PER_UNIT = 8
-    TICKS_PER_PATTERN = 1  # comparing its first and last part with a key
-    TICKS_PER_TRY = 2  # finding a position where another part may start, and comparing it
-    BYTES_PER_TICK = 64
+    MATCH_COST_PER_UNIT = 8
+    MATCH_COST_PATTERN = 1  # comparing its first and last part with a key
+    MATCH_COST_SEARCH = 2  # finding a position where another part may start, and comparing it
+    BYTES_PER_MATCH_COST = 64
 
 cdef uint64_t bytes_max = PUBLISH_BYTES_MAX
 
 
 # --- guards ---------------------------------------------------------------------------------------
 
-cdef const uint8_t *find(
-    const uint8_t *at, const uint8_t *end, kv_slice part, int64_t *ticks_left
+cdef const uint8_t *find_part(
+    const uint8_t *at, const uint8_t *end, kv_slice part, int64_t *match_cost_left
 ) noexcept nogil:
     """Returns the end of the part's first occurrence, or NULL. Unlike memmem, it knows its cost."""
     cdef const uint8_t *start
-    cdef size_t places
+    cdef size_t positions
     if part.n == 0:
-        ticks_left[0] -= TICKS_PER_TRY
+        match_cost_left[0] -= MATCH_COST_SEARCH
         return at
-    while <size_t>(end - at) >= part.n and ticks_left[0] >= 0:
-        places = end - at - part.n + 1
-        start = <const uint8_t *>memchr(at, part.p[0], places)
+    while <size_t>(end - at) >= part.n and match_cost_left[0] >= 0:
+        positions = end - at - part.n + 1
+        start = <const uint8_t *>memchr(at, part.p[0], positions)
         if start != NULL:
-            places = start - at + 1
-        ticks_left[0] -= TICKS_PER_TRY + (places + part.n) // BYTES_PER_TICK
+            positions = start - at + 1
+        match_cost_left[0] -= MATCH_COST_SEARCH + (positions + part.n) // BYTES_PER_MATCH_COST
         if start != NULL and memcmp(start, part.p, part.n) == 0:
             return start + part.n
-        at += places
+        at += positions
     return NULL
 
 
-cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) noexcept nogil:
+cdef bint matches(
+    const KeyPattern *pattern, kv_slice key, int64_t *match_cost_left
+) noexcept nogil:
     """The earliest match of a part leaves most room for the rest, so there is no backtracking."""
     cdef kv_slice first = pattern.parts[0]
     cdef kv_slice last = pattern.parts[pattern.parts_n - 1]
     cdef size_t i
-    ticks_left[0] -= TICKS_PER_PATTERN + min(first.n + last.n, key.n) // BYTES_PER_TICK
+    match_cost_left[0] -= MATCH_COST_PATTERN + min(first.n + last.n, key.n) // BYTES_PER_MATCH_COST
     if pattern.parts_n == 1:
         return first.n == key.n and memcmp(key.p, first.p, key.n) == 0
     if key.n < first.n + last.n:
@@ -113,19 +117,22 @@ cdef bint matches(const KeyPattern *pattern, kv_slice key, int64_t *ticks_left) 
     if memcmp(key.p, first.p, first.n) or memcmp(end, last.p, last.n):
         return False
     for i in range(1, pattern.parts_n - 1):
-        at = find(at, end, pattern.parts[i], ticks_left)
+        at = find_part(at, end, pattern.parts[i], match_cost_left)
         if at == NULL:
             return False
     return True
 
 
-cdef bint covers(
+cdef bint guard_covers(
     const Publication *publication,
     const Guard *guard,
     const IndexIter *index_iter,
-    int64_t *ticks_left,
+    int64_t *match_cost_left,
 ) noexcept nogil:
-    """Returns whether the guard applies to this live key. Meaningless if the ticks run out."""
+    """Returns whether the guard applies to this live key.
+
+    The result is meaningless if *match_cost_left has become negative.
+    """
     cdef size_t i
     if guard.range_end.n == 0:
         return True
@@ -135,24 +142,27 @@ cdef bint covers(
     ):
         return False
     for i in range(publication.excluded_n):
-        if matches(&publication.excluded[i], index_iter.key, ticks_left):
+        if matches(&publication.excluded[i], index_iter.key, match_cost_left):
             return False
     return True
 
 
 cdef Code check_guard(
-    KeyWriter *writer, const Publication *publication, const Guard *guard, int64_t *ticks_left
+    KeyWriter *writer, const Publication *publication, const Guard *guard, int64_t *match_cost_left
 ) except CODE_RAISED nogil:
     cdef int64_t count = 0
     cdef Code code = CODE_OK
     cdef IndexIter index_iter
     writer_scan(writer, &index_iter, guard.key, guard.range_end)
     while code == CODE_OK and exists(iter_next(&index_iter)):
-        if entry_is_live(&index_iter.entry) and covers(publication, guard, &index_iter, ticks_left):
+        if (
+            entry_is_live(&index_iter.entry)
+            and guard_covers(publication, guard, &index_iter, match_cost_left)
+        ):
             count += 1
             if <int64_t>index_iter.entry.mod_main > publication.revision:
                 code = CODE_CONFLICT
-        if ticks_left[0] < 0:
+        if match_cost_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
     iter_close(&index_iter)
     if code == CODE_OK and count != guard.count:
@@ -163,16 +173,18 @@ cdef Code check_guard(
 cdef Code check_guards(
     KeyWriter *writer, Budget *budget, const Publication *publication
 ) except CODE_RAISED nogil:
-    cdef int64_t ticks = work_limit(budget) * TICKS_PER_UNIT if budget.work_max else INT64_MAX
-    cdef int64_t ticks_left = ticks
+    cdef int64_t match_cost_max = (
+        work_limit(budget) * MATCH_COST_PER_UNIT if budget.work_max else INT64_MAX
+    )
+    cdef int64_t match_cost_left = match_cost_max
     cdef EncodedList guards = publication.guards
     cdef Guard guard
     cdef Code code = charge_fully(budget, guards.count * COST_LOOKUP)
     while code == CODE_OK and next_guard(&guards, &guard):
-        code = check_guard(writer, publication, &guard, &ticks_left)
+        code = check_guard(writer, publication, &guard, &match_cost_left)
         if checks_invariants:
-            invariant(ticks_left >= 0 or code == CODE_TOO_MUCH_WORK, "publication_executor 3")
-    return charge_fully(budget, (ticks - ticks_left) // TICKS_PER_UNIT) or code
+            invariant(match_cost_left >= 0 or code == CODE_TOO_MUCH_WORK, "publication_executor 3")
+    return charge_fully(budget, (match_cost_max - match_cost_left) // MATCH_COST_PER_UNIT) or code
 
 
 # --- changes --------------------------------------------------------------------------------------
@@ -182,9 +194,9 @@ cdef Code check_change(
     const Publication *publication,
     kv_slice key,
     const PutReq *put,
-    uint64_t *size,
+    uint64_t *total_bytes,
 ) except CODE_RAISED nogil:
-    """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *size."""
+    """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *total_bytes."""
     cdef kv_slice old = kv_slice(NULL, 0)
     cdef IndexEntry entry
     if exists(index_get(writer.txn, key, &entry)) and entry_is_live(&entry):
@@ -196,10 +208,10 @@ cdef Code check_change(
             read_value(writer, &entry, &old)
     elif put == NULL and publication.revision:
         return CODE_CONFLICT
-    size[0] += key.n + old.n
+    total_bytes[0] += key.n + old.n
     if put != NULL:
-        size[0] += old.n if put.ignore_value else put.value.n
-    return CODE_REQUEST_TOO_LARGE if size[0] > bytes_max else CODE_OK
+        total_bytes[0] += old.n if put.ignore_value else put.value.n
+    return CODE_REQUEST_TOO_LARGE if total_bytes[0] > bytes_max else CODE_OK
 
 
 cdef Code check_changes(
@@ -207,18 +219,18 @@ cdef Code check_changes(
 ) except CODE_RAISED nogil:
     cdef EncodedList puts = publication.puts
     cdef EncodedList deletes = publication.deletes
-    cdef uint64_t size = 0
-    cdef uint64_t stored = publication.message.n if puts.count else 0
+    cdef uint64_t total_bytes = 0
+    cdef uint64_t stored_bytes = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
     cdef Code code = CODE_OK
     while code == CODE_OK and next_put(&puts, &put):
-        code = check_change(writer, publication, put.key, &put, &size)
-        code = code or admit_put(writer, budget, &put, &stored)
+        code = check_change(writer, publication, put.key, &put, &total_bytes)
+        code = code or admit_put(writer, budget, &put, &stored_bytes)
     while code == CODE_OK and next_delete(&deletes, &key):
-        code = check_change(writer, publication, key, put=NULL, size=&size)
+        code = check_change(writer, publication, key, put=NULL, total_bytes=&total_bytes)
         code = code or charge_work(budget, write_cost(key.n))
-    return code or charge_space(budget, stored)
+    return code or charge_space(budget, stored_bytes)
 
 
 cdef bint admit_message(
