@@ -86,18 +86,23 @@ cdef class EventBatch:
         self, StoreTxn txn, const Record *rec, EventVersion *version
     ) except STATUS_RAISED nogil
     cdef void end_reading(self, int64_t last_revision, int64_t store_revision) noexcept
-    cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1
-    cdef uint32_t first_hit(self, Interest *interest, int64_t since, uint64_t *spent) except? 0
+    cdef int search_hits(self, Interest *interest, uint64_t *work_spent) except -1
+    cdef uint32_t first_hit(self, Interest *interest, int64_t since, uint64_t *work_spent) except? 0
     cdef SharedResponse *response(
-        self, uint32_t hit, uint16_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t hit, uint16_t flags, size_t head_bytes, uint64_t *work_spent
     ) except NULL
     cdef int64_t revision_of(self, uint32_t hit) noexcept
     cdef bint is_far_behind(self, uint32_t hit) noexcept
     cdef int add_parts(
-        self, SharedResponse *response, uint32_t *hit, int64_t last, uint16_t flags, uint64_t *spent
+        self,
+        SharedResponse *response,
+        uint32_t *hit,
+        int64_t last,
+        uint16_t flags,
+        uint64_t *work_spent,
     ) except -1
     cdef size_t select(
-        self, uint32_t *hit, int64_t last, uint16_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t *hit, int64_t last, uint16_t flags, size_t head_bytes, uint64_t *work_spent
     ) except? 0
     cdef BatchSpan encoding(self, const BatchEvent *event, uint16_t flags) noexcept
     cdef bint lacks_stamp(self, const EventVersion *version) noexcept

@@ -226,7 +226,7 @@ cdef class EventBatch:
         self.last_revision = last_revision
         self.later_revisions = store_revision - last_revision
 
-    cdef int search_hits(self, Interest *interest, uint64_t *spent) except -1:
+    cdef int search_hits(self, Interest *interest, uint64_t *work_spent) except -1:
         """Finds the hits of a touched interval. They replace those of the last search."""
         cdef kv_slice key
         self.clear_responses()
@@ -237,23 +237,25 @@ cdef class EventBatch:
             must(key_of_kv(message_of(&self.bytes, &self.events[i].kv), &key))
             if interval_contains(interest, key):
                 self.hits.push_back(Hit(i, self.hits.size() + 1))
-            spent[0] += 1 + key.n // WORK_BYTES
+            work_spent[0] += 1 + key.n // WORK_BYTES
         self.hits[self.hits.size() - 1].next = NO_HIT
         return 0
 
-    cdef uint32_t first_hit(self, Interest *interest, int64_t since, uint64_t *spent) except? 0:
+    cdef uint32_t first_hit(
+        self, Interest *interest, int64_t since, uint64_t *work_spent
+    ) except? 0:
         """Returns the interest's first hit at revision `since` or later, or NO_HIT."""
         if interest.must_search and interest != self.searched:
-            self.search_hits(interest, spent)
+            self.search_hits(interest, work_spent)
         cdef uint32_t hit = interest.hit_first, steps = 0
         while self.revision_of(hit) < since:
             hit = self.hits[hit].next
             steps += 1
-        spent[0] += steps // HITS_PER_WORK
+        work_spent[0] += steps // HITS_PER_WORK
         return hit
 
     cdef SharedResponse *response(
-        self, uint32_t hit, uint16_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t hit, uint16_t flags, size_t head_bytes, uint64_t *work_spent
     ) except NULL:
         """Returns the events from `hit` on for a watcher with these flags.
 
@@ -274,7 +276,7 @@ cdef class EventBatch:
         cdef int64_t last
         while hit != NO_HIT:
             last = self.revision_of(hit) if separate else self.last_revision
-            self.add_parts(response, &hit, last, flags, spent)
+            self.add_parts(response, &hit, last, flags, work_spent)
         response.cached = True
         return response
 
@@ -298,29 +300,34 @@ cdef class EventBatch:
         return waiting > SEPARATE_REVISIONS_MAX
 
     cdef int add_parts(
-        self, SharedResponse *response, uint32_t *hit, int64_t last, uint16_t flags, uint64_t *spent
+        self,
+        SharedResponse *response,
+        uint32_t *hit,
+        int64_t last,
+        uint16_t flags,
+        uint64_t *work_spent,
     ) except -1:
         """Adds the events up to revision `last` as one message or as fragments, and moves *hit."""
         cdef uint32_t start = hit[0]
         cdef size_t head_bytes = response.head_bytes
-        cdef size_t size = self.select(hit, last, flags, head_bytes, spent)
+        cdef size_t size = self.select(hit, last, flags, head_bytes, work_spent)
         cdef bint fragment = self.revision_of(hit[0]) <= last
         # The events need several messages. Those have the field `fragment`, which leaves less room
         # for events, so the first message is selected again.
         if fragment:
             hit[0] = start
             head_bytes += FRAGMENT_FIELD_BYTES
-            size = self.select(hit, last, flags, head_bytes, spent)
+            size = self.select(hit, last, flags, head_bytes, work_spent)
         while size:
             fragment = self.revision_of(hit[0]) <= last
             response.parts.push_back(ResponsePart(self.join(size), last, fragment))
             response.events += self.selected.size()
-            spent[0] += size // WORK_BYTES
-            size = self.select(hit, last, flags, head_bytes, spent)
+            work_spent[0] += size // WORK_BYTES
+            size = self.select(hit, last, flags, head_bytes, work_spent)
         return 0
 
     cdef size_t select(
-        self, uint32_t *hit, int64_t last, uint16_t flags, size_t head_bytes, uint64_t *spent
+        self, uint32_t *hit, int64_t last, uint16_t flags, size_t head_bytes, uint64_t *work_spent
     ) except? 0:
         """Selects one message's events up to revision `last`, and moves *hit. Returns the bytes."""
         cdef size_t size = 0
@@ -344,7 +351,7 @@ cdef class EventBatch:
                 self.selected.push_back(span)
                 size += span.n
             else:
-                spent[0] += 1
+                work_spent[0] += 1
             hit[0] = self.hits[hit[0]].next
         return size
 

@@ -70,7 +70,7 @@ cdef class WatchHub:
     cdef uint64_t step_work
     cdef size_t step_bytes
     cdef size_t revision_bytes_max
-    cdef uint64_t batch_spent
+    cdef uint64_t batch_work_spent
     cdef uint64_t batch_number
     cdef vector[WatcherGroup *] served
     cdef EventBatch batch
@@ -114,18 +114,18 @@ cdef class WatchHub:
     cdef LaggingEntry next_lagging(self, int *lane) noexcept
     cdef int64_t lag_bucket_end(self, int lag_bucket) noexcept
     cdef void start_scan(self, int side, int64_t start, int64_t end) noexcept
-    cdef Status scan(self, uint64_t budget, uint64_t *spent) except STATUS_RAISED nogil
+    cdef Status scan(self, uint64_t work_max, uint64_t *work_spent) except STATUS_RAISED nogil
     cdef Status add_record(
-        self, kv_slice value, int64_t main, uint32_t sub, uint64_t *spent
+        self, kv_slice value, int64_t main, uint32_t sub, uint64_t *work_spent
     ) except STATUS_RAISED nogil
     cdef int end_scan(self) except -1
     cdef int fail_batch(self) except -1
     cdef int end_largest_watchers(self) except -1
     cdef void clear_batch(self) noexcept
     cdef int end_batch(self) except -1
-    cdef bint deliver(self, uint64_t budget, uint64_t *spent) except -1
+    cdef bint deliver(self, uint64_t work_max, uint64_t *work_spent) except -1
     cdef int encode_head(self, int64_t id, int64_t revision, bint fragment) except -1
-    cdef int serve(self, Watcher *watcher, uint64_t *spent) except -1
+    cdef int serve(self, Watcher *watcher, uint64_t *work_spent) except -1
     # Control responses and progress.
     cdef int send_control(self, WatchStream *stream, int64_t revision, WatchHead head) except -1
     cdef int notify_quiet(self, WatchStream *stream) except -1
