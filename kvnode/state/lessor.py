@@ -10,13 +10,18 @@ frequent elections, a long lease would never expire. A *checkpoint* prevents tha
 remaining time into the log, and the next leader starts from there. A checkpoint of 0 restores the
 full TTL.
 
-Lease time is monotonic time minus pauses. A pause is a period in which keep-alives could not have
-arrived: this process was stalled (SIGSTOP, a frozen machine), or a gateway that carries keep-alives
-sent no heartbeat. A grace period of the same length follows, at most GRACE_US, so that keep-alives
-waiting in sockets are read before anything expires. A gateway that is silent for SILENT_US_MAX is
-ignored, because its clients have moved or gone. A process that stalls again and again is slow, and
-reads keep-alives in between. After STALLS_MAX stalls in a row, each counts as STALL_US of lease
-time, so that leases still expire.
+Lease time is monotonic time minus *pauses*, the periods in which keep-alives could not have
+arrived. A pause has one of two causes:
+
+  - This process was stalled (SIGSTOP, a frozen machine). A process that stalls again and again is
+    only slow, and reads keep-alives in between. So after STALLS_MAX stalls in a row, each counts as
+    STALL_US of lease time, and leases still expire.
+  - A gateway that carries keep-alives sent no heartbeat. After HEARTBEAT_AGE_US_MAX that gateway is
+    ignored, because its clients have moved or gone.
+
+A *grace period* as long as the pause follows, at most GRACE_US, so that keep-alives waiting in
+sockets are read before anything expires. It does not count as lease time either. For example, a
+stall of 5 s delays every expiry by 6 s.
 
 Invariants:
   1. A revoke is proposed only when the lease's TTL has passed in lease time since its grant, its
@@ -59,9 +64,9 @@ CHECKPOINTS_MAX = 1000  # in one proposal, as etcd
 FINAL_CHECKPOINTS_MAX = 100_000  # in one proposal at shutdown
 STALL_US = 500_000  # a longer gap between ticks is a pause
 STALLS_MAX = 10
-CALM_US = 2_000_000  # this long without a stall resets their count
-SILENT_US = 1_000_000  # a longer gap between a gateway's heartbeats is a pause
-SILENT_US_MAX = 60_000_000
+STALLS_RESET_US = 2_000_000  # this long without a stall resets their count
+HEARTBEAT_TIMEOUT_US = 1_000_000  # a longer gap between a gateway's heartbeats is a pause
+HEARTBEAT_AGE_US_MAX = 60_000_000
 GRACE_US = 1_000_000
 
 
@@ -117,8 +122,8 @@ class Lessor:
         self._ticked_at: int | None = None
         self._grace_until = 0
         self._stalls = 0  # in a row
-        self._resumed_at = 0  # after the last of them
-        self._stalled_since: int | None = None
+        self._stall_ended_at = 0  # after the last of them
+        self._no_heartbeat_since: int | None = None
         self._batch = _RevokeBatch()
         self._backlog = WorkBacklog()
         self._queued_events: list[bytes] = []
@@ -135,28 +140,30 @@ class Lessor:
         carries keep-alives."""
         if self._ticked_at is None:
             self._ticked_at = self._paused_until = now  # no lease has used any time before
-        before, self._ticked_at = self._ticked_at, now
-        passed = now - before
-        if passed > STALL_US:
-            if before >= self._resumed_at + CALM_US:
+        gap_start, self._ticked_at = self._ticked_at, now
+        gap_us = now - gap_start
+        if gap_us > STALL_US:
+            if gap_start >= self._stall_ended_at + STALLS_RESET_US:
                 self._stalls = 0
             self._stalls += 1
-            self._resumed_at = now
+            self._stall_ended_at = now
             if self._stalls <= STALLS_MAX:
-                self._pause(before, now)
+                self._pause(gap_start, now)
                 return
-            self._exclude(before, now - STALL_US)
-            before = now - STALL_US
-        silent = max((now - at for at in heartbeats if now - at < SILENT_US_MAX), default=0)
-        if silent > SILENT_US:
-            if self._stalled_since is None:
+            self._exclude(gap_start, now - STALL_US)
+            gap_start = now - STALL_US
+        heartbeat_age_us = max(
+            (now - at for at in heartbeats if now - at < HEARTBEAT_AGE_US_MAX), default=0
+        )
+        if heartbeat_age_us > HEARTBEAT_TIMEOUT_US:
+            if self._no_heartbeat_since is None:
                 # The pause started with the silence, because no keep-alive has arrived since.
-                self._stalled_since = now - silent
-            self._pause(self._stalled_since, now)
+                self._no_heartbeat_since = now - heartbeat_age_us
+            self._pause(self._no_heartbeat_since, now)
             return
-        self._stalled_since = None
-        if before < self._grace_until:
-            self._exclude(before, min(now, self._grace_until))
+        self._no_heartbeat_since = None
+        if gap_start < self._grace_until:
+            self._exclude(gap_start, min(now, self._grace_until))
 
     def _pause(self, start: int, now: int) -> None:
         """Takes the time since `start` out of lease time, and extends the grace period."""
@@ -240,7 +247,7 @@ class Lessor:
     def take_work(self, now: int) -> list[LeaseProposal]:
         """Returns the revokes and checkpoints that are due."""
         due_work: list[LeaseProposal] = []
-        if not self.loaded or now < self._grace_until or self._stalled_since is not None:
+        if not self.loaded or now < self._grace_until or self._no_heartbeat_since is not None:
             return due_work
         time = self.time(now)
         if ended := self._take_due(time):

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from kvnode.state.lessor import (
-    CALM_US,
     GRACE_US,
-    SILENT_US,
-    SILENT_US_MAX,
+    HEARTBEAT_AGE_US_MAX,
+    HEARTBEAT_TIMEOUT_US,
     STALL_US,
     STALLS_MAX,
+    STALLS_RESET_US,
     Lessor,
 )
 
@@ -59,12 +59,14 @@ def test_only_the_first_stalls_in_a_row_are_whole_pauses() -> None:
     assert [clock.tick(LONG) for _ in range(STALLS_MAX + 2)] == [0] * STALLS_MAX + [STALL_US] * 2
 
 
-@pytest.mark.parametrize(("calm", "pauses"), [(CALM_US, STALLS_MAX), (CALM_US - TICK, 0)])
-def test_a_calm_period_resets_the_count_of_stalls(calm: int, pauses: int) -> None:
+@pytest.mark.parametrize(
+    ("period_us", "pauses"), [(STALLS_RESET_US, STALLS_MAX), (STALLS_RESET_US - TICK, 0)]
+)
+def test_a_period_without_stalls_resets_their_count(period_us: int, pauses: int) -> None:
     clock = Clock()
     for _ in range(STALLS_MAX):
         clock.tick(LONG)
-    clock.run(calm)
+    clock.run(period_us)
     assert [clock.tick(LONG) for _ in range(STALLS_MAX + 1)].count(0) == pauses
 
 
@@ -82,14 +84,14 @@ def test_one_silent_gateway_is_enough_for_a_pause() -> None:
 
 def test_a_silence_counts_from_its_start_once_it_is_too_long() -> None:
     clock = Clock()
-    assert clock.run(SILENT_US, 0) == SILENT_US
-    assert clock.tick(1, 0) == -SILENT_US
+    assert clock.run(HEARTBEAT_TIMEOUT_US, 0) == HEARTBEAT_TIMEOUT_US
+    assert clock.tick(1, 0) == -HEARTBEAT_TIMEOUT_US
     assert clock.run(LONG) == LONG - GRACE_US
 
 
 def test_a_gateway_that_stays_silent_is_ignored() -> None:
     clock = Clock()
-    assert clock.run(SILENT_US_MAX + LONG, 0) == LONG - GRACE_US + TICK
+    assert clock.run(HEARTBEAT_AGE_US_MAX + LONG, 0) == LONG - GRACE_US + TICK
 
 
 def test_overlapping_pauses_count_once() -> None:

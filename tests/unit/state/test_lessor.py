@@ -21,8 +21,8 @@ from kvnode.state.lessor import (
     BATCH_LEASES,
     BATCH_US_MAX,
     GRACE_US,
-    SILENT_US,
-    SILENT_US_MAX,
+    HEARTBEAT_AGE_US_MAX,
+    HEARTBEAT_TIMEOUT_US,
     STALL_US,
     STALLS_MAX,
     LeaseProposal,
@@ -195,10 +195,10 @@ def test_a_silent_gateway_pauses_lease_time_but_not_forever() -> None:
     last_seen = world.now
     for _ in range(15):
         world.tick(signs=(last_seen + 0,))
-        if world.now - last_seen <= SILENT_US:
+        if world.now - last_seen <= HEARTBEAT_TIMEOUT_US:
             assert world.left(7)[0] >= 0
     assert world.left(7) == (2, 2), "the pause must cover the whole silence"
-    while world.now - last_seen < SILENT_US_MAX:
+    while world.now - last_seen < HEARTBEAT_AGE_US_MAX:
         assert world.tick(signs=(last_seen,)) == []
     gone = [lease for _ in range(40) for lease in world.tick(signs=(last_seen,))]
     assert gone == [7]
@@ -274,7 +274,7 @@ def test_an_overdue_lease_outlives_the_grace_period_after_a_stall() -> None:
 
 def test_nothing_is_due_until_a_tick_has_seen_the_silent_gateway_again() -> None:
     world = overdue(1)
-    assert world.tick(signs=(world.now - 2 * SILENT_US,)) == []
+    assert world.tick(signs=(world.now - 2 * HEARTBEAT_TIMEOUT_US,)) == []
     assert world.lessor.take_work(world.now + 2 * GRACE_US) == []
 
 
