@@ -148,7 +148,7 @@ cdef class CheckedStep:
 
     # Valid only during the call.
     cdef StoreTxn txn
-    cdef uint64_t compact
+    cdef uint64_t compact  # the compact revision, or 0
     cdef int tree
     cdef CheckCache *cache
     cdef bint full  # FINDINGS_MAX is reached
@@ -196,6 +196,7 @@ cdef const char *compare_head(
         or <uint64_t>kv.lease != entry.lease
     ):
         return b"key tree and record disagree in create revision, version or lease"
+    # The size code is the value's length plus 1, or 0 if the entry does not have the length.
     cdef bint wrong_code = not is_tombstone and entry.size_code != size_code(kv.value.n)
     cdef bint wrong_size = (
         entry.size_code != 0 and entry_kv_bytes(kv.key.n, entry) != record.kv_bytes
@@ -267,6 +268,7 @@ cdef int check_prev_position(
     cdef uint8_t space[REC_KEY_BYTES]
     cdef uint64_t main
     cdef uint32_t sub, chunk
+    # Only a missing predecessor needs the search below.
     if cached_record(step, key, record.prev_main, record.prev_sub).found:
         return 0
     if read_head(step.txn, record.prev_main, record.prev_sub, &candidate) != STATUS_NOT_FOUND:
@@ -313,6 +315,7 @@ cdef int check_record(CheckedStep step, kv_slice at, Record *record) except -1 n
         step.tombstones += 1
         if kv.value.n or kv.create_revision or kv.version or kv.lease:
             report(step, at, b"tombstone holds more than its key")
+    # Check 2: the entry points to this record, or to a later one.
     if index_get(step.txn, kv.key, &entry) != STATUS_OK:
         report(step, at, b"record's key is not in the key tree")
     elif entry.mod_main < record.main or (
@@ -325,10 +328,14 @@ cdef int check_record(CheckedStep step, kv_slice at, Record *record) except -1 n
             report(step, at, compare_head(record, &kv, &entry))
     if read_stamp(step.txn, record.main, &record.stamp, &stamp) != STATUS_OK:
         report(step, at, b"record's author or message is missing or corrupt (CRC)")
+    # Check 3. A predecessor above the compact revision must exist. An older one is still needed if
+    # it is the live version at the compact revision. Before version 1 the key did not exist, so
+    # that predecessor is a tombstone, which garbage collection may have deleted.
     if record.prev_main > step.compact:
         check_prev(step, at, record, kv.key)
     elif record.prev_main and record.main > step.compact and kv.version != 1:
         check_prev_position(step, at, record, kv.key)
+    # Check 4: TREE_HIST lists every 64th version of a key.
     if record.depth == 0:
         check_in_hist(step, at, record, kv.key)
     cache_record(step, kv.key, record)
@@ -347,6 +354,7 @@ cdef bint scan_records(CheckedStep step, kv_slice start, uint64_t bytes_max) exc
         if decode_record_key(scan.key, &main, &sub, &chunk) != STATUS_OK:
             report(step, scan.key, b"key is not a revision")
             continue
+        # A step ends only between records, so the next one starts at a first chunk.
         if chunk == 0 and (step.size >= bytes_max or must_pause(step)):
             pause_at(step, scan.key)
             break
@@ -360,6 +368,8 @@ cdef bint scan_records(CheckedStep step, kv_slice start, uint64_t bytes_max) exc
             else:
                 report(step, scan.key, b"record is corrupt (CRC or header)")
             continue
+        # This is a later chunk, so it must belong to the record before it. If that record was
+        # corrupt, it has been reported, and its chunks can't be judged.
         is_foreign = known and (main != record.main or sub != record.sub or chunk >= chunks)
         if step.records == 0 or is_foreign:
             report(step, scan.key, b"chunk belongs to no record")
@@ -399,6 +409,7 @@ cdef int check_entry(CheckedStep step, kv_slice key, const IndexEntry *entry) ex
     elif key_of_kv(record.kv, &stored_key) != STATUS_OK or kv_slice_cmp(stored_key, key) != 0:
         report(step, key, b"the key's entry points to a record of another key")
     elif record.kv_bytes == record.kv.n:
+        # The record has only one chunk. Larger ones are compared only by `check_record`.
         if decode_kv(record.kv.p, record.kv.n, &kv) != CODE_OK:
             report(step, key, b"the key's latest record holds no KeyValue message")
         elif compare_head(&record, &kv, entry) != NULL:
@@ -442,7 +453,7 @@ cdef bint scan_blocks(CheckedStep step, kv_slice start, uint64_t count_max) exce
             report(step, block.lower, b"the block's counts differ from the key tree")
         step.records += actual.entries
         start = block.upper
-        if start.n == 0:
+        if start.n == 0:  # the last block has no upper bound
             break
         rc = block_find(step.txn, start, &block)
         if rc == STATUS_OK and kv_slice_cmp(block.lower, start) != 0:
@@ -458,6 +469,7 @@ cdef bint scan_blocks(CheckedStep step, kv_slice start, uint64_t count_max) exce
 
 
 cdef bint matches_record(CheckedStep step, const ChangeIter *change_iter) noexcept nogil:
+    """Returns whether the record of a counted creation or deletion has that key and kind."""
     cdef Record record
     cdef kv_slice key
     cdef CachedRecord cached = cached_record(
@@ -486,6 +498,7 @@ cdef bint scan_changes(CheckedStep step, kv_slice start, uint64_t bytes_max) exc
     while rc == STATUS_OK:
         step.records += 1
         step.size += sizeof(change_iter.change) + change_iter.key.n
+        # Up to the compact revision, garbage collection may have deleted the record.
         if change_iter.change.main > step.compact and not matches_record(step, &change_iter):
             report(
                 step, change_iter.key, b"a counted creation or deletion differs from its record"
@@ -519,6 +532,7 @@ cdef int check_hist(CheckedStep step, kv_slice name, kv_slice value) except -1 n
     if not decode_hist_key(name, &main, &sub):
         return report(step, name, b"key is not (hash, revision)")
     cdef CachedRecord cached = cached_by_name(step, name)
+    # A record that `check_record` has cached need not be read again.
     if cached.found and cached.depth == 0:
         return 0
     if read_head(step.txn, main, sub, &record) != STATUS_OK:

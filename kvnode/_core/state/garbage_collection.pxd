@@ -15,15 +15,15 @@ cdef enum WindowPhase:
 # The records that were found due after the cursor, and are not deleted yet. It starts as zeros, and
 # its owner frees `due`.
 ctypedef struct DueWindow:
-    kv_buf due
-    size_t bytes_max
-    uint64_t end_main  # the next record to examine
+    kv_buf due  # a heap of DueRecord, with the oldest on top
+    size_t bytes_max  # collecting ends when `due` has this size; 0 in the first window
+    uint64_t end_main  # where the scan continues; it becomes the cursor once `due` is empty
     uint32_t end_sub
     WindowPhase phase
 
 # How far this member has got. All but `window` is stored in TREE_META "compact".
 ctypedef struct GcProgress:
-    uint64_t cursor_main  # the next record to examine
+    uint64_t cursor_main  # the first record to examine after a restart, or in a new window
     uint32_t cursor_sub
     uint64_t freed  # reads below this revision may miss records
     uint64_t pass_limit  # the revision at which the current pass ends

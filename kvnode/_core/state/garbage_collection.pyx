@@ -22,6 +22,9 @@ GC must keep up with writes, or the database grows without end. So writes add to
 in bytes (state/backlog.py), and backpressure delays them if it gets too large. Each step reports
 how much of the backlog it has cleared.
 
+A step therefore counts in three units. `records_done` and `records_max` bound its size in records.
+`deadline` bounds its time on the work clock (shared/work). `cleared_bytes` is what it reports.
+
 Invariants:
 1. After a step, reads at revisions >= progress.freed find everything. It never exceeds `limit`.
 2. GC changes neither the state hash nor any response at a readable revision.
@@ -79,6 +82,7 @@ ctypedef struct DueRecord:
 cdef bint gc_pending(const GcProgress *progress, uint64_t limit) noexcept nogil:
     if progress.window.due.n or progress.freed < limit or progress.cursor_main < limit:
         return True
+    # The cursor (limit, 0) means "done". A later one means that the pass paused in that revision.
     return progress.cursor_main == limit and progress.cursor_sub > 0
 
 
@@ -124,6 +128,7 @@ cdef int examine(
     if is_due:
         deletion_bytes //= 2
     cleared_bytes[0] += record_bytes
+    # A prev_main of 0 means that the record has no predecessor.
     if record.prev_main:
         cleared_bytes[0] -= deletion_bytes
         push_due(&progress.window.due, DueRecord(record.prev_main, record.prev_sub, deletion_bytes))
@@ -157,6 +162,7 @@ cdef bint collect(
         if main > limit:
             break
         if chunk == 0:
+            # A large record is stored in several chunks. Only the first has its header.
             window.end_main = main
             window.end_sub = sub
             # Never pause at (limit, 0), because that position means "done".
@@ -166,6 +172,7 @@ cdef bint collect(
             must(decode_record(scan.value, main, sub, &record))
             examine(progress, &record, cleared_bytes)
         records_done += 1 + scan.value.n // BYTES_PER_EXTRA_RECORD
+    # The pass has examined every record up to the limit.
     window.end_main = limit
     window.end_sub = 0
     progress.freed = max(progress.freed, limit)
@@ -192,13 +199,17 @@ cdef int64_t delete_oldest(
         pop_oldest(&window.due, &due)
         cleared_bytes[0] += due.backlog_bytes
         records_done += 1
+        # The record may be gone already: a tombstone is due both by itself and as a predecessor,
+        # and a restart repeats steps (invariant 4).
         rc = read_head(writer.txn, due.main, due.sub, &record)
         if exists(rc or key_of_kv(record.kv, &key)):
+            # The key points into the store, which free_version is about to change.
             kv_buf_clear(copy)
             kv_put_bytes(copy, key.p, key.n)
             check_memory(copy.err)
             key.p = copy.p
             if free_version(writer.txn, key, &record):
+                # This was the key's last tombstone, so the key has left the index.
                 counter_remove(&writer.counter, key)
             records_done += record.kv_bytes // BYTES_PER_EXTRA_RECORD
             deleted += 1
@@ -231,6 +242,8 @@ cdef int64_t gc_step(
     if not window.due.n:
         open_window(progress, limit)
     if limit != progress.pass_limit:
+        # The limit has changed since this window was opened. Delete what it has, so that the next
+        # window can start with the new limit.
         window.phase = WINDOW_DELETING
     elif window.phase == WINDOW_COLLECTING:
         pass_goes_on = collect(writer, progress, records_max, deadline, cleared_bytes)
@@ -240,6 +253,8 @@ cdef int64_t gc_step(
         # Enough for all that one step can collect: two for each record, and one more record.
         deleted = delete_oldest(writer, window, 2 * (records_max + 1), deadline, cleared_bytes)
     if not window.due.n:
+        # The window is not stored, so the cursor may pass its records only now that all are
+        # deleted. After a restart, the scan would otherwise never find them again.
         progress.cursor_main = window.end_main
         progress.cursor_sub = window.end_sub
         window.bytes_max = max(WINDOW_GROWTH * window.bytes_max, <size_t>WINDOW_BYTES_MIN)
@@ -247,5 +262,7 @@ cdef int64_t gc_step(
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
     counter_trim(&writer.counter, writer.txn, progress.freed)
     if not gc_pending(progress, limit):
+        # Gaps are the runs of compacted tombstones that scans skip (mvcc/tombstone_gaps). GC has
+        # now deleted the tombstones below the limit, so the gaps can be forgotten.
         gaps_clear(&writer.gaps)
     return deleted

@@ -16,7 +16,7 @@ ctypedef struct MachineState:
     uint64_t applied_index
     uint64_t applied_term
     uint8_t format  # the newest entry format that it can apply
-    uint64_t saved_stored  # the value of "stored" in TREE_META
+    uint64_t saved_stored  # budget.stored, as it was last written to TREE_META
     bint responding  # whether to encode results and update metrics
     kv_slice members  # the member table to store with the entries; empty if unchanged
     void *audited  # Machine.audited

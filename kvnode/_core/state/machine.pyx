@@ -235,6 +235,7 @@ cdef Code execute_audited(
 ) except CODE_RAISED with gil:
     """Like `exec_request`. It first looks up the user, whom the request may delete."""
     cdef KeyWriter *writer = &machine.executor.writer
+    # If authentication is off, the audit log gets no user name.
     found = None
     if grants_on(&machine.executor.grants):
         found = auth_tree(writer.txn).get(number_key(user))
@@ -255,12 +256,16 @@ cdef Code execute_audited(
 
 
 cdef int execute(MachineState *machine, const RequestGroup *group, kv_buf *out) except -1 nogil:
-    """Executes the group's requests in order and leaves its outcome in machine.outcome."""
+    """Executes the group's requests in order and leaves its outcome in machine.outcome.
+
+    `out` is NULL unless this member responds to the group (invariant 4).
+    """
     cdef RequestExecutor *executor = &machine.executor
+    # Session 0 means that the group has none (invariant 5).
     cdef bint internal = group.session == 0 or group.user == USER_NODE
     cdef size_t outcome_at
-    cdef size_t at = 0
-    cdef size_t open_at = 0
+    cdef size_t at = 0  # where the group's results start in `out`
+    cdef size_t open_at = 0  # where the current request's result starts
     cdef uint64_t work_before = 0
     cdef uint32_t left
     cdef uint32_t user = 0 if group.user == USER_NODE else group.user
@@ -317,15 +322,18 @@ cdef Code execute_once(
             or CODE_OUTCOME_UNKNOWN
         )
     if session == NULL:
+        # An ended session has lost its outcomes. The group may have run before, so it is refused.
         return CODE_OUTCOME_UNKNOWN
-    # A gateway's session carries the requests of many users.
+    # A client's session belongs to one user. A gateway's carries the requests of many.
     if session.flags & SESSION_CLIENT and session.user != group.user:
         return CODE_PERMISSION_DENIED
+    # A client must not use a gateway's session, nor a gateway a client's.
     if (session.flags & SESSION_CLIENT) != (group.flags & FLAG_CLIENT_SESSION):
         return CODE_PERMISSION_DENIED
     cdef Code code = session_admits(session, group.sequence, group.lowest)
     if code != CODE_OK:
         return code
+    # A stored outcome means that the group was resent after it had been executed.
     if session_outcome(session, group.sequence, &outcome):
         return repeat(machine, group, session, outcome, out)
     execute(machine, group, out)
@@ -386,6 +394,8 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
     cdef RequestGroup group
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
+    # An entry of a newer format stops this member. Refusing it as malformed would make its state
+    # differ from that of the members that can execute it.
     if envelope_read_head(&reader, &left) == ITEM_READ and envelope_format(p) > machine.format:
         raise_newer(machine, envelope_format(p))
     cdef ItemStatus rc = envelope_check_batch(p, n, &groups, &requests)
@@ -481,6 +491,8 @@ cdef int load_state(MachineState *machine) except -1:
     writer_set_compacted(writer, compaction.revision)
     machine.gc_progress.cursor_main = compaction.cursor_main
     machine.gc_progress.cursor_sub = <uint32_t>compaction.cursor_sub
+    # The pass's limit is not stored. It matters only if the cursor has reached it, because the next
+    # pass must then scan that revision again (garbage_collection.pyx).
     if compaction.at_limit:
         machine.gc_progress.pass_limit = compaction.cursor_main
     machine.gc_progress.freed = compaction.freed
@@ -527,6 +539,7 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
     cdef KeyWriter *writer = &executor.writer
     cdef const uint8_t *end = p + n
     cdef const EntryHeader *entry
+    # Drop the lease events of the previous call.
     kv_buf_trim(&executor.leases, RESULT_BYTES_KEEP)
     start(machine)
     while p < end:
@@ -540,6 +553,7 @@ cdef int apply_entries(MachineState *machine, const uint8_t *p, size_t n) except
             apply_configuration(machine, p, entry.size)
         machine.applied_index = executor.index
         machine.applied_term = executor.head.raft_term
+        # Members split the Raft log into calls differently, so the hash is sampled for each entry.
         samples_add(&machine.samples, machine.applied_index, writer.hash)
         p += entry.size
     store_state(machine)
@@ -598,6 +612,7 @@ cdef class Machine:
         except DiskError as error:
             self.fail(error, "opening the state")
         finally:
+            # bind_to_cluster commits only for a new store. Otherwise the transaction is still open.
             abort(machine)
 
     def __dealloc__(self):
@@ -650,6 +665,8 @@ cdef class Machine:
             with nogil:
                 apply_entries(machine, &entries[0], n)
         except BaseException as error:
+            # Nothing was committed, so the results and the request counts are dropped too. The
+            # state in memory has changed, which is why the machine is dead now (invariant 2).
             abort(machine)
             meter_forget()
             outboxes_reset(&machine.outboxes)
@@ -675,10 +692,11 @@ cdef class Machine:
         cdef int64_t deleted = 0
         self.require_alive()
         self.work_done_bytes = 0
-        if machine.executor.writer.compacted <= 0:
+        if machine.executor.writer.compacted <= 0:  # no compaction has made a record obsolete
             return False
         cdef uint64_t limit = machine.executor.writer.compacted
         if lowest_reading is not None and lowest_reading < limit:
+            # A read that started before the compaction still needs its records.
             limit = lowest_reading
         if not gc_pending(&machine.gc_progress, limit):
             return False

@@ -73,6 +73,7 @@ cdef inline Code get_code(kv_rd *reader) noexcept nogil:
 cdef bint skip_request(kv_rd *reader) noexcept nogil:
     cdef Code code = get_code(reader)
     cdef uint64_t kind = kv_get_varint(reader)
+    # The lowest bit is the flag, and the others are the kind.
     cdef bint partial = kind & 1
     cdef bint changed = False
     cdef uint64_t _i, n
@@ -82,6 +83,7 @@ cdef bint skip_request(kv_rd *reader) noexcept nogil:
         kv_get_varint(reader)  # succeeded
     if reader.bad:
         return False
+    # The outcome of a refused request ends here, and so does a partial one.
     if code != CODE_OK or partial:
         return True
     if kind in (KIND_DELETE_RANGE, KIND_END_SESSIONS):
@@ -133,6 +135,7 @@ cdef void put_txn(
         elif kind == KIND_TXN:
             op = OP_TXN
         else:
+            # It can't be a Range, because that would have made the outcome partial.
             op = OP_DELETE_RANGE
         inner = RespHeader(cluster_id=0, member_id=0, revision=0, raft_term=0)
         open_at = op_open(out, op)
@@ -199,6 +202,7 @@ cdef void put_results(
         header.revision = <int64_t>kv_get_varint(&reader)
         open_at = res_open(out, group_at, <uint8_t>kind)
         if code == CODE_OK and partial:
+            # The request succeeded, but the values of its response were not stored.
             code = CODE_APPLIED
             succeeded = kind == KIND_TXN and kv_get_varint(&reader) != 0
             txn_begin(out, &header, succeeded)  # for other kinds: only the header

@@ -34,10 +34,10 @@ ctypedef struct RequestExecutor:
     kv_buf refused  # varints: index and code of each refused item of a batch
     kv_buf leases  # the LeaseEvents of the current call of apply
     kv_buf alarms  # StoredAlarm, sorted by (alarm, member)
-    bint alarms_dirty
-    bint compact_dirty
-    bint no_space
-    bint corrupt
+    bint alarms_dirty  # `alarms` has changed, and must be stored with this transaction
+    bint compact_dirty  # the same for the compact revision
+    bint no_space  # a NOSPACE alarm is active
+    bint corrupt  # a CORRUPT alarm is active for the whole cluster
     RespHeader head  # has the term of the current entry
     uint64_t index  # of the current entry
     uint8_t format  # of the current entry (base/versions)

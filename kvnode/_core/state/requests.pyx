@@ -325,6 +325,7 @@ cdef Code do_publish(RequestExecutor *executor, kv_slice body) except CODE_RAISE
         or publish(&executor.writer, &executor.budget, &publication)
     )
     if code == CODE_OK:
+        # The request has not ended yet, so writer.revision is still the one before it.
         put_batch_outcome(
             executor,
             executor.writer.revision,
@@ -357,16 +358,20 @@ cdef Code do_batch(RequestExecutor *executor, int kind, kv_slice body) except CO
     cdef RequestShape shape = RequestShape(
         writes=0, scans=0, large_ops=0, values=0, serializable=0, linearizable=0
     )
+    # Inspect the whole batch first, because one without writes gets a smaller budget.
     cdef Code code = inspect_request(
         kind, body.p, body.n, TXN_OPS_UNBOUNDED, body.n, &executor.arena, &shape
     )
     executor.budget.writeless = kind == KIND_TXN_BATCH and shape.writes == 0
     check_memory(executor.arena.err)
+    # NOSPACE refuses a batch of puts as a whole. Each Txn is checked by itself, in do_txn.
     code = code or alarm_code(executor, writes=kind != KIND_TXN_BATCH)
     if code != CODE_OK:
         return code
     batch_iter(&items, body.p, body.n)
     while next_in_batch(&items, &item) == ITEM_READ:
+        # A refused item does not end the batch. Once the budget is used up, all the rest are
+        # refused without being measured.
         code = CODE_TOO_MUCH_WORK if exhausted(&executor.budget) else do_item(executor, kind, item)
         if code != CODE_OK:
             kv_put_varint(&executor.refused, count)
@@ -411,6 +416,7 @@ cdef inline bint sorts_before(const StoredAlarm *stored, const AlarmReq *request
 cdef Code change_alarm(
     RequestExecutor *executor, const AlarmReq *request, uint32_t flags, kv_buf *out
 ) except CODE_RAISED nogil:
+    """Raises or clears an alarm. `flags` is ALARM_AUTOMATIC, or 0 for a client's request."""
     cdef StoredAlarm *alarms = <StoredAlarm *>executor.alarms.p
     cdef StoredAlarm new = StoredAlarm(request.member_id, request.alarm, flags)
     cdef size_t i = 0
@@ -460,6 +466,7 @@ cdef Code do_alarm(
     if request.action != ACTION_GET:
         return change_alarm(executor, &request, flags, out)
     for i in range(executor.alarms.n // sizeof(StoredAlarm)):
+        # A request for ALARM_NONE lists all alarms.
         if request.alarm == ALARM_NONE or request.alarm == alarms[i].alarm:
             report_alarm(executor, alarms[i].member, alarms[i].alarm, out)
     return CODE_OK
@@ -656,6 +663,7 @@ cdef Code dispatch_other(
     elif kind == KIND_LEASE_REVOKE:
         code = do_lease_revoke(executor, body)
     elif kind == KIND_LEASE_PURGE and executor.format >= format_lease_owners:
+        # In an older format this kind is unknown, as it is to members of that version.
         code = do_lease_purge(executor, body)
     elif kind == KIND_LEASE_CHECKPOINT:
         code = do_lease_checkpoint(executor, body)
@@ -665,6 +673,7 @@ cdef Code dispatch_other(
         code = do_record_backup(executor, body)
     elif changes_auth(kind) or kind == KIND_TOKENS:
         code = do_auth(executor, kind, body)
+    # A tail that ran out of memory is incomplete. exec_request raises for it.
     if code == CODE_OK and out != NULL and not executor.tail.err:
         kv_rd_init(&tail, executor.tail.p, executor.tail.n)
         put_response(&tail, kind, update_header(executor), out)
@@ -712,6 +721,7 @@ cdef Code exec_request(
         message=kv_slice(NULL, 0),
     )
     if executor.no_space:
+        # Deletes still work under NOSPACE, but must not grow the store by a new author's name.
         must(replace_new_author(writer.txn, &writer.stamp_source.author))
     if grants_on(&executor.grants) and not internal:
         must(grants_request(&executor.grants, writer.txn, user, request.kind, request.body, &code))
@@ -720,6 +730,7 @@ cdef Code exec_request(
     check_memory(executor.tail.err)
     put_outcome(executor, request.kind, code, outcome)
     if code != CODE_OK and out != NULL:
+        # A refused request has no response, so drop what it has appended.
         out.n = at
     check_memory(outcome.err or (out != NULL and out.err != 0))
     reset_request(executor)

@@ -14,9 +14,9 @@ ctypedef struct Session:
     uint64_t id
     uint32_t user
     uint8_t flags
-    bint dirty
-    uint64_t lowest
-    uint64_t highest
+    bint dirty  # it is listed in SessionTable.dirty
+    uint64_t lowest  # sequences below this are refused, because their outcomes are dropped
+    uint64_t highest  # the highest sequence that has been executed
     uint64_t last_index  # log index of the last use
     kv_buf outcomes  # encoded as in the stored record
     size_t start  # outcomes before this offset have been dropped

@@ -297,9 +297,10 @@ cdef Code session_open(
 ) except CODE_RAISED nogil:
     cdef uint8_t flags = 0 if gateway else SESSION_CLIENT
     cdef Session *session = session_find(table, id)
-    if id == 0:
+    if id == 0:  # in a group, 0 means "no session"
         return CODE_MALFORMED
     if session != NULL:
+        # The request to open it may have been resent, which is harmless from the same owner.
         if session.user != user or session.flags != flags:
             return CODE_PERMISSION_DENIED
         return CODE_OK
@@ -495,6 +496,7 @@ cdef bint decode(Session *session, kv_slice record) except -1 nogil:
         sequence = kv_get_u64(&reader)
         outcome.n = kv_get_u32(&reader)
         outcome.p = kv_get_bytes(&reader, outcome.n)
+        # Each outcome must lie in the window (invariant 1), and be safe for put_results to read.
         if (
             reader.bad
             or session_admits(session, sequence, lowest=0) != CODE_OK
@@ -503,6 +505,7 @@ cdef bint decode(Session *session, kv_slice record) except -1 nogil:
             return False
         insert_item(session, sequence, outcome)
     session.highest = max(session.highest, highest)  # set last, so that insert_item need not search
+    # The count is lower if a sequence appears twice.
     return kv_rd_left(&reader) == 0 and session.count == n
 
 

@@ -99,6 +99,7 @@ def maybe_record(ReadTxn txn not None, position):
             return None
         message, key = bytes_of(record.kv), bytes_of(kv.key)
         kv_buf_clear(&buf)
+        # A lost stamp (time, author and message) does not make the key and the value unusable.
         has_lost_stamp = not is_intact(append_stamp(txn.txn, &record, &buf))
         check_memory(buf.err)
         return StoredRecord(
@@ -135,6 +136,7 @@ def keys_without_record(ReadTxn txn not None):
     cdef Status rc
     found, agrees = [], True
     txn.require_open()
+    # The range from "\0" to "\0" selects all keys.
     iter_init(&keys, txn.txn, lowest, lowest)
     try:
         rc = iter_next(&keys)
