@@ -21,7 +21,7 @@ ctypedef struct CompareView:
 # A compare in progress. It starts as all zeros, and can be reused once it has finished.
 ctypedef struct CompareRun:
     kv_buf at  # the key at which the next step starts; its owner frees it
-    bint any_key
+    bint any_key  # a step has found a live key in the range
     bint holds  # the result
     uint64_t work  # of the last step (work_budget.pxd)
     Passes *passes  # where it counts as a pass, or NULL; only for a compare that never pauses

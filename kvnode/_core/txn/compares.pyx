@@ -65,6 +65,8 @@ cdef inline bint satisfies(int32_t result, int sign) noexcept nogil:
 
 
 cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept nogil:
+    # `ours` comes from the key, and `theirs` from the request. If the request has set another
+    # member of its union than the target names, it is compared as 0 or empty, as in etcd.
     cdef int64_t ours = 0
     cdef int64_t theirs = 0
     cdef kv_slice value = kv_slice(NULL, 0)
@@ -81,6 +83,7 @@ cdef inline bint holds_for(const Compare *compare, const KeyValue *kv) noexcept 
     elif compare.target == TARGET_LEASE:
         ours = kv.lease
     else:
+        # An unknown target counts as equal.
         return satisfies(compare.result, sign=0)
     if compare.union_case == UNION_VERSION + compare.target:  # both have the same order
         theirs = compare.number
@@ -102,6 +105,7 @@ cdef inline Status load_key(
     cdef uint32_t steps = 0
     cdef Record record
     if index_iter.entry.mod_main <= view.revision and not with_value:
+        # The key has not changed since the view, so its index entry has all but the value.
         kv[0] = KeyValue(
             key=index_iter.key,
             create_revision=index_iter.entry.create,
@@ -111,6 +115,7 @@ cdef inline Status load_key(
             lease=index_iter.entry.lease,
         )
         return STATUS_OK if entry_is_live(&index_iter.entry) else STATUS_NOT_FOUND
+    # Otherwise read the record that was visible at the view's revision.
     cdef Status rc = index_at(
         view.txn, index_iter.key, &index_iter.entry, view.revision, view.floor, &main, &sub, &steps
     )
@@ -138,6 +143,7 @@ cdef Status compare_step(
     cdef uint64_t until = work_clock_after(work_max)
     cdef Status rc = STATUS_OK
     if start.n == 0:
+        # No earlier step has paused, so this is a new compare.
         start = compare.key
         run.any_key = False
     run.holds = True
@@ -151,6 +157,7 @@ cdef Status compare_step(
         if cost_max and run.work >= cost_max:
             rc = STATUS_TOO_LARGE
             break
+        # Pause only after some work, so that every step makes progress.
         if run.work and work_clock_reached(until):
             rc = STATUS_PAUSED
             break
@@ -161,8 +168,9 @@ cdef Status compare_step(
         if rc == STATUS_OK:
             run.any_key = True
             run.holds = holds_for(compare, &kv)
-        elif rc != STATUS_NOT_FOUND:
+        elif rc != STATUS_NOT_FOUND:  # a key that the view does not see is skipped
             break
+    # Count the pass (passes.pyx). A compare that failed has covered only a part of its range.
     if run.holds:
         pass_end(run.passes, compare.key, compare.range_end)
     else:
@@ -172,10 +180,13 @@ cdef Status compare_step(
         kv_put_bytes(&run.at, index_iter.key.p, index_iter.key.n)
     iter_close(&index_iter)
     if not run.any_key:
+        # As in etcd, an empty range is compared as zeros, and fails any compare of values. After a
+        # pause this result is provisional, and the next step replaces it.
         memset(&kv, 0, sizeof(KeyValue))
         run.holds = compare.target != TARGET_VALUE and holds_for(compare, &kv)
     if run.at.err:
         return STATUS_NO_MEMORY
+    # Here STATUS_NOT_FOUND is the end of the range.
     return STATUS_OK if rc == STATUS_NOT_FOUND else rc
 
 

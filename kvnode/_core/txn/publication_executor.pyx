@@ -4,9 +4,9 @@ This is the PUBLISH request of docs/reference/protocol.md. It must have passed c
 
 An import compares its files with the store at some revision, and then publishes the differences.
 Nobody may have changed the compared keys in between. A *guard* states that for a key or a range: it
-still has the given number of keys, and none was modified after that revision. For example, an import
-has read 3 keys under "app/" at revision 40. Its guard fails if "app/" now has 2 or 4 keys, or one
-that was put at revision 41.
+still has the given number of keys, and none was modified after that revision. For example, an
+import has read 3 keys under "app/" at revision 40. Its guard fails if "app/" now has 2 or 4 keys,
+or one that was put at revision 41.
 
 The client can exclude keys from the ranges by glob patterns. A pattern arrives as the literal parts
 between its stars, so "a/*.tmp" has the parts "a/" and ".tmp".
@@ -86,6 +86,7 @@ cdef const uint8_t *find_part(
     cdef const uint8_t *start
     cdef size_t positions
     if part.n == 0:
+        # Two stars in a row leave an empty part. It matches anywhere, but is not free.
         match_cost_left[0] -= MATCH_COST_SEARCH
         return at
     while <size_t>(end - at) >= part.n and match_cost_left[0] >= 0:
@@ -109,9 +110,11 @@ cdef bint matches(
     cdef size_t i
     match_cost_left[0] -= MATCH_COST_PATTERN + min(first.n + last.n, key.n) // BYTES_PER_MATCH_COST
     if pattern.parts_n == 1:
+        # The pattern has no star.
         return first.n == key.n and memcmp(key.p, first.p, key.n) == 0
     if key.n < first.n + last.n:
         return False
+    # The first part must start the key, and the last must end it. The others lie in between.
     cdef const uint8_t *at = key.p + first.n
     cdef const uint8_t *end = key.p + key.n - last.n
     if memcmp(key.p, first.p, first.n) or memcmp(end, last.p, last.n):
@@ -135,7 +138,10 @@ cdef bint guard_covers(
     """
     cdef size_t i
     if guard.range_end.n == 0:
+        # The guard of a single key has no exceptions.
         return True
+    # A range ignores keys that have a lease or match a pattern. With `allow_new`, it also ignores
+    # keys that were created after the compared revision.
     if (
         index_iter.entry.lease
         or (guard.allow_new and <int64_t>index_iter.entry.create > publication.revision)
@@ -162,6 +168,7 @@ cdef Code check_guard(
             count += 1
             if <int64_t>index_iter.entry.mod_main > publication.revision:
                 code = CODE_CONFLICT
+        # This overrides a conflict, because guard_covers may have stopped matching (invariant 3).
         if match_cost_left[0] < 0:
             code = CODE_TOO_MUCH_WORK
     iter_close(&index_iter)
@@ -173,6 +180,7 @@ cdef Code check_guard(
 cdef Code check_guards(
     KeyWriter *writer, Budget *budget, const Publication *publication
 ) except CODE_RAISED nogil:
+    # A work_max of 0 means that the budget has no bound.
     cdef int64_t match_cost_max = (
         work_limit(budget) * MATCH_COST_PER_UNIT if budget.work_max else INT64_MAX
     )
@@ -199,14 +207,17 @@ cdef Code check_change(
     """Checks a put or, if `put` is NULL, a delete. Adds its key and both values to *total_bytes."""
     cdef kv_slice old = kv_slice(NULL, 0)
     cdef IndexEntry entry
+    # A publication with revision 0 has compared nothing, so it can't conflict.
     if exists(index_get(writer.txn, key, &entry)) and entry_is_live(&entry):
         if 0 < publication.revision < <int64_t>entry.mod_main:
             return CODE_CONFLICT
+        # The index has the value's length plus 1, or 0 if only the record has the length.
         if entry.size_code:
             old.n = entry.size_code - 1
         else:
             read_value(writer, &entry, &old)
     elif put == NULL and publication.revision:
+        # The client saw this key, or it would not delete it. So someone else has deleted it since.
         return CODE_CONFLICT
     total_bytes[0] += key.n + old.n
     if put != NULL:
@@ -219,7 +230,8 @@ cdef Code check_changes(
 ) except CODE_RAISED nogil:
     cdef EncodedList puts = publication.puts
     cdef EncodedList deletes = publication.deletes
-    cdef uint64_t total_bytes = 0
+    cdef uint64_t total_bytes = 0  # limited by PUBLISH_BYTES_MAX
+    # This counts against the quota. Without puts, the message is left out (invariant 4).
     cdef uint64_t stored_bytes = publication.message.n if puts.count else 0
     cdef PutReq put
     cdef kv_slice key
@@ -245,6 +257,7 @@ cdef bint admit_message(
     cdef IndexEntry entry
     if publication.puts.count:
         return True
+    # If none of the keys exists, there is no new revision that could have a message.
     while next_delete(&deletes, &key):
         if exists(index_get(writer.txn, key, &entry)) and entry_is_live(&entry):
             return charge_space(budget, publication.message.n) == CODE_OK
@@ -262,6 +275,7 @@ cdef Code publish(
     cdef PutReq put
     if publication.revision > writer.revision:
         return CODE_FUTURE_REV
+    # A publication without changes needs no write permission, so it gets a smaller budget.
     budget.writeless = puts.count + deletes.count == 0
     cdef Code code = check_guards(writer, budget, publication)
     code = code or check_changes(writer, budget, publication)
@@ -270,6 +284,7 @@ cdef Code publish(
         invariant(code != CODE_NO_SPACE or puts.count != 0, "publication_executor 4")
     if code != CODE_OK:
         return code
+    # All checks have passed, so nothing below can refuse the request (invariant 1).
     if publication.message.n and admit_message(writer, budget, publication):
         writer.stamp_source.message = publication.message
     while next_put(&puts, &put):
@@ -277,6 +292,8 @@ cdef Code publish(
     while next_delete(&deletes, &delete.key):
         write_delete(writer, &delete, header=NULL, out=NULL)
     if writer.stamp_source.message.n:
+        # The message is stored once, with the number of records that have it (writer.sub). Garbage
+        # collection deletes it with the last of them.
         revision = writer.revision + 1
         must(hold_message(writer.txn, revision, publication.message, writer.sub))
     return CODE_OK

@@ -123,6 +123,8 @@ cdef Status step_range(
         if checks_invariants:
             invariant(txn.range.head_revision == txn.head.revision, "read_only_txn 1")
             invariant(code == CODE_OK, "read_only_txn 2")  # `measure` has checked the revision
+        # The first pass only measures, and its `keys` is still 0, which means "never stop". The
+        # second stops after the keys that the first has found.
         txn.range.sizing = not txn.measured
         txn.range.stop_hard = txn.measured
         txn.range.stop_at = txn.part.keys
@@ -131,6 +133,7 @@ cdef Status step_range(
         &txn.range, reader.txn, reader.heads.freed, work_max, bytes_max, out
     )
     if rc == STATUS_PAUSED and txn.range.stopped:
+        # The first pass has found `more` and `count`, so the rest of the range is not scanned.
         range_finish(out, txn.part.op.body.range_req, txn.part.more, txn.part.count)
         rc = STATUS_OK
     if checks_invariants and txn.measured and rc == STATUS_OK:
@@ -169,6 +172,7 @@ cdef Status choose_branch(ReadOnlyTxn *txn, bint succeeded) noexcept nogil:
         parts[i].op = request.success[i] if succeeded else request.failure[i]
         parts[i].parent = txn.part
         parts[i].last = i + 1 == n
+        # After the last operation, continue with whatever followed the enclosing Txn.
         parts[i].next = txn.part.next if parts[i].last else &parts[i + 1]
     txn.part.next = parts
     return STATUS_OK
@@ -188,6 +192,7 @@ cdef Status decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noex
     if txn.compares_done == request.compare_n:
         return choose_branch(txn, succeeded=True)
     if view.floor > view.revision:
+        # GC has passed the Txn's revision between two steps, so records may be missing.
         return STATUS_NOT_FOUND
     cdef Status rc = compare_step(
         &txn.compare, &view, &request.compare[txn.compares_done], cost_max=0, work_max=work_max
@@ -195,6 +200,7 @@ cdef Status decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noex
     if rc != STATUS_OK:
         return rc
     txn.compares_done += 1
+    # STATUS_PAUSED keeps this part current, so the next call goes on to the next compare.
     return STATUS_PAUSED if txn.compare.holds else choose_branch(txn, succeeded=False)
 
 
@@ -265,10 +271,12 @@ cdef Status read_txn_step(
         now = work_clock()
         if out.err:
             return STATUS_NO_MEMORY
+        # STATUS_PAUSED means that the part is unfinished. The loop decides whether the step ends.
         if rc == STATUS_OK:
             txn.part = txn.part.next
         elif rc != STATUS_PAUSED:
             return rc
+    # The pass has ended, or txn.code refuses the Txn. The second pass starts at the first part.
     txn.measured = True
     txn.part = &txn.whole
     return STATUS_OK

@@ -154,11 +154,14 @@ cdef Code prepare_put(TxnRun *run, const PutReq *request) except CODE_RAISED nog
 
 cdef Code prepare_range(TxnRun *run, const RangeReq *request) except CODE_RAISED nogil:
     cdef uint64_t work, work_max
+    # The earlier puts of this Txn are not in the store yet, so range_cost misses them. Assume that
+    # a range reads all of them, and that a single key is the largest.
     cdef uint64_t unwritten = run.puts.read_all if request.range_end.n else run.puts.read_one
     cdef Code code = check_range_op(request, run.writer.revision, run.writer.compacted)
     if code != CODE_OK:
         return code
     if request.sort_target == SORT_BY_VALUE or 0 < request.revision < run.writer.revision:
+        # Sorting by value and reading an old revision are never free (work_budget.pyx).
         work_max = scan_limit(run.budget) or run.budget.work_max
         work = range_cost(run.writer, request, passes=NULL, work_max=work_max)
         charge_fully(run.budget, work + unwritten)
@@ -175,6 +178,7 @@ cdef Code prepare_range(TxnRun *run, const RangeReq *request) except CODE_RAISED
 
 cdef Code prepare_delete(TxnRun *run, const DeleteReq *request) except CODE_RAISED nogil:
     kv_put_bytes(&run.deletes, &request, sizeof(void *))
+    # A range may also visit the earlier puts of this Txn, which are not in the store yet.
     cdef uint64_t unwritten = run.puts.count if request.range_end.n else 0
     cdef Passes *passes = passes_for(run.budget, request.range_end)
     return charge(run, delete_cost(run.writer, request, passes) + unwritten)
@@ -194,10 +198,12 @@ cdef Code decide(TxnRun *run, const TxnReq *request, bint *taken) except CODE_RA
     cdef CompareRun compare
     cdef size_t i = 0
     cdef Status rc
+    # Each Txn has a cost of its own, so that nested ones without compares are not free.
     cdef Code code = charge(run, COST_LOOKUP)
     memset(&compare, 0, sizeof(CompareRun))
     taken[0] = True
     while code == CODE_OK and taken[0] and i < request.compare_n:
+        # With work_max=0, the compare never pauses, so one step gives its result.
         compare.passes = passes_for(run.budget, request.compare[i].range_end)
         rc = compare_step(&compare, &view, &request.compare[i], scan_limit(run.budget), work_max=0)
         if rc != STATUS_TOO_LARGE:  # `charge` refuses such a compare below
@@ -215,6 +221,7 @@ cdef Code prepare(TxnRun *run, const TxnReq *request) except CODE_RAISED nogil:
     cdef const Op *ops = request.success if taken else request.failure
     cdef size_t i
     cdef size_t n = request.success_n if taken else request.failure_n
+    # run_branch follows this choice. It must not compare again, after writes (invariant 2).
     kv_put_u8(&run.path, taken)
     for i in range(n):
         if code != CODE_OK:
@@ -264,6 +271,7 @@ cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header
     run.at += 1
     if run.out != NULL:
         txn_begin(run.out, header, taken)
+    # The outcome (state/requests.pyx) is written even if no response is wanted.
     kv_put_varint(run.tail, taken)
     kv_put_varint(run.tail, n)
     for i in range(n):
@@ -273,6 +281,8 @@ cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header
         if run.out != NULL:
             op_close(run.out, ops[i].kind, open_at)
             if run.out.n > run.writer.out_max:
+                # The response is too large for this member, and the caller will drop it. The
+                # remaining operations still run, as they do on every other member.
                 run.out = NULL
 
 
@@ -294,6 +304,7 @@ cdef Code txn_run(
         invariant(run.writer.sub == 0, "txn_executor 1")
         invariant(code != CODE_OK or not must_measure_deferred(run), "txn_executor 3")
     if code == CODE_OK:
+        # The caller inserts the header, because the final revision is not known yet.
         run_branch(run, request, header=NULL)
         if checks_invariants:
             invariant(run.at == run.path.n, "txn_executor 2")

@@ -169,8 +169,11 @@ cdef int64_t range_cost(
     writer_scan(writer, &index_iter, request.key, request.range_end)
     while (work_max == 0 or work <= work_max) and exists(iter_next(&index_iter)):
         key_work = step_cost(&index_iter, writer.compacted)
+        # If the key has changed since that revision, the Range must search the key's history.
         if index_iter.entry.mod_main > revision:
             key_work += COST_HISTORY
+        # Past the limit, keys are still counted, but their records are not read. The size is also 0
+        # for a key that did not exist at that revision.
         size = size_at(writer, index_iter.key, &index_iter.entry, revision) if records_left else 0
         if size:
             records_left -= 1

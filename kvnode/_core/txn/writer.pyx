@@ -131,9 +131,11 @@ cdef int read_range(
     KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef Code code
+    # A read changes nothing, so it is skipped if nobody will get its response.
     if out == NULL or out.n > writer.out_max:
         return 0
     if request.range_end.n:
+        # A range uses the stored key counts, which must include this transaction's writes.
         counter_flush(&writer.counter, writer.txn)
     header.revision = visible_revision(writer)
     cdef Status rc = range_execute(
@@ -203,6 +205,8 @@ cdef bint write_key(
     cdef uint32_t crc
     cdef KeyTally change
     if writer.sub == 0:
+        # The first record of a request starts a revision, and makes its stamp. A delete of a
+        # missing key must not do that (invariant 5).
         if tombstone and not find_live(writer, kv.key, old):
             return False
         stamp_revision(writer)
@@ -211,13 +215,18 @@ cdef bint write_key(
             invariant(writer.sub != 0, "writer 5")  # or else an author was stored for nothing
         return False
     if not entry_is_live(old):
+        # The key becomes live, so scans must no longer skip it (mvcc/tombstone_gaps).
         gaps_remove(&writer.gaps, kv.key)
     if tombstone or not entry_is_live(old):
+        # The key is deleted or created. A mod_main of 0 means that it had no index entry, not even
+        # a tombstone.
         change.live = -1 if tombstone else 1
         change.entries = 1 if old.mod_main == 0 else 0
         counter_add(
             &writer.counter, writer.txn, kv.key, RecordPosition(kv.mod_revision, writer.sub), change
         )
+    # A lease lists its keys by their latest records. So the entry is replaced even if the lease
+    # stays the same (invariant 4).
     if old.lease:
         must(lease_detach(writer.txn, old.lease, old.mod_main, old.mod_sub))
     if kv.lease:
@@ -259,6 +268,7 @@ cdef int keep_old(KeyWriter *writer, const PutReq *request, KeyValue *kv) except
 cdef int write_put(
     KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
+    # write_key fills in create_revision and version from the index.
     cdef KeyValue kv = KeyValue(
         key=request.key,
         create_revision=0,
@@ -331,11 +341,13 @@ cdef int64_t write_delete(
         if deleted and with_prev:
             add_prev(writer, &old)
     else:
+        # List the keys first, because the store must not change while an iterator is open.
         kv_buf_clear(&writer.keys)
         writer_scan(writer, &index_iter, request.key, request.range_end)
         while exists(iter_next(&index_iter)):
             if entry_is_live(&index_iter.entry):
                 push_key(&writer.keys, index_iter.key)
+                # Past out_max the response will be dropped, so further values are not copied.
                 if with_prev and out.n + writer.prevs.n <= writer.out_max:
                     add_prev(writer, &index_iter.entry)
         iter_close(&index_iter)
