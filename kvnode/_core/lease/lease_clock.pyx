@@ -63,8 +63,8 @@ cdef enum:
 
 ctypedef struct LeaseSlot:
     int64_t id
-    uint64_t serial
-    int64_t expiry
+    uint64_t serial  # distinguishes it from earlier leases with the same id
+    int64_t expiry  # microseconds of lease time
     int64_t ttl  # granted seconds
     int64_t persisted  # remaining seconds according to the Raft log; 0: the whole TTL
     uint64_t listing  # the last listing that has taken it, or that started before it
@@ -105,9 +105,9 @@ cdef class LeaseClock:
     cdef readonly uint64_t renewed
     # A listing first moves all leases into a heap, and then takes them out in order.
     cdef uint64_t listing  # its number
-    cdef unordered_map[uint64_t, LeaseSlot].iterator unvisited
+    cdef unordered_map[uint64_t, LeaseSlot].iterator unvisited  # the next slot to move
     cdef priority_queue[Pair] by_expiry  # (-expiry, ~id)
-    cdef bytearray listed
+    cdef bytearray listed  # the ids taken out so far
 
     def __cinit__(self, long long checkpoint_seconds=300):
         self.checkpoint_us = checkpoint_seconds * SECOND_US
@@ -134,7 +134,7 @@ cdef class LeaseClock:
             expiry=now + left * SECOND_US,
             ttl=ttl,
             persisted=persisted,
-            listing=self.listing,
+            listing=self.listing,  # a listing that has started must not include it (invariant 4)
             revoking=False,
             clearing=False,
         )
@@ -179,6 +179,7 @@ cdef class LeaseClock:
                     return bytes_of(scan.key)
                 if decode_lease_record(scan.key, scan.value, &id, &lease) != STATUS_OK:
                     raise CorruptionError("a stored lease is corrupt (CRC or header)")
+                # A remaining time of 0 stands for the whole TTL.
                 self.add(id, lease.ttl, lease.remaining, lease.remaining or lease.ttl, now)
                 count_max -= 1
         finally:
@@ -196,6 +197,7 @@ cdef class LeaseClock:
         cdef size_t revoked = 0
         cdef LeaseSlot *slot
         for i in range(len(rows) // sizeof(LeaseEvent)):
+            # The table was loaded at `after_index`, so it already includes the events up to there.
             if event[i].index <= after_index:
                 continue
             if event[i].what == LEASE_GRANTED:
@@ -207,6 +209,7 @@ cdef class LeaseClock:
             elif event[i].what == LEASE_CHECKPOINTED:
                 slot = self.find(event[i].id)
                 if slot != NULL:
+                    # This only affects the next leader. The expiry here stays as it is.
                     slot.persisted = event[i].detail.remaining
                     slot.clearing = False
         return granted, revoked
@@ -232,11 +235,13 @@ cdef class LeaseClock:
                 if slot == NULL or slot.revoking:
                     kv_store_u64(dst + NUMBER_BYTES * i, 0)
                     continue
+                # Lease time goes back when the lessor notices a pause late. A keep-alive must not
+                # shorten the lease then. The heap entry is moved later, in take_expired.
                 slot.expiry = max(slot.expiry, now + slot.ttl * SECOND_US)
                 if count:
                     self.renewed += 1
                 if slot.persisted:
-                    needs_clearing = True
+                    needs_clearing = True  # invariant 3
                 kv_store_u64(dst + NUMBER_BYTES * i, slot.ttl)
         return out, needs_clearing
 
@@ -317,6 +322,7 @@ cdef class LeaseClock:
         while has_due(&self.expiries, now) and len(expired) < count_max:
             slot = self.pop(&self.expiries)
             if slot != NULL and slot.expiry > now:
+                # The lease was renewed after this entry was pushed.
                 schedule(&self.expiries, slot.expiry, slot)
             elif slot != NULL:
                 slot.revoking = True

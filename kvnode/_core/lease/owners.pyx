@@ -220,11 +220,14 @@ def owned_leases(RangeReader reader not None, bytes user, bytes address, int64_t
     cdef Py_ssize_t page_max = limits.OWNED_LEASES_PAGE_MAX
     cdef int64_t lease
     cdef list page = []
+    # The scan needs no end, because the entries of leases are the last in the tree.
     cdef TreeScan scan = scan_open(reader.txn, TREE_LEASE_OWNERS, owner_key(space, start))
     try:
         while scan_next(&scan):
             must(STATUS_OK if scan.key.n == OWNER_KEY_BYTES else STATUS_CORRUPT)
             lease = kv_load_be64(scan.key.p + 1)
+            # The visits bound the work if few leases match, so even an empty page may have a next
+            # one. No lease has the ID 0, which can therefore mean "no next page".
             if visits_left == 0 or len(page) == page_max:
                 return page, lease
             visits_left -= 1
