@@ -50,9 +50,9 @@ cdef struct ResponsePart:
 
 # The events for some watchers of one interest.
 cdef struct SharedResponse:
-    bint cached
+    bint cached  # `parts` is valid for watchers that start at the same hit
     uint32_t start  # the first hit
-    size_t head_bytes
+    size_t head_bytes  # the size of the fields before the events; it decides where fragments end
     size_t events
     vector[ResponsePart] parts  # none if all events were filtered out
 
@@ -67,11 +67,11 @@ cdef class EventBatch:
     cdef vector[BatchSpan] selected  # the events of the message being built
     cdef uint64_t message  # its number
     cdef map[uint64_t, EncodedStamp] stamps  # by revision
-    cdef kv_buf bytes
+    cdef kv_buf bytes  # the encoded events and stamps
     cdef size_t read_bytes  # the bytes after these belong to the message being built
-    cdef kv_buf scratch
-    cdef kv_buf scratch_prev
-    cdef kv_buf stamped
+    cdef kv_buf scratch  # assembles a record that has several chunks
+    cdef kv_buf scratch_prev  # the same for its prev_kv
+    cdef kv_buf stamped  # the KeyValues of one event, while their stamps are added
     cdef size_t fragment_bytes
     cdef int64_t last_revision  # that the batch covers
     cdef int64_t later_revisions  # how many more the store had when the batch was read

@@ -131,6 +131,7 @@ cdef class EventBatch:
         self.searched = NULL
         self.stamps.clear()
         self.selected.clear()
+        # Keep the memory for the next batch, unless this one was unusually large.
         if self.events.capacity() > ITEMS_KEPT or self.hits.capacity() > ITEMS_KEPT * 4:
             self.touched.shrink_to_fit()
             self.events.shrink_to_fit()
@@ -151,12 +152,15 @@ cdef class EventBatch:
         cdef BatchEvent event
         cdef bint has_prev = False
         cdef Status rc = finish_record(txn, rec, &self.scratch)
+        # prev_kv is omitted if the revision before this one is no longer readable (invariant 2).
         if rc == STATUS_OK and prevs and <int64_t> rec.main - 1 >= oldest_readable:
             rc = read_before(txn, rec, &before, &self.scratch_prev, &has_prev)
         if rc != STATUS_OK:
             return rc
         event.main = rec.main
         event.deleted = (rec.flags & REC_TOMBSTONE) != 0
+        # The event is encoded without prev_kv, and again with it if there is one. Otherwise both
+        # kinds of watchers share the first encoding.
         cdef BatchSpan encoded = encode_event(&self.bytes, event.deleted, rec.kv, kv_slice(NULL, 0))
         event.kv = EventVersion(event=encoded, kv_bytes=rec.kv.n, stamp=NULL)
         event.prev = EventVersion(event=encoded, kv_bytes=0, stamp=NULL)
@@ -191,6 +195,8 @@ cdef class EventBatch:
             raise MemoryError
         if interest.must_search:
             return 0
+        # Invariant 5. An interest always gets its first hit, which puts it into `touched`. Single
+        # keys are exempt, because an event matches at most one of them.
         cdef bint too_many = hit > SPARE_HITS + HITS_PER_EVENT * self.events.size()
         if too_many and interest.touched and interest.kind != SINGLE_KEY:
             interest.must_search = True
@@ -201,6 +207,7 @@ cdef class EventBatch:
         else:
             self.touched.push_back(interest)
             interest.touched = True
+            # Its last watcher may be canceled before the batch ends. `clear` releases this.
             interest.refs += 1
             interest.hit_first = hit
         interest.hit_last = hit
@@ -262,6 +269,8 @@ cdef class EventBatch:
         `head_bytes` is the size of the fields before the events. The result is valid until the next
         call.
         """
+        # Watchers of one interest are served in a row, so the last response with these options can
+        # often be reused. A hit belongs to one interest, so the same hit means the same events.
         cdef SharedResponse *response = &self.responses[flags % W_VARIANTS]
         cdef bint same_fragments = response.head_bytes == head_bytes or not flags & W_FRAGMENT
         if response.cached and response.start == hit and same_fragments:
@@ -335,6 +344,7 @@ cdef class EventBatch:
         cdef BatchSpan span
         self.message += 1
         self.selected.clear()
+        # Drop the events that `encoding` has encoded again for the previous message.
         self.bytes.n = self.read_bytes
         while self.revision_of(hit[0]) <= last:
             event = &self.events[self.hits[hit[0]].event]
@@ -342,6 +352,8 @@ cdef class EventBatch:
                 span = self.encoding(event, flags)
                 if self.bytes.err or self.stamped.err:
                     raise MemoryError
+                # An event that would make the message too large starts the next fragment. The first
+                # event of a message is always taken (invariant 3).
                 if (
                     flags & W_FRAGMENT
                     and size

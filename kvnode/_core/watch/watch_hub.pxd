@@ -19,9 +19,9 @@ from kvnode._core.watch.event_batch cimport EventBatch
 
 
 cdef enum BatchPhase:
-    IDLE = 0
-    SCAN = 1
-    SEND = 2
+    IDLE = 0  # there is no batch
+    SCAN = 1  # it reads records
+    SEND = 2  # it sends its events
 
 cdef enum:
     LAG_BUCKETS = 10
@@ -40,8 +40,8 @@ cdef class WatchHub:
     # This turn's snapshot and time.
     cdef RangeReader reader
     cdef int64_t revision
-    cdef int64_t compacted
-    cdef int64_t freed
+    cdef int64_t compacted  # the compact revision
+    cdef int64_t freed  # garbage collection may have deleted what reads below this revision need
     cdef uint64_t now_us
     # Progress notifications.
     cdef uint64_t progress_us
@@ -57,30 +57,30 @@ cdef class WatchHub:
     cdef size_t ids  # watchers including dead ones
     cdef uint64_t turn_work  # `step_work`, or less in a short turn
     cdef size_t watchers_max
-    cdef size_t interest_bytes
+    cdef size_t interest_bytes  # keys and range ends, counted for each live watcher
     cdef size_t interest_bytes_max
     # The current batch.
     cdef BatchPhase phase
     cdef int side  # AT_HEAD or AT_LAG
-    cdef bint lag_first
-    cdef int64_t start
+    cdef bint lag_first  # alternates: the lagging groups are tried before the head
+    cdef int64_t start  # its first revision
     cdef int64_t end  # exclusive; an upper bound until reading is done
-    cdef int64_t scan_main
+    cdef int64_t scan_main  # the record at which reading continues
     cdef uint32_t scan_sub
     cdef uint64_t step_work
     cdef size_t step_bytes
     cdef size_t revision_bytes_max
-    cdef uint64_t batch_work_spent
+    cdef uint64_t batch_work_spent  # on reading, in earlier calls of `scan`
     cdef uint64_t batch_number
-    cdef vector[WatcherGroup *] served
+    cdef vector[WatcherGroup *] served  # its lagging groups; taken out of `lagging` while it sends
     cdef EventBatch batch
     cdef size_t next_interest  # an index into batch.touched
-    cdef Watcher *next_watcher
+    cdef Watcher *next_watcher  # where sending continues; NULL: at the next interest
     cdef kv_buf header  # the response header, then one watcher's fields
     # Statistics.
     cdef readonly uint64_t events_sent
     cdef readonly uint64_t events_read
-    cdef readonly uint64_t corrupted
+    cdef readonly uint64_t corrupted  # batches that ran into a corrupt record
 
     # Called by watch_calls.
     cdef int use_snapshot(self, RangeReader reader, uint64_t now_us) except -1

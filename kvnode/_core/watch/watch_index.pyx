@@ -214,7 +214,7 @@ cdef class InterestIndex:
     cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
         cdef Interest *node = self.root
         cdef Interest **link
-        cdef Interest probe
+        cdef Interest probe  # holds the search key; it never enters the index
         if kind == SINGLE_KEY:
             if self.keys >= self.buckets.size():
                 self.grow()
