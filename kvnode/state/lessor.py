@@ -62,12 +62,12 @@ BATCH_KEYS_PENDING = 20_000  # while expiry has a backlog: 8 MB, which fits the 
 BATCH_US_MAX = 1_000_000  # the longest wait for a batch, which the CORRUPT alarm may refuse
 CHECKPOINTS_MAX = 1000  # in one proposal, as etcd
 FINAL_CHECKPOINTS_MAX = 100_000  # in one proposal at shutdown
-STALL_US = 500_000  # a longer gap between ticks is a pause
-STALLS_MAX = 10
+STALL_US = 500_000  # a longer gap between two calls of `tick` is a stall
+STALLS_MAX = 10  # this many stalls in a row are paused in full
 STALLS_RESET_US = 2_000_000  # this long without a stall resets their count
-HEARTBEAT_TIMEOUT_US = 1_000_000  # a longer gap between a gateway's heartbeats is a pause
-HEARTBEAT_AGE_US_MAX = 60_000_000
-GRACE_US = 1_000_000
+HEARTBEAT_TIMEOUT_US = 1_000_000  # lease time pauses while a gateway's heartbeat is older
+HEARTBEAT_AGE_US_MAX = 60_000_000  # a gateway whose heartbeat is this old is ignored
+GRACE_US = 1_000_000  # the longest grace period
 
 
 class LeaseProposal(NamedTuple):
@@ -120,10 +120,10 @@ class Lessor:
         self._paused_us = 0  # the sum of all pauses
         self._paused_until = 0  # the end of the latest one
         self._ticked_at: int | None = None
-        self._grace_until = 0
+        self._grace_until = 0  # the end of the grace period, in monotonic time
         self._stalls = 0  # in a row
-        self._stall_ended_at = 0  # after the last of them
-        self._no_heartbeat_since: int | None = None
+        self._stall_ended_at = 0  # the end of the last of them
+        self._no_heartbeat_since: int | None = None  # None unless a heartbeat is overdue
         self._batch = _RevokeBatch()
         self._backlog = WorkBacklog()
         self._queued_events: list[bytes] = []
@@ -143,6 +143,7 @@ class Lessor:
         gap_start, self._ticked_at = self._ticked_at, now
         gap_us = now - gap_start
         if gap_us > STALL_US:
+            # This process was stalled, so it has read no keep-alives since the last tick.
             if gap_start >= self._stall_ended_at + STALLS_RESET_US:
                 self._stalls = 0
             self._stalls += 1
@@ -150,18 +151,23 @@ class Lessor:
             if self._stalls <= STALLS_MAX:
                 self._pause(gap_start, now)
                 return
+            # This process stalls so often that full pauses would keep leases from ever expiring. So
+            # the last STALL_US of the gap are treated like the time between two ordinary ticks.
             self._exclude(gap_start, now - STALL_US)
             gap_start = now - STALL_US
+        # The oldest heartbeat decides, because any gateway may hold a keep-alive.
         heartbeat_age_us = max(
             (now - at for at in heartbeats if now - at < HEARTBEAT_AGE_US_MAX), default=0
         )
         if heartbeat_age_us > HEARTBEAT_TIMEOUT_US:
             if self._no_heartbeat_since is None:
-                # The pause started with the silence, because no keep-alive has arrived since.
+                # The pause starts at the last heartbeat, because keep-alives may have been stuck
+                # since then. So lease time goes back here.
                 self._no_heartbeat_since = now - heartbeat_age_us
             self._pause(self._no_heartbeat_since, now)
             return
         self._no_heartbeat_since = None
+        # Nothing is paused now, but the grace period of an earlier pause may still be running.
         if gap_start < self._grace_until:
             self._exclude(gap_start, min(now, self._grace_until))
 
@@ -263,6 +269,7 @@ class Lessor:
     def _take_due(self, time: int) -> list[int]:
         """Returns the leases of the next batch of revokes, if it may be proposed now."""
         last = self._batch
+        # Wait for the last batch (invariant 3), but not forever: its revokes may have no effect.
         if not last.is_applied and time < last.proposed_at + BATCH_US_MAX:
             return []
         count_max = BATCH_LEASES + self._backlog.pending_work
@@ -273,6 +280,7 @@ class Lessor:
         due = self.clock.take_expired(time, count_max)
         count = len(due)
         if count > 1:
+            # Bound the keys (invariant 5). A lease with more keys gets a batch of its own.
             count = max(1, self._count_fitting(due, keys_max))
         self.clock.retry_revokes(due[count:])
         is_full = count < len(due) or count == count_max
