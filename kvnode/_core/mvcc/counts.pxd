@@ -29,8 +29,8 @@ ctypedef struct Block:
 ctypedef struct CountChange:
     uint64_t main
     uint32_t sub
-    uint16_t key_bytes
-    int8_t live
+    uint16_t key_bytes  # at most SHORT_KEY_MAX, because a longer key is stored shortened
+    int8_t live  # this and `entries` are added to the tally of the key's block
     int8_t entries
 
 # --- writing -----------------------------------------------------------------------------------
@@ -40,7 +40,7 @@ ctypedef struct KeyCounter:
     kv_buf changes  # not stored yet
     kv_buf removed  # entries that garbage collection (GC) has removed, as changes
     RecordPosition last  # of the last change in `changes`
-    int64_t unfolded  # what the changes since the last fold cost a reader
+    int64_t unfolded  # what the changes since the last fold cost a reader; one change costs 1
     int64_t block_max  # a block with more entries is split
 
 cdef void counter_init(KeyCounter *counter) noexcept nogil
@@ -70,7 +70,7 @@ ctypedef struct BlockSpan:
     int64_t live
     RecordPosition at  # the changes in (at, folded] are still to be taken back
     RecordPosition folded
-    int64_t work_left  # after this much, visiting the keys is cheaper
+    int64_t work_left  # in units of shared/work; after that, visiting the keys is cheaper
 
 # Chooses the blocks after the one of `key`, up to `end` ("\0": no end). `only_empty` restricts
 # them to those that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.

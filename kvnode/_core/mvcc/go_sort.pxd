@@ -22,15 +22,15 @@ ctypedef struct Sorter:
     void *ctx
     less_fn less
     swap_fn swap
-    int phase
-    SortSpan span
+    int phase  # one of the phases in go_sort.pyx
+    SortSpan span  # the one that is being sorted
     kv_buf later  # a stack of SortSpans; the owner frees it and checks `err`
     size_t i  # each phase says what i and j are
     size_t j
     size_t pivot
     int exchanges  # while choosing the pivot
-    int repairs
-    bint splits_equals
+    int repairs  # pairs of neighbours in this span that were put in order
+    bint splits_equals  # this split separates the elements that equal the pivot
 
 # Sorts n elements until work_clock() reaches `until`. Returns STATUS_OK or STATUS_PAUSED.
 cdef Status go_sort(

@@ -33,6 +33,7 @@ cdef enum:
     EXCHANGES_MAX = 12
     COMPARISONS_PER_STEP = 8
 
+# The phases. Each one from CHOOSE to HEAP is run by the function of the same name.
 cdef enum:
     NEW
     CHOOSE
@@ -146,6 +147,7 @@ cdef int choose(Sorter *sorter) noexcept nogil:
         insertion_sort(sorter, a, b)
         return next_span(sorter)
     if sorter.span.bad_left == 0:
+        # Too many splits were unbalanced, so heap sort takes over. `heap` explains i and j.
         sorter.i = (n + 1) // 2
         sorter.j = n
         return HEAP
@@ -154,10 +156,12 @@ cdef int choose(Sorter *sorter) noexcept nogil:
         sorter.span.bad_left -= 1
     sorter.pivot = choose_pivot(sorter, a, n)
     if sorter.exchanges == EXCHANGES_MAX:
+        # All samples were in descending order. Reverse the span, and follow the pivot.
         for k in range(n // 2):
             exchange(sorter, a + k, b - 1 - k)
         sorter.pivot = b - 1 - (sorter.pivot - a)
     if sorter.span.balanced and not sorter.span.moved and sorter.exchanges in (0, EXCHANGES_MAX):
+        # The span may be sorted already, so try a few repairs before another split.
         sorter.i = a + 1
         sorter.repairs = 0
         return FIND_PAIR
@@ -211,6 +215,8 @@ cdef int rise(Sorter *sorter) noexcept nogil:
 
 cdef int start_split(Sorter *sorter) noexcept nogil:
     """Moves the pivot to the front. During the split, [i, j) is undecided."""
+    # No element of the span is less than the one before the span. So if the pivot is not greater
+    # than that one, it is the span's minimum, and only its equals can be split off.
     sorter.splits_equals = sorter.span.a > 0 and not is_less(
         sorter, sorter.span.a - 1, sorter.pivot
     )
@@ -254,8 +260,11 @@ cdef int end_split(Sorter *sorter) noexcept nogil:
     cdef size_t b = sorter.span.b
     cdef size_t middle = sorter.j - 1
     if sorter.splits_equals:
+        # The elements before i all equal the pivot, so they are in their final positions.
         sorter.span.a = sorter.i
         return CHOOSE
+    # The pivot moves to its final position. The smaller part is sorted next, like Go's recursive
+    # call, which starts with fresh flags. The larger part waits on the stack.
     exchange(sorter, middle, a)
     larger.balanced = min(middle - a, b - middle) >= (b - a) // 8
     if middle - a < b - middle:

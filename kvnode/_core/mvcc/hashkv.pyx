@@ -165,6 +165,7 @@ cdef class HistoryHash:
 
     cdef int next_tree(self) except -1:
         cdef uint8_t label
+        # All records are hashed, so it is now known whether any key is live at R.
         if self.stage == 0 and self.crcs_differ and not self.has_live_key:
             self.crc = self.fallback
         self.stage += 1
@@ -183,6 +184,7 @@ cdef class HistoryHash:
         cdef bint advanced = False
         while rc == STATUS_OK and scan_next(&scan):
             if not advanced and kv_slice_cmp(scan.key, last) == 0:
+                # The previous step has already added `last`.
                 continue
             advanced = True
             if tree == TREE_REVS:
@@ -196,6 +198,7 @@ cdef class HistoryHash:
                 rc = rc or STATUS_PAUSED
         if self.last.err:
             rc = STATUS_NO_MEMORY
+        # STATUS_NOT_FOUND means that the scan has passed R, which completes the tree.
         return scan_close(&scan) or (STATUS_OK if rc == STATUS_NOT_FOUND else rc)
 
     cdef Status add_chunk(self, kv_slice key, kv_slice value) noexcept nogil:
@@ -215,12 +218,15 @@ cdef class HistoryHash:
         cdef bint in_crc = True
         cdef bint in_fallback = True
         cdef Status rc = STATUS_OK
+        # The preamble's table decides about a compacted record. That GC has not deleted it yet must
+        # make no difference, because members differ in their progress.
         if <int64_t>record.main <= self.compact_revision:
             if record.flags & REC_TOMBSTONE:
                 return STATUS_OK
             rc = self.find_visibility(record, self.revision, &in_crc)
             self.has_live_key |= in_crc
             in_fallback = False
+            # Once a key is known to be live at R, `fallback` is no longer needed.
             if rc == STATUS_OK and not self.has_live_key:
                 rc = self.find_visibility(record, self.compact_revision, &in_fallback)
                 self.crcs_differ |= in_fallback

@@ -84,6 +84,7 @@ cdef class HistoryScan:
         """
         assert txn_is_open(reader.txn), "refresh the reader first"
         if self.revision <= reader.heads.compacted:
+            # This is the first step, or a compaction has overtaken the scan.
             self.revision = reader.heads.compacted + 1
             self.next_sub = 0
         cdef uint8_t space[REC_KEY_BYTES]
@@ -98,6 +99,7 @@ cdef class HistoryScan:
         cdef Record record
         while scan_next(&scan):
             chunks += 1
+            # Chunk 0 has the size of the whole record, so later chunks add nothing.
             if decode_record_key(scan.key, &main, &sub, &chunk) != STATUS_OK or chunk != 0:
                 continue
             if not self.revision <= main <= reader.heads.revision:  # a corrupt key

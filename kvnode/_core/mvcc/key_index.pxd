@@ -19,13 +19,13 @@ cdef enum:
 
 # An index entry. mod_main = 0 means that there is no entry.
 ctypedef struct IndexEntry:
-    uint64_t mod_main
+    uint64_t mod_main  # with mod_sub, the revision of the key's latest record
     uint64_t create
     uint64_t version  # 0 in a tombstone, as are create and lease
     uint64_t lease
     uint32_t mod_sub
     uint8_t is_tombstone
-    uint8_t depth
+    uint8_t depth  # that record's number among the key's versions, modulo HIST_STRIDE
     uint16_t size_code  # length of the value + 1, or 0 if only the record has it
 
 cdef inline uint16_t size_code(size_t n) noexcept nogil:
@@ -120,8 +120,8 @@ ctypedef struct IndexIter:
     kv_slice end  # empty: none
     IterMode mode
     void *tails  # a cursor in TREE_TAILS
-    kv_buf path  # the links that lead to the current node
-    uint8_t node_end[ST_KEY_MAX + 1]
+    kv_buf path  # a stack of TrieSteps: the links that lead to the current node
+    uint8_t node_end[ST_KEY_MAX + 1]  # holds the bound at which `tails` stops
     Gaps *gaps  # with gaps, `end` is where the next one starts
     kv_slice range_end  # and this is the end of the whole range
 

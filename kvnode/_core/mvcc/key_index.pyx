@@ -129,7 +129,7 @@ ctypedef struct TrieNode:
 
 ctypedef struct TrieLink:
     TrieNode node
-    uint64_t keys
+    uint64_t keys  # in the node and in all nodes below it
 
 # A key's name in one node.
 ctypedef struct EntryPosition:
@@ -142,7 +142,7 @@ ctypedef struct TrieStep:
     kv_slice name
     TrieNode node
     bint has_start  # the range starts inside the node
-    bint has_end
+    bint has_end  # the range ends inside the node
 
 
 cdef inline Status entry_decode(kv_slice value, IndexEntry *entry) noexcept nogil:
@@ -150,7 +150,7 @@ cdef inline Status entry_decode(kv_slice value, IndexEntry *entry) noexcept nogi
     cdef uint8_t head = kv_get_u8(&reader)
     cdef uint64_t code = 0
     memset(entry, 0, sizeof(IndexEntry))
-    entry.depth = head % HIST_STRIDE
+    entry.depth = head % HIST_STRIDE  # the bits below the two flags
     entry.mod_main = kv_get_varint(&reader)
     cdef uint64_t sub = kv_get_varint(&reader)
     if head & ENTRY_TOMBSTONE:
@@ -218,6 +218,8 @@ cdef kv_slice name_in_node(
 cdef void locate(EntryPosition *position, const TrieNode *node, kv_slice key) noexcept nogil:
     position.tree = TREE_TAILS if node.level else TREE_KEYS
     position.name = name_in_node(position.space, ST_KEY_MAX, node, key)
+    # A name of ST_KEY_MAX bytes is cut, and must end with 0x00. A shorter one ends before this
+    # byte.
     position.space[SHORT_KEY_MAX] = 0
 
 
@@ -298,6 +300,8 @@ cdef Status long_get(
     cdef TrieNode node
     cdef IndexEntry occupant
     cdef Status rc = follow_links(txn, key, position, &node, &occupant, added=0)
+    # A name that is not cut identifies its key. A cut one may belong to another key with the same
+    # first bytes, so the whole key has to be read from its record.
     if rc == STATUS_OK and is_cut(position.name):
         if has_longer_key(txn, &occupant, key.n):
             return STATUS_NOT_FOUND
@@ -324,8 +328,10 @@ cdef Status make_position(
     cdef IndexEntry occupant
     cdef TrieLink link
     cdef Status rc = follow_links(txn, key, position, &link.node, &occupant, added=1)
+    # STATUS_NOT_FOUND means that the position is free.
     if rc != STATUS_OK:
         return STATUS_OK if rc == STATUS_NOT_FOUND else rc
+    # Another key has the position. The new nodes hold both keys, and are named after this put.
     link.keys = 2
     kv_store_be64(link.node.revision, entry.mod_main)
     kv_store_be32(&link.node.revision[8], entry.mod_sub)
@@ -339,10 +345,12 @@ cdef Status make_position(
         locate(&moved, &last, owner)
         if not (is_cut(moved.name) and leads_to(moved.name, last.level, key)):
             break
+    # Write one link for each level down to that node. The first one replaces the other key's entry.
     while rc == STATUS_OK and link.node.level < last.level:
         link.node.level += 1
         rc = link_write(txn, position, &link)
         locate(position, &link.node, key)
+    # The caller writes the new key's entry at *position.
     return rc or entry_put(txn, moved.tree, moved.name, &occupant)
 
 
@@ -430,7 +438,9 @@ cdef bint index_upsert(
         size_code=size_code(kv.value.n),
     )
     if kv.key.n == 0 and tombstone:
+        # No key is empty, so there is nothing to delete.
         return False
+    # This raises on a failure. For a key without an entry, *old stays all zeros.
     exists(index_get(txn, kv.key, old))
     if not make_successor(old, tombstone, new):
         return False
@@ -465,6 +475,8 @@ cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except 
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint32_t chunk
     cdef IndexEntry entry
+    # The entry goes only with a tombstone to which it still points. If the key was put again since,
+    # the entry belongs to that version (invariant 1).
     cdef bint is_last = (
         record.flags & REC_TOMBSTONE != 0
         and exists(index_get(txn, key, &entry))
@@ -535,6 +547,7 @@ cdef Status hist_skip(
         steps[0] += 1
         rc = read_head(txn, record.main, record.sub, &record)
         rc = rc or key_of_kv(record.kv, &stored_key)
+        # Another key with the same hash64 may have entries here too. Those are skipped.
         if rc == STATUS_OK and kv_slice_cmp(stored_key, key) == 0:
             main[0] = record.main
             sub[0] = record.sub
@@ -563,6 +576,8 @@ cdef Status index_at(
     sub[0] = entry.mod_sub
     if entry.mod_main <= at:
         return STATUS_NOT_FOUND if entry.is_tombstone else STATUS_OK
+    # Follow `prev` back to the first version at or before `at`. Most reads need only a few hops, so
+    # TREE_HIST is searched only after HIST_AFTER of them, and only once (invariant 4).
     while main[0] > at:
         rc = hist_skip(txn, key, at, main, sub, steps) if hops == HIST_AFTER else STATUS_OK
         rc = rc or read_head(txn, main[0], sub[0], &record)
@@ -573,7 +588,9 @@ cdef Status index_at(
         hops += 1
         steps[0] += 1
     if main[0] == 0:
+        # The chain has ended, so the key was created after `at`.
         return STATUS_NOT_FOUND
+    # Only the record itself tells whether this version is a tombstone.
     steps[0] += 1
     rc = read_head(txn, main[0], sub[0], &record)
     if rc == STATUS_OK and record.flags & REC_TOMBSTONE:
@@ -591,6 +608,8 @@ cdef void iter_init(IndexIter *it, StoreTxn txn, kv_slice start, kv_slice end) n
     it.key = it.start = start
     it.end = end
     kv_buf_init(&it.path)
+    # In a request, "\0" means no end, and an empty end selects a single key. In the iterator, an
+    # empty `end` means no end.
     if end.n == 1 and end.p[0] == 0:
         it.end.n = 0
     if end.n == 0:
@@ -634,6 +653,7 @@ cdef Status seek_in_node(IndexIter *it, kv_slice name, kv_slice *value) noexcept
     cdef kv_slice end_key = it.end if step.has_end else kv_slice(NULL, 0)
     cdef kv_slice end = name_in_node(it.node_end, sizeof(it.node_end), &step.node, end_key)
     if not step.has_end:
+        # The node's prefix followed by 0xFF bytes is above all names in the node.
         end.n = sizeof(it.node_end)
     return it.txn.ops.cursor_seek(it.tails, name, end, &it.key, value)
 
@@ -648,6 +668,7 @@ cdef Status enter_node(IndexIter *it, kv_slice *value) noexcept nogil:
     cdef Status rc = link_decode(value[0], level, &link)
     step.name = it.key
     step.node = link.node
+    # A bound of the range applies in the new node only if all links so far lead to that bound.
     step.has_start = (above == NULL or above.has_start) and leads_to(it.key, level, it.start)
     step.has_end = (above == NULL or above.has_end) and leads_to(it.key, level, it.end)
     kv_put_bytes(&it.path, &step, sizeof(TrieStep))
@@ -663,6 +684,8 @@ cdef Status leave_node(IndexIter *it, kv_slice *value) noexcept nogil:
     """Moves to the name after the link to the current node."""
     cdef kv_slice name = last_step(it).name
     it.path.n -= sizeof(TrieStep)
+    # All nodes share the cursor `tails`, so it must first return to the link. The cursor in
+    # TREE_KEYS is still at its link.
     cdef Status rc = required(seek_in_node(it, name, value)) if it.path.n else STATUS_OK
     return rc or next_name(it, value)
 
@@ -675,12 +698,15 @@ cdef Status next_entry(IndexIter *it) noexcept nogil:
     if it.mode == ITER_DONE:
         return STATUS_NOT_FOUND
     cdef Status rc = next_name(it, &value) if it.mode == ITER_RANGE else first_name(it, &value)
+    # Walk the trie depth first, until a name has an entry. Inside a node, STATUS_NOT_FOUND is only
+    # the end of that node.
     while rc == STATUS_OK or (rc == STATUS_NOT_FOUND and it.path.n):
         if rc == STATUS_NOT_FOUND:
             rc = leave_node(it, &value)
         elif is_link(it.key, value):
             rc = enter_node(it, &value)
         elif it.path.n == 0 and not is_cut(it.key):
+            # This is the common case: a short key, whose name is the key itself.
             rc = entry_decode(value, &it.entry)
             break
         else:
@@ -727,13 +753,17 @@ cdef Status next_outside_gaps(IndexIter *it) noexcept nogil:
             and it.mode != ITER_DONE
             and kv_slice_cmp(it.end, it.range_end) != 0
         ):
+            # The cursor has stopped at a known gap, not at the end of the range.
             jump_to(it, it.end)
         elif (
             rc != STATUS_OK
             or entry_is_live(&it.entry)
             or <int64_t>it.entry.mod_main > it.gaps.compacted
         ):
+            # This is the end, a failure, or an entry that a read can still see.
             break
+    # Only compacted tombstones lie between `previous` and `reached`. They become a gap if passing
+    # them took more work than a jump would.
     cdef kv_slice reached = it.key if rc == STATUS_OK else it.range_end
     # Long keys take work even if nothing lies between them.
     cdef uint64_t key_work = (previous.n + reached.n) // BYTES_PER_WORK

@@ -104,6 +104,7 @@ cdef Status read_compaction(
 
 
 cdef inline bint has_pass_ended(const StoredCompaction *compaction) noexcept nogil:
+    # GC never pauses at the first record of a pass's last revision, so that position means "done".
     return compaction.at_limit and compaction.cursor_sub == 0
 
 
@@ -119,6 +120,8 @@ cdef Status read_heads(StoreTxn txn, StoreHeads *heads) noexcept nogil:
         or read_compaction(txn, &compaction, if_never=0)
         or optional(read_numbers(txn, "applied", applied, n_min=2, n_max=2))
     )
+    # GC has finished the revisions before its cursor. The cursor's own revision counts only if the
+    # pass has ended there. A cursor of 0 means that GC has not started.
     cdef uint64_t freed_wholly = compaction.cursor_main
     if freed_wholly and not has_pass_ended(&compaction):
         freed_wholly -= 1

@@ -40,12 +40,12 @@ ctypedef struct RangeState:
     RangePhase phase
     int64_t limit  # the most keys to return; 0: all
     int64_t collect_max  # the most keys to collect for sorting; 0: all
-    int64_t count
-    int64_t emitted
-    bint more
+    int64_t count  # the keys found in the range so far, regardless of limit and filters
+    int64_t emitted  # the keys appended so far, or measured while `sizing`
+    bint more  # the limit has left out a key
     kv_buf at  # the key at which the next step starts
     BlockSpan span  # the next blocks to skip
-    bint span_sought  # for the rest of the range, of which only the count is needed
+    bint span_sought  # a span was sought for the rest of the range, which is only counted
     uint64_t unseen  # entries passed since the last skip that had no key at `revision`
     kv_buf scratch  # a chunked value by which the keys are sorted
     kv_buf second_scratch  # the other value of a comparison, or output that is only measured
@@ -53,13 +53,15 @@ ctypedef struct RangeState:
     RangeItem *items
     size_t items_n
     size_t items_cap
-    size_t items_at
+    size_t items_at  # the next item to emit
     size_t items_bytes_max  # 0 = unbounded; beyond it range_step returns STATUS_NO_MEMORY
+    # A response that is not buffered takes two passes (gateway/long_reads). The first measures a
+    # message, and the second emits exactly the keys that the first has measured.
     bint sizing  # add the size of the output to `size` instead of appending it
-    uint64_t size
-    int64_t stop_at  # pause and set `stopped` after this many keys; 0: never
-    bint stop_hard  # pause even if there is no further key to emit
-    bint stopped
+    uint64_t size  # in bytes
+    int64_t stop_at  # pause when `emitted` reaches this; 0: never, unless `stop_hard` is set
+    bint stop_hard  # second pass: pause at `stop_at` even if there is no further key to emit
+    bint stopped  # the last pause was due to `stop_at`, not to the step's budget
     Sorter sorter
     Gaps *gaps  # NULL in a gateway
 

@@ -39,12 +39,14 @@ cdef inline Status read_fields(
     rc = rc or key_of_kv(record.kv, &kv.key)
     if rc != STATUS_OK:
         return required(rc)
+    # The fields are stored in this order, and those that are 0 or empty are omitted.
     cdef kv_rd reader = kv_rd(p=kv.key.p + kv.key.n, end=record.kv.p + record.kv.n, bad=False)
     kv.create_revision = optional_field(&reader, TAG_KEY_VALUE_CREATE_REVISION)
     kv.mod_revision = optional_field(&reader, TAG_KEY_VALUE_MOD_REVISION)
     kv.version = optional_field(&reader, TAG_KEY_VALUE_VERSION)
     kv.value = kv_slice(NULL, 0)
     kv.lease = 0
+    # This reads only the value's length. Whatever the message has after the value is the lease.
     cdef uint64_t value_bytes = optional_field(&reader, TAG_KEY_VALUE_VALUE)
     cdef uint64_t lease_bytes = record.kv_bytes - (reader.p - record.kv.p) - value_bytes
     if reader.bad or lease_bytes > LEASE_FIELD_BYTES_MAX:

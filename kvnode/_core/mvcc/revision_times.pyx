@@ -124,12 +124,16 @@ cdef void intervals_add(
         return
     table.dirty = True
     if 0 < last < time_ms:
+        # This is the usual case: the clock has advanced, so the newest interval grows.
         table.intervals[table.count - 1].high_ms = time_ms
         return
+    # A new interval starts: the clock has stepped back, or exactly one of the two times is unknown
+    # (0). `old` is only for the check of the invariants.
     cdef ClockIntervalTable old = table[0]
     while is_compacted(table, 0, compacted):
         drop_oldest(table)
     if table.count == CLOCK_INTERVALS_MAX:
+        # The table is full, so the two oldest intervals become one (invariant 3).
         table.intervals[1] = ClockInterval(
             first=MERGED,
             low_ms=min(table.intervals[0].low_ms, table.intervals[1].low_ms),
@@ -210,6 +214,7 @@ def oldest_time_ms(RangeReader reader not None):
             continue
         if table.intervals[interval].first >= compacted:
             return table.intervals[interval].low_ms
+        # The compact revision lies inside this interval, so it is the oldest readable one.
         if read_head(reader.txn, compacted, sub=0, record=&record) == STATUS_OK:
             return record.stamp.time_ms
     return 0
@@ -241,6 +246,7 @@ cdef class RevisionFinder:
             return code_of(rc)
         if time_ms <= 0:
             return CODE_TIME_TOO_OLD
+        # Exactly one interval must cover the time. A merged one has no order to search in.
         for interval in range(table.count):
             if is_compacted(&table, interval, reader.heads.compacted):
                 continue
@@ -250,6 +256,7 @@ cdef class RevisionFinder:
                 covering_interval = interval
         if covering_interval == NO_INTERVAL:
             return CODE_TIME_TOO_OLD
+        # The interval's revisions end before the next interval, or with the current revision.
         cdef int64_t first = table.intervals[covering_interval].first
         cdef uint64_t last = reader.heads.revision
         if covering_interval + 1 < table.count:
@@ -269,12 +276,16 @@ cdef class RevisionFinder:
         it is set in spite of STATUS_NOT_FOUND.
         """
         cdef uint64_t middle, middle_ms
+        # `below` is the highest revision known to be at or before the time; low - 1 means none. The
+        # revisions above `high` are known to be after it.
         cdef uint64_t below = low - 1
         cdef Status rc
         while below < high:
             middle = roundest(below, high)
             rc = self.time_of(reader, middle, &middle_ms)
             if rc == STATUS_NOT_FOUND and middle == low:
+                # `low` has no record. Keep it as a candidate, but raise `low`, so that the result
+                # is STATUS_NOT_FOUND unless a later revision is found.
                 below = low
                 low += 1
             elif rc != STATUS_OK:

@@ -166,8 +166,10 @@ cdef Status store_author(
     cdef kv_slice key = name_key(space, NUMBER_OF_NAME, kind, name)
     cdef kv_slice count_key = name_key(short_space, LAST_ORDINAL, kind, kv_slice(NULL, 0))
     cdef Status rc = get_number(txn, key, number)
+    # A number other than 0 means that the name is stored already.
     if rc != STATUS_OK or number[0]:
         return rc
+    # The name is new. If its kind has no ordinal left, it keeps ordinal 0, which reads as "other".
     number[0] = kind << KIND_SHIFT
     rc = get_number(txn, count_key, &last)
     cdef uint32_t ordinal_max = ORDINAL_MAX if kind == AUTHOR_USER else authors_max
@@ -287,6 +289,7 @@ cdef Status read_stamp(
         kind=stamp.author >> KIND_SHIFT,
         message=kv_slice(NULL, 0),
     )
+    # Ordinal 0 has no stored name. For a kind that has names, it stands for "other".
     if stamp.author & ORDINAL_MAX:
         rc = get_entry(txn, number_key(space, NAME_OF_NUMBER, stamp.author), &out.author)
     elif out.kind != AUTHOR_UNKNOWN and out.kind != AUTHOR_EXPIRY:

@@ -6,8 +6,8 @@ from kvnode._core.bytes.buf cimport kv_slice
 
 # It starts as all zeros.
 ctypedef struct Gaps:
-    void *bounds  # NULL while there is no gap
-    size_t bytes
+    void *bounds  # a C++ map from each gap's low bound to its high one; NULL at first
+    size_t bytes  # an estimate of the map's memory
     int doublings  # of the least work that is worth a gap
     int64_t compacted  # tombstones up to this revision belong into gaps
 

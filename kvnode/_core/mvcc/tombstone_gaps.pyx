@@ -89,6 +89,8 @@ cdef bint gaps_skip(const Gaps *gaps, kv_slice *start, kv_slice *stop) noexcept 
 
 
 cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept nogil:
+    # The open scan may point into the gaps, so they can't be cleared now. gaps_make_room does that
+    # before the next scan.
     if gaps.bytes > BYTES_MAX:
         return
     if gaps.bounds == NULL:
@@ -97,7 +99,9 @@ cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept
     cdef string first = copy_of(low)
     cdef string end = copy_of(high)
     if after:
-        first.push_back(0)
+        first.push_back(0)  # the lowest key after `low`
+    # Merge with every gap that overlaps or touches the new one (invariant 2). Only one of them can
+    # start at or before `first`. An empty `end` is above all keys.
     cdef Gap gap = bounds.upper_bound(first)
     cdef Gap before = gap
     if gap != bounds.begin() and reaches(dereference(predecrement(before)).second, first):
@@ -115,10 +119,12 @@ cdef void gaps_remove(Gaps *gaps, kv_slice key) noexcept nogil:
     if bounds == NULL:
         return
     cdef string middle = copy_of(key)
+    # Only the last gap that starts at or before the key can contain it.
     cdef Gap gap = bounds.upper_bound(middle)
     if gap == bounds.begin() or not is_below(key, high_of(predecrement(gap))):
         return
-    # The old bounds are not copied, because they may be far longer than the key.
+    # Split [low, high) into [low, key) and [key + "\0", high), and drop a part that is empty. The
+    # old bounds are not copied, because they may be far longer than the key.
     cdef string high = middle
     high.swap(dereference(gap).second)
     gaps.bytes += key.n - high.size()
