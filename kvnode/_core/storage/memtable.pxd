@@ -47,7 +47,7 @@ ctypedef struct MemtableHeader:
     uint64_t capacity_bytes
     uint64_t seed
     Ref committed  # the latest Commit
-    Ref heads[TREE_COUNT]
+    Ref heads[TREE_COUNT]  # the node with an empty key that starts each tree's skip list
     uint64_t node_bytes  # in use; only writers look at these two
     uint64_t version_bytes
 
@@ -61,8 +61,8 @@ ctypedef struct MappedTable:
     uint8_t *versions
     # only in the writer
     uint64_t limit_bytes
-    uint64_t random
-    SkipListNode *tails[TREE_COUNT][HEIGHT_MAX]
+    uint64_t random  # a counter, whose hash gives a new node its height
+    SkipListNode *tails[TREE_COUNT][HEIGHT_MAX]  # the last node on each level of each skip list
     SkipListNode *unsorted[UNSORTED_MAX]  # new nodes that are not in their skip lists yet
     int unsorted_count
 
@@ -107,6 +107,7 @@ cdef inline const ValueVersion *visible(
 ) noexcept nogil:
     """Returns the key's version as of `commit`, or NULL if it has none. `node` may be NULL."""
     cdef Ref ref = kv_acquire(&node.newest) if node != NULL else 0
+    # A higher offset is a later write, so these versions are newer than the snapshot.
     while ref > commit:
         ref = version_at(table, ref).older
     return version_at(table, ref) if ref else NULL

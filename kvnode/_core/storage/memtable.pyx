@@ -140,6 +140,7 @@ cdef inline bint step_search(const MappedTable *table, SkipListSearch *search) n
     """Moves right or down. Returns whether the search goes on."""
     if search.level < 0:
         return False
+    # `after` was already compared on a higher level, and is known not to be below the key.
     if (
         search.candidate != NULL
         and search.candidate != search.after
@@ -204,9 +205,11 @@ cdef void link(MappedTable *table, SkipListNode *node, SkipListNode **before) no
     cdef Ref *position
     cdef int level
     for level in range(node.height):
+        # table_sort searches for all its nodes first, so others may have been linked here since.
         position = &links_of(before[level])[level]
         while position[0] and kv_slice_cmp(key_of(node_at(table, position[0])), key_of(node)) < 0:
             position = &links_of(node_at(table, position[0]))[level]
+        # The node gets its own link before readers can reach it on this level (T1).
         links_of(node)[level] = position[0]
         if position[0] == 0:
             table.tails[node.tree][level] = node
@@ -249,6 +252,8 @@ cdef SkipListNode *find_or_add(MappedTable *table, int tree, kv_slice key) noexc
     if is_last:
         link(table, node, table.tails[tree])
     else:
+        # The hash index finds the node at once. Its place in the skip list is searched later,
+        # together with others, and at the latest by the commit.
         table.unsorted[table.unsorted_count] = node
         table.unsorted_count += 1
         if table.unsorted_count == UNSORTED_MAX:
@@ -314,8 +319,10 @@ cdef Status write_tree(const MappedTable *table, int tree, StoreTxn txn) noexcep
     cdef Status status = STATUS_OK
     cdef uint8_t *space
     while node != NULL and status != STATUS_FAILED:
+        # NULL means that no write of this key was committed. A negative size is a deletion.
         version = visible(table, node, commit)
         if version != NULL and version.size >= 0:
+            # Once a key is above all keys of the store's tree, so are the keys after it.
             if tree == TREE_REVS and not appending:
                 appending = find_from(txn, tree, key_of(node)) == STATUS_NOT_FOUND
             if appending:
@@ -325,6 +332,8 @@ cdef Status write_tree(const MappedTable *table, int tree, StoreTxn txn) noexcep
             else:
                 status = store_put(txn, tree, key_of(node), value_of(version))
         elif version != NULL and not appending:
+            # While appending there is nothing to delete. STATUS_NOT_FOUND is no failure here: the
+            # key may have been both put and deleted in this table.
             status = store_delete(txn, tree, key_of(node))
         node = table_next(table, node)
     return status
@@ -365,6 +374,7 @@ cdef class Memtable:
         if capacity_bytes:
             table.header.capacity_bytes = capacity_bytes
             table.header.seed = seed
+        # Readers and the writer compute the same layout from the header.
         table.seed = table.random = table.header.seed
         table.bucket_mask = bucket_count(table.header.capacity_bytes) - 1
         table.buckets = <Ref *>(<uint8_t *>address + HEADER_BYTES)

@@ -163,7 +163,7 @@ ctypedef struct TreeScan:
     kv_slice key
     kv_slice value
     Status status
-    bint started
+    bint started  # scan_next has yielded the result of the first seek
 
 cdef inline TreeScan scan_range(
     StoreTxn txn, int tree, kv_slice start, kv_slice end
