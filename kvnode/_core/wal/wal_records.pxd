@@ -32,8 +32,8 @@ ctypedef struct EntryRow:
     uint64_t term
     uint32_t segment
     uint32_t offset8  # the file offset divided by 8
-    uint32_t length
-    uint32_t kind
+    uint32_t length  # bytes of data, without the header and the padding
+    uint32_t kind  # Raft's entry type, not the kind of the record
 
 cpdef uint64_t mark_copy_offset(uint64_t end) noexcept nogil
 
@@ -43,7 +43,7 @@ cdef class EncodedRecords:
 
 cdef class EntryTable:
     cdef EntryRow *rows
-    cdef size_t start, count, cap
+    cdef size_t start, count, cap  # rows[start:start + count] are live, and `cap` are allocated
     cdef readonly uint64_t first, floor, before_term
     cdef int put(self, uint64_t index, const EntryRow *row) noexcept nogil
     cdef EntryRow *at(self, uint64_t index) noexcept nogil
@@ -51,8 +51,8 @@ cdef class EntryTable:
 cdef class Encoder:
     cdef kv_buf buf
     cdef uint32_t seed
-    cdef readonly uint32_t crc
-    cdef uint64_t base
+    cdef readonly uint32_t crc  # header_crc of the last record that was encoded
+    cdef uint64_t base  # the file offset of the first byte of `buf`
     cdef readonly uint64_t durable_offset
     cdef int put(
         self, int kind, int entry_type, uint64_t index, uint64_t term, const uint8_t *data, size_t n
@@ -74,13 +74,15 @@ cdef class Scanner:
     cdef const uint8_t[::1] view
     cdef EntryTable table
     cdef uint32_t segment, seed
-    cdef bint chained
-    cdef readonly uint32_t crc
+    cdef bint chained  # the next record's prev_crc must equal `crc`
+    cdef readonly uint32_t crc  # header_crc of the last good record
+    # The end of the last good record, and how far the headers so far prove the segment fsynced.
     cdef readonly uint64_t offset, durable_offset
     cdef readonly uint64_t term, vote, commit
+    # The record_* fields describe the last good record, and `records` counts the good ones.
     cdef readonly uint64_t record_offset, record_index, record_term
     cdef readonly uint32_t record_length, record_prev, records
-    cdef readonly int reason
+    cdef readonly int reason  # an END_ value, once the scan has ended
     cdef int step(self) noexcept nogil
     cdef int add_entry(self, uint64_t index, const EntryRow *row) noexcept nogil
     cdef int stop(self, int reason) noexcept nogil

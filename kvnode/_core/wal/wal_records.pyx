@@ -222,10 +222,12 @@ cdef class EntryTable:
         if index > self.first + self.count:
             return END_GAP
         if index < self.first:
+            # The entry replaces all rows, and the term of the one before it is unknown.
             self.first = index
             self.before_term = 0
-        self.count = index - self.first
+        self.count = index - self.first  # drops the rows from `index` on (invariant 4)
         if self.start + self.count == self.cap:
+            # The array is full. Reuse the space that cut_below has freed, if that is most of it.
             if self.start > self.cap // 2:
                 memmove(self.rows, self.rows + self.start, self.count * sizeof(EntryRow))
                 self.start = 0
@@ -440,6 +442,8 @@ cdef class Encoder:
         cdef uint32_t crc = self.crc
         cdef uint64_t durable = self.durable_offset
         cdef uint64_t end = self.base + self.buf.n
+        # The mark is written only after the fsync, so it may claim all bytes before it. Later
+        # records must not inherit that claim, and the mark is not in the CRC chain (invariant 3).
         self.durable_offset = end
         self.put(MARK, entry_type=0, index=0, term=0, data=NULL, n=0)
         self.durable_offset = durable
@@ -503,6 +507,7 @@ cdef class Scanner:
 
     cdef int add_entry(self, uint64_t index, const EntryRow *row) noexcept nogil:
         """Return 0, or the END_ reason why the entry can't follow the earlier ones."""
+        # The subtraction is unsigned, so this is False for an index below `first` too.
         cdef bint replaces = index - self.table.first < self.table.count
         if replaces and index <= self.commit:
             return END_COMMITTED
@@ -519,11 +524,14 @@ cdef class Scanner:
         while self.offset + HEADER_BYTES <= n:
             header = <const LogRecordHeader *>&self.view[self.offset]
             if not header_intact(header, self.seed):
+                # This may be unused space, a recycled segment's old bytes, a torn write or
+                # corruption. Recovery tells them apart with find_proof.
                 break
             kind = header.kind
             length = header.length
             if self.chained and header.prev_crc != self.crc:
                 return self.stop(END_CHAIN)
+            # A mark names its own offset, whereas its copy names an earlier one (invariant 3).
             if kind == MARK and header.durable_offset == self.offset:
                 self.durable_offset = self.offset
                 return self.stop(END_MARK)
@@ -544,6 +552,7 @@ cdef class Scanner:
                 if reason != 0:
                     return self.stop(reason)
             elif kind == HARD_STATE and length == 8:
+                # A hard state keeps the commit index in the header's `index`.
                 self.commit = index
                 self.term = term
                 self.vote = kv_load_u64(data_of(header))
@@ -559,6 +568,7 @@ cdef class Scanner:
             self.crc = header.header_crc
             self.chained = True
             self.offset += size
+            # The caller decodes the other kinds, and then calls `next` again.
             if kind != ENTRY and kind != HARD_STATE:
                 return kind
         return self.stop(END_SPACE)

@@ -129,11 +129,13 @@ cdef int write_some(
     cdef iovec iov[JOINED_BUFFERS_MAX]
     cdef size_t i = 0
     cdef int joined = 0
+    # Find the buffer in which the earlier writes have ended.
     while skip >= ops[i].n:
         skip -= ops[i].n
         i += 1
     cdef int64_t offset = ops[i].offset + skip
     cdef int64_t end = ops[i].offset
+    # One pwritev covers one range of the file, so a buffer joins only if it starts at `end`.
     while size and i < n and joined < JOINED_BUFFERS_MAX and ops[i].offset == end:
         iov[joined] = iovec(<void *>(ops[i].p + skip), min(size, ops[i].n - skip))
         size -= iov[joined].iov_len
@@ -143,6 +145,7 @@ cdef int write_some(
         joined += 1
     cdef ssize_t got = pwritev(ops[0].fd, iov, joined, offset)
     if got < 0:
+        # After an interruption nothing is written, and the caller tries again.
         return 0 if errno == EINTR else fail(state, "pwritev")
     WAL_BYTES.add(<uint64_t>got)
     return <int>got
@@ -160,6 +163,7 @@ cdef int write_and_sync(LogWriterState *state, LogOperation *ops, size_t n) noex
         total += ops[i].n
     while at < total:
         part_end = min(total, at + PART_BYTES)
+        # stalled_us counts from this deadline, so a large write alone is not taken for a stall.
         set_due(state, now + (part_end - at) * NS_PER_BYTE)
         # Resume after a short write. If the disk is full, the next call fails with ENOSPC.
         while at < part_end:
@@ -196,8 +200,11 @@ cdef int move_mark_copy(
     """
     cdef uint8_t mark[HEADER_BYTES]
     cdef uint64_t target = mark_copy_offset(last.offset + last.n)
+    # Nothing moves if no marks are written, if the file has no earlier fsync, or if these buffers
+    # and their mark end before the present copy.
     if first.tail == 0 or first.offset == 0 or target == mark_copy_offset(first.offset):
         return 0
+    # The previous mark is still in the file, where the first buffer is about to be written.
     cdef ssize_t got = pread(first.fd, mark, first.tail, first.offset)
     if got < 0:
         return fail(state, "pread of the durable mark")
@@ -230,9 +237,11 @@ cdef int run_group(LogWriterState *state, LogOperation *ops, size_t n, bint noti
             if fsync(ops[i].fd) != 0:
                 return fail(state, "fsync of the directory")
         else:
+            # Consecutive buffers for the same file share an fsync (invariant 2).
             while i + count < n and ops[i + count].p != NULL and ops[i + count].fd == ops[i].fd:
                 count += 1
             last = ops + (i + count - 1)
+            # These three steps must keep their order (invariant 4).
             if move_mark_copy(state, ops + i, last) != 0:
                 return -1
             if write_and_sync(state, ops + i, count) != 0:
@@ -255,9 +264,11 @@ cdef void *run(void *arg) noexcept nogil:
         pthread_mutex_lock(&state.lock)
         while state.inbox.n == 0 and not state.stop:
             pthread_cond_wait(&state.wake, &state.lock)
+        # Take everything that is queued. The caller can queue more while this group is written.
         state.group, state.inbox = state.inbox, state.group
         kv_buf_clear(&state.inbox)
         pthread_mutex_unlock(&state.lock)
+        # This happens only after `stop`, once all queued work is done.
         if state.group.n == 0:
             return NULL
         count = state.group.n // sizeof(LogOperation)
@@ -315,6 +326,8 @@ cdef class LogWriter:
             raise DiskError("the WAL writer is closed")
         op.ticket = self.ticket + 1
         if here and self._done() == self.ticket:  # a failed ticket is never done
+            # The thread is idle, so writing here keeps the order of tickets (invariant 1). A
+            # failure is kept in the state, as one of the thread would be.
             with nogil:
                 run_group(&self.state, op, 1, notify=False)
         else:
@@ -374,6 +387,7 @@ cdef class LogWriter:
         pthread_mutex_lock(&self.state.lock)
         cdef bint was_woken = self.state.wakeups != self.wakeups_read
         pthread_mutex_unlock(&self.state.lock)
+        # The counters save a system call when the eventfd has nothing to read.
         if was_woken and self.running:
             read(self.state.event_fd, &count, 8)
             self.wakeups_read += count
