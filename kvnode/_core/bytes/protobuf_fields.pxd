@@ -89,6 +89,8 @@ cdef inline void next_slice(kv_rd *reader, kv_slice *out) noexcept nogil:
 
 
 cdef inline void skip_group(kv_rd *reader, uint32_t number) noexcept nogil:
+    # A group is protobuf's deprecated form of a nested message. It has no length, but ends with an
+    # end tag of the same field number. Groups may nest, so their numbers form a stack.
     cdef uint32_t[PB_GROUP_DEPTH_MAX] open_numbers
     cdef int depth = 1
     cdef uint32_t tag
@@ -108,6 +110,7 @@ cdef inline void skip_group(kv_rd *reader, uint32_t number) noexcept nogil:
                 return
         else:
             skip_field(reader, tag)
+    # The input has ended inside a group, the groups nest too deeply, or an end tag does not match.
     mark_malformed(reader)
 
 
