@@ -103,6 +103,7 @@ cdef bint next_change(Fields *message, EncodedEvent *out) except -1 nogil:
         kv = fields_of(out.kv.p, out.kv.n)
         while next_field(&kv):
             read_int(&kv, FIELD_KEY_VALUE_MOD_REVISION, &out.revision)
+        # Every event has a revision. 0 means that its KeyValue, or that field, is missing.
         if out.revision > 0 and not event.reader.bad and not kv.reader.bad:
             return True
     elif not message.reader.bad:
@@ -179,11 +180,15 @@ def whole_fields_size(bytearray data not None):
     while next_field(&message) and is_known(message.tag):
         size = message.reader.p - start
     if not size and len(data) >= FIELD_HEAD_BYTES_MAX:
+        # No field was accepted, although the data is long enough for a tag and a length. More data
+        # can only help if the field is known and its value is incomplete. Without this check, the
+        # caller would buffer the rest of a corrupt file.
         tag = kv_get_u8(&head)
         length = kv_get_varint(&head)
         needs_more_data = head.end - head.p < <object>length <= RESPONSE_BYTES_MAX
         if not is_known(tag) or not needs_more_data:
             raise DecodeError("a field is unknown, or has a wrong length")
+    # Decode the events only to check them.
     message = fields_of(start, size)
     while next_change(&message, &change):
         pass
@@ -230,9 +235,9 @@ cdef class ChangeBuffer:
     cdef readonly size_t size
     cdef readonly bint stamped
     cdef bint keep_first, ignore_stamps
-    cdef kv_buf events, kv
+    cdef kv_buf events, kv  # `kv` is scratch space, for adding a stamp to a KeyValue
     cdef kv_buf recent  # a FingerprintPair for each of the last revisions up to `last`
-    cdef set leases
+    cdef set leases  # the IDs in the whole revisions in `events`
     cdef int64_t first_ms, last_ms  # of the whole revisions in `events`
     # The revision that is being received, or 0:
     cdef int64_t revision, time_ms
@@ -269,6 +274,8 @@ cdef class ChangeBuffer:
             if begins:
                 self.begin_revision(change.revision, parts.time_ms or now_ms)
                 self.stamped = parts.time_ms != 0
+            # Only a revision's first event needs to have the stamp, so all use its time. A time of
+            # arrival would differ in the next watch, so no fingerprint may cover it.
             parts.time_ms = self.time_ms if self.stamped and not self.ignore_stamps else 0
             self.full_crc = add_contents(self.full_crc, &parts)
             self.public_crc = add_numbers(self.public_crc, &parts)
@@ -277,6 +284,7 @@ cdef class ChangeBuffer:
                 if parts.lease:
                     self.new_leases.add(parts.lease)
             count += 1
+        # The revision at the end of a fragment may continue in the next response (invariant 1).
         if count and not fragment:
             self.end_revision()
         return count
@@ -306,6 +314,7 @@ cdef class ChangeBuffer:
             self.last_ms,
             self.leases,
         )
+        # The events of an incomplete revision stay in the buffer.
         self.events.n -= self.size
         if self.events.n:
             memmove(self.events.p, self.events.p + self.size, self.events.n)
@@ -323,12 +332,15 @@ cdef class ChangeBuffer:
             self.recent.n = kept
 
     cdef int begin_revision(self, int64_t revision, int64_t time_ms) except -1:
+        # The first event of a revision completes the previous one. If the watch begins with a
+        # revision after `first`, then `first` had no events.
         if self.revision:
             self.end_revision()
         elif revision > self.first:
             self.pass_first()
         if revision - 1 != self.last:
             raise StoreReplacedError(f"its revision {revision} follows {self.last}")
+        # Invariant 3. Without a whole revision in the buffer, this one begins a new file anyway.
         if self.size and not self.last_ms <= time_ms <= self.last_ms + leap_ms:
             raise UnavailableError(f"the time jumps at revision {revision}, so a new file begins")
         self.revision = revision
@@ -344,7 +356,7 @@ cdef class ChangeBuffer:
         self.closing = self.full_crc, self.public_crc
         if self.opening is None:
             self.opening = self.closing
-        if self.events.n:
+        if self.events.n:  # it is empty if the events of `first` were dropped
             self.first_ms = self.first_ms or self.time_ms
             self.last_ms = self.time_ms
         self.size = self.events.n
@@ -361,6 +373,7 @@ cdef class ChangeBuffer:
         if not begins:
             kv = without_stamp(kv)  # each fragment repeats it
         elif not self.stamped:
+            # Add a stamp with the time of arrival (invariant 2).
             kv_buf_clear(&self.kv)
             kv_put_bytes(&self.kv, kv.p, kv.n)
             kv_put_varint(&self.kv, LONG_TAG_KEY_VALUE_STAMP)

@@ -41,6 +41,7 @@ cdef packed struct GroupHeader:
     uint32_t slot, zero60
     uint64_t time_ms, stored_max
 
+# A decoded group. The table in envelope.pyx explains the fields, and what 0 means in each.
 cdef struct RequestGroup:
     uint8_t flags
     uint32_t count  # requests

@@ -269,6 +269,7 @@ cdef ItemStatus envelope_check_batch(
         envelope_requests(&group, &items, &items_left)
         while (status := envelope_next_request(&items, &items_left, &request)) == ITEM_READ:
             requests[0] += 1
+        # Stop at a malformed request, or the next group would overwrite its status.
         if status != ITEM_END:
             break
     return ITEM_READ if status == ITEM_END else status
@@ -466,6 +467,8 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENVELOPE_FORMAT_FIRST):
     cdef uint32_t count
     cdef BatchHeader header = BatchHeader(format=format, zero1=0, zero2=0, groups=0)
     cdef bytes batch
+    # A follower merges the proposals that it forwards, and passes no time. A single one then needs
+    # no change.
     if len(batches) == 1 and not time_ms:
         return batches[0]
     for batch in batches:
@@ -474,6 +477,7 @@ def merge(batches, uint64_t time_ms=0, uint8_t format=ENVELOPE_FORMAT_FIRST):
         if status != ITEM_READ or count > UINT32_MAX - header.groups:
             raise DecodeError("batch to merge: malformed")
         header.groups += count
+        # To apply the entry, a member needs the newest format that any of its batches needs.
         header.format = max(header.format, (<const uint8_t *>batch)[0])
         size += kv_rd_left(&reader)
     cdef bytes merged = PyBytes_FromStringAndSize(NULL, size)

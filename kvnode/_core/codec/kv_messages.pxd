@@ -84,8 +84,8 @@ cdef struct RangeReq:
     int64_t max_mod_revision
     int64_t min_create_revision
     int64_t max_create_revision
-    bint stamps
-    int64_t time_ms
+    bint stamps  # kvnode's own: also return the time, author and message of each key's revision
+    int64_t time_ms  # kvnode's own: read the keys as they were at this Unix time; 0 = not set
 
 cdef struct DeleteReq:
     kv_slice key

@@ -178,6 +178,7 @@ cdef Code decode_compare(kv_slice body, Compare *out) noexcept nogil:
         read_enum(&fields, FIELD_COMPARE_TARGET, &out.target)
         read_bytes(&fields, FIELD_COMPARE_KEY, &out.key)
         read_bytes(&fields, FIELD_COMPARE_RANGE_END, &out.range_end)
+        # The operand is a oneof. Its last member wins, and `union_case` says which that is.
         number = fields.tag >> 3
         is_integer = number in (UNION_VERSION, UNION_CREATE, UNION_MOD, UNION_LEASE)
         if delimited_number(&fields) == UNION_VALUE:
@@ -223,10 +224,11 @@ cdef Code decode_op(
 
     Occurrences of the same member (rule 3) are concatenated and then decoded once. Decoding each
     of them and merging their lists would take quadratic time. If `body` is part of such a copy, it
-    is joined in place, so that memory does not grow with the depth.
+    is joined in place, so that memory does not grow with the depth. `is_copy` says so: the bytes
+    then belong to the arena, and may be overwritten.
     """
     cdef Fields fields = fields_of(body.p, body.n)
-    cdef kv_slice member = kv_slice(NULL, 0)
+    cdef kv_slice member = kv_slice(NULL, 0)  # all occurrences so far of the member out.kind
     cdef uint8_t *joined = <uint8_t *>body.p if is_copy else NULL
     cdef size_t rest_bytes
     cdef int kind
@@ -237,18 +239,22 @@ cdef Code decode_op(
         if not OP_RANGE <= kind <= OP_TXN:
             continue
         if kind != out.kind:
-            # This only checks the discarded member.
+            # Another member replaces the previous one, which is decoded only to check it (rule 3).
             code = decode_member(member, out, depth, is_copy or member.p == joined, arena)
             out.kind = kind
             member.n = 0
         if member.n == 0:
+            # Usually a member occurs once, and is decoded where it is, without a copy.
             member = fields.data
         elif fields.data.n:
             if joined == NULL:
+                # Allocate once, with room for all occurrences that may still follow.
                 rest_bytes = fields.reader.end - fields.data.p
                 joined = <uint8_t *>kv_arena_alloc(arena, member.n + rest_bytes)
             if joined == NULL:
                 return CODE_UNAVAILABLE
+            # Each part must consist of complete fields. Otherwise two malformed parts could form a
+            # valid message.
             if member.p != joined:
                 code = copy_message(joined, member)
             code = code or copy_message(joined + member.n, fields.data)
@@ -437,6 +443,8 @@ cdef void op_close(kv_buf *buf, int kind, size_t open_at) noexcept nogil:
     """Fills in both lengths. If they need more space, the response moves once (0.05 ms per MiB)."""
     if kind == OP_NONE:
         return
+    # op_open has written: the ResponseOp's tag, one byte for `outer`, the member's tag (at
+    # `open_at`), and one byte for `inner`. The gap makes room for longer varints.
     cdef size_t inner = buf.n - open_at - 2
     cdef size_t outer = 1 + kv_varint_size(inner) + inner
     cdef uint8_t *dst = insert_gap(buf, open_at, kv_varint_size(inner) + kv_varint_size(outer) - 2)

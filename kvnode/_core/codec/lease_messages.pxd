@@ -11,8 +11,8 @@ from kvnode._core.shared.codes cimport Code, ItemStatus
 # A LeaseGrantRequest, LeaseRevokeRequest, LeaseKeepAliveRequest or LeaseTimeToLiveRequest
 cdef struct LeaseReq:
     int64_t id
-    int64_t ttl
-    bint keys
+    int64_t ttl  # seconds; only in a grant
+    bint keys  # LeaseTimeToLive: also list the lease's keys
 
 cdef struct LeasePurge:
     int64_t id
@@ -22,7 +22,7 @@ cdef struct LeasePurge:
 
 cdef struct LeaseCheckpoint:
     int64_t id
-    int64_t remaining
+    int64_t remaining  # seconds
 
 cdef Code decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
 # LeaseRevokeRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest

@@ -175,6 +175,7 @@ def encode_compare(
     if operand is not None and target == TARGET_VALUE:
         put_message_field(&buf, TAG_COMPARE_VALUE, <bytes?>operand, len(operand))
     elif operand is not None:
+        # The members of the oneof are numbered in the same order as the targets.
         kv_put_u8(&buf, (UNION_VERSION + target) << 3)
         kv_put_varint(&buf, <int64_t>operand)
     if range_end:
@@ -210,6 +211,7 @@ def encode_txn(compare=(), success=(), failure=()):
 
 def encode_batch(messages):
     """Encodes a PutBatch or TxnBatch from its encoded items."""
+    # The items are field 1, as the compares of a TxnRequest are.
     return encode_txn(messages)
 
 

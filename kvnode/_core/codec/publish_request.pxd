@@ -12,9 +12,9 @@ cdef enum:
 
 cdef struct Guard:
     kv_slice key
-    kv_slice range_end
-    int64_t count
-    bint allow_new
+    kv_slice range_end  # empty if the guard is for a single key
+    int64_t count  # the number of keys that the client saw
+    bint allow_new  # keys that were created after the publication's revision are ignored
 
 cdef struct KeyPattern:
     size_t parts_n
@@ -22,11 +22,11 @@ cdef struct KeyPattern:
 
 # A list that is decoded while it is read. Reading uses it up, so read a copy.
 cdef struct EncodedList:
-    kv_slice rest
-    size_t count
+    kv_slice rest  # the part of the body that has not been read
+    size_t count  # the items that are left
 
 cdef struct Publication:
-    int64_t revision
+    int64_t revision  # at which the client has compared; 0 if it has compared nothing
     kv_slice message
     EncodedList puts
     EncodedList deletes

@@ -117,10 +117,12 @@ cdef Code decode_publication(kv_slice body, Publication *out) noexcept nogil:
     cdef Code code = CODE_OK
     out.revision = out.excluded_n = 0
     out.message = kv_slice(NULL, 0)
+    # The items of the lists may be interleaved, so each list starts at the start of the body.
     out.puts = out.deletes = out.guards = EncodedList(body, 0)
     # A field takes at least one byte, so a short body needs no count.
     if body.n > fields_max and count_fields(body, 0, is_item=False) > fields_max:
         return CODE_TOO_MUCH_WORK
+    # Puts and guards are decoded only to check them (see the invariant), and are not kept.
     while code == CODE_OK and next_field(&fields):
         if delimited_number(&fields) == FIELD_PUBLISH_PUTS:
             out.puts.count += 1

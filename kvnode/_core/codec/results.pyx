@@ -58,13 +58,13 @@ KINDS = {
     "one of": ONE_OF,
 }
 
-cdef tuple ZEROS = (0, 0, False, b"", "")
+cdef tuple ZEROS = (0, 0, False, b"", "")  # the zero values of the kinds INT to TEXT
 
 cdef struct ResultField:
     uint32_t tag
     int kind
-    bint many
-    bint optional
+    bint many  # a repeated field, which becomes a list
+    bint optional  # it becomes None if it is missing
     PyObject *descriptor  # of the attribute; `ResultDecoder.descriptors` owns it
     descrsetfunc set  # its `__set__`: with `setattr`, decoding takes 1.5 times as long
 
@@ -138,6 +138,7 @@ cdef class ResultDecoder:
             raise DecodeError("the response is nested too deeply")
         if self.has_list:
             stamps = {}
+        # This skips `__init__`. Each attribute is set below, to its value or to its zero value.
         result = PyType_GenericAlloc(<PyTypeObject *> self.cls, 0)
         for i in range(self.count):
             seen[i] = NULL
@@ -148,7 +149,7 @@ cdef class ResultDecoder:
                     break
                 at = at + 1 if at + 1 < self.count else 0
             else:
-                continue
+                continue  # an unknown field, or one of the wrong wire type
             if fields.tag & 7 == WIRE_VARINT:
                 value = self.number(at, fields.value)
             else:
@@ -165,6 +166,7 @@ cdef class ResultDecoder:
         for i in range(self.count):
             if seen[i] == NULL:
                 self.fields[i].set(self.fields[i].descriptor, result, self.zero(i, depth))
+        # Keys in a list share stamps. There is nothing to do until the first key that has one.
         if self.stamp_at >= 0 and stamps is not None and (stamps or seen[self.stamp_at] != NULL):
             share_stamp(result, stamps)
         return result
@@ -188,6 +190,7 @@ cdef class ResultDecoder:
             return PyUnicode_DecodeUTF8(<const char *> data.p, data.n, "replace")
         if kind == MESSAGE:
             return (<ResultDecoder> self.details[at]).read(data, depth + 1, stamps)
+        # The kind is ONE_OF, such as a ResponseOp.
         decoders = <tuple> self.details[at]
         cdef Fields fields = fields_of(data.p, data.n)
         cdef Py_ssize_t number = delimited_number(&fields) if next_field(&fields) else 0

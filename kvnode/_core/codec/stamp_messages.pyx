@@ -61,6 +61,7 @@ cdef bint is_utf8(kv_slice text) noexcept nogil:
             more = 2
         else:
             more = 1
+        # 0x80 to 0xBF can only continue a character, and UTF-8 never uses 0xF8 or above.
         if not 0xC0 <= lead < 0xF8 or more > text.n - at:
             return False
         letter = lead & (0x3F >> more)
@@ -68,6 +69,7 @@ cdef bint is_utf8(kv_slice text) noexcept nogil:
             if text.p[i] & 0xC0 != 0x80:
                 return False
             letter = letter << 6 | text.p[i] & 0x3F
+        # Refuse overlong encodings, values beyond Unicode, and UTF-16's surrogates.
         if not LOWEST_LETTER[more] <= letter <= 0x10FFFF or 0xD800 <= letter <= 0xDFFF:
             return False
         at += more

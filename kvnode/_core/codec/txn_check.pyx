@@ -67,6 +67,7 @@ cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil:
 
 cdef bint keyset_grow(KeySet *keys) noexcept nogil:
     """Allocates the first table, or doubles a full one. Returns False if out of memory."""
+    # new_keyset makes two slots for each expected key.
     cdef KeySet grown = new_keyset(keys.arena, keys.slots if keys.count else keys.slots // 2)
     cdef size_t i
     grown.table = <uint64_t *>kv_arena_alloc(keys.arena, grown.slots * sizeof(uint64_t))
@@ -83,6 +84,8 @@ cdef bint keyset_grow(KeySet *keys) noexcept nogil:
 cdef inline uint64_t *keyset_slot(const KeySet *keys, kv_slice key, uint64_t h) noexcept nogil:
     """Returns the key's slot, or the empty slot where it belongs."""
     cdef size_t i = h & (keys.slots - 1)
+    # A slot holds the high half of the hash, and below it the key's index plus 1. Comparing the
+    # hashes first avoids most comparisons of keys.
     while keys.table[i]:
         if (
             keys.table[i] >> 32 == h >> 32
@@ -146,6 +149,7 @@ cdef DeletedRange *span_insert(DeletedRange *root, DeletedRange *span) noexcept 
     cdef int side = RIGHT if kv_slice_cmp(span.begin, root.begin) >= 0 else LEFT
     cdef DeletedRange *child = span_insert(root.child[side], span)
     root.child[side] = child
+    # A treap keeps the higher priority above, so rotate the child into the root's place.
     if child.priority > root.priority:
         root.child[side] = child.child[1 - side]
         child.child[1 - side] = root
@@ -234,6 +238,7 @@ cdef bint collect_writes(
     cdef size_t i, put_count = 0
     memset(writes, 0, sizeof(BranchWrites))
     writes.deletes = new_keyset(arena, 0)
+    # The three loops are the three steps of the rule: deletes, nested transactions, and puts.
     for i in range(n):
         if ops[i].kind == OP_PUT:
             put_count += 1

@@ -67,6 +67,7 @@ cdef void read_create_field(Fields *fields, WatchReq *out) noexcept nogil:
     read_int(fields, FIELD_WATCH_CREATE_WATCH_ID, &out.watch_id)
     read_bool(fields, FIELD_WATCH_CREATE_FRAGMENT, &out.fragment)
     read_bool(fields, FIELD_WATCH_CREATE_STAMPS, &out.stamps)
+    # A repeated enum comes either as one varint field for each item, or packed into one field.
     if fields.tag == TAG_WATCH_CREATE_FILTERS:
         add_filter(out, fields.value)
     elif delimited_number(fields) == FIELD_WATCH_CREATE_FILTERS:
@@ -84,6 +85,7 @@ cdef Code decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil
         kind = delimited_number(&fields)
         if not WATCH_CREATE <= kind <= WATCH_PROGRESS:
             continue
+        # Another member of the oneof discards the previous one. The same member is merged with it.
         if out.kind != kind:
             memset(out, 0, sizeof(WatchReq))
             out.kind = kind
@@ -114,7 +116,7 @@ cdef void put_watch_head(
 cdef void put_watch_event(kv_buf *buf, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
     cdef size_t n = 1 + kv_varint_size(kv.n) + kv.n
     if deleted:
-        n += 2
+        n += 2  # the type's tag and value; a put has type 0, which is omitted
     if prev.p != NULL:
         n += 1 + kv_varint_size(prev.n) + prev.n
     kv_put_u8(buf, TAG_WATCH_RESPONSE_EVENTS)
