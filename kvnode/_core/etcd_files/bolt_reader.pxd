@@ -27,9 +27,9 @@ cdef class BucketWalk:
     cdef str stage  # under which its progress is reported, or None
     cdef uint64_t pages_read  # bounds the walk through a corrupt file
     cdef uint64_t page_number  # the page read last, for error messages
-    cdef int depth
+    cdef int depth  # the index of the deepest page in `steps`; -1 if there is none
     cdef PathPage steps[DEPTH_MAX]
-    cdef kv_buf previous_key
+    cdef kv_buf previous_key  # for checking that the keys increase
     cdef uint32_t flags  # of the current entry
 
     cdef int raise_corruption(self) except -1 with gil

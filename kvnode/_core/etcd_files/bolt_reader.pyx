@@ -164,13 +164,16 @@ cdef class BucketWalk:
             self.raise_corruption()
         cdef PathPage *step = &self.steps[self.depth + 1]
         kv_buf_clear(&step.page)
+        # Only the first page's header says how many overflow pages follow it.
         self.read_pages(&step.page, number, 1)
         cdef const PageHeader *page = <const PageHeader *>step.page.p
         cdef uint64_t count = 1 + <uint64_t>page.overflow
         self.pages_read += count
+        # A walk that reads more pages than the file has must have visited one twice (invariant 2).
         if page.number != number or count > pages - number or self.pages_read > pages:
             self.raise_corruption()
         self.read_pages(&step.page, number, count)
+        # Report whenever `pages_read` reaches or passes a multiple of REPORT_PAGES.
         if self.stage is not None and self.pages_read % REPORT_PAGES < count:
             self.report_progress()
         self.enter(step)
@@ -188,6 +191,7 @@ cdef class BucketWalk:
             self.raise_corruption()
         if step.page.n < BOLT_HEAD_BYTES * (1 + <size_t>page.count):
             self.raise_corruption()
+        # An empty bucket has an empty leaf, but a branch always has a child.
         if page.kind != BOLT_LEAF and (page.kind != BOLT_BRANCH or page.count == 0):
             self.raise_corruption()
         cdef const LeafEntry *leaf = <const LeafEntry *>(page + 1)
@@ -197,6 +201,7 @@ cdef class BucketWalk:
                 end = <uint64_t>leaf[i].offset + leaf[i].key_bytes + leaf[i].value_bytes
             else:
                 end = <uint64_t>branch[i].offset + branch[i].key_bytes
+            # `end` counts from the entry's own header, which follows the page's and i others.
             if BOLT_HEAD_BYTES * (1 + i) + end > step.page.n:
                 self.raise_corruption()
         step.at = 0
@@ -208,8 +213,9 @@ cdef class BucketWalk:
             step = &self.steps[self.depth]
             page = <const PageHeader *>step.page.p
             if step.at == page.count:
-                self.depth -= 1
+                self.depth -= 1  # the page is finished, so continue in its parent
                 continue
+            # The entry headers of branches and leaves have the same size, so this finds either.
             entry = <const LeafEntry *>(page + 1) + step.at
             step.at += 1
             if page.kind == BOLT_BRANCH:

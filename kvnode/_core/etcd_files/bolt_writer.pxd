@@ -29,7 +29,7 @@ cdef class BoltWriter:
     cdef dict roots  # name -> root page of each finished bucket
     cdef OpenTree trees[2]
     cdef OpenTree *tree  # the one that `add` and `end_bucket` work on
-    cdef kv_buf out
+    cdef kv_buf out  # finished pages, until `take` returns them
 
     cdef int add(self, kv_slice key, kv_slice value, uint32_t flags=*) except -1 nogil
     cdef void switch_tree(self) noexcept nogil

@@ -105,6 +105,7 @@ cdef class BoltWriter:
     cdef finish(self):
         """Adds the tree of buckets, which completes the file."""
         for name, root in self.roots.items():
+            # A bucket's header is its root page, followed by a sequence number of 0.
             header = root.to_bytes(BOLT_BUCKET_BYTES, "little")
             self.add(slice_of(name), slice_of(header), BOLT_BUCKET)
         self.root = self.end_tree()
@@ -134,8 +135,11 @@ cdef class BoltWriter:
             with gil:
                 raise MemoryError
         cdef OpenPage *level = &self.tree.levels[height]
+        # The two further headers are the page's own and that of the new entry.
         cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
         self.tree.top = max(self.tree.top, height)
+        # A page takes two entries even if they overflow it (invariant 1). With one long key in each
+        # page, every level would need as many pages as the level below it.
         if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
             self.close_page(height, is_root=False)
         if level.count == 0:
@@ -168,6 +172,7 @@ cdef class BoltWriter:
             for i in range(level.count):
                 shift_offset(body + i * BOLT_HEAD_BYTES, height, heads - i * BOLT_HEAD_BYTES)
         self.next += 1 + overflow
+        # The parent's entry has this page's first key. Adding it may close the parent too.
         if not is_root:
             self.add_entry(
                 height + 1,

@@ -12,7 +12,7 @@ cdef class HistoryFilter:
     cdef bint drops  # `keep_from` is not empty; this can be read without the GIL
     cdef int64_t newest  # the last revision that was scanned
     cdef bint newest_deletes  # that revision has deleted a key
-    cdef kv_buf events, kv
+    cdef kv_buf events, kv  # the output of `filter_changes`, and scratch space for one KeyValue
 
     cdef int append(self, const EncodedEvent *change, kv_slice stamp) except -1
     cdef int scan(self, const KeyValue *kv, int64_t revision, bint deleted) except -1 nogil

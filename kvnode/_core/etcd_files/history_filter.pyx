@@ -90,6 +90,8 @@ cdef class HistoryFilter:
         cdef kv_slice stamp = kv_slice(NULL, 0)  # of `revision`, until a kept event has it
         kv_buf_clear(&self.events)
         while next_change(&message, &change):
+            # Only a revision's first event has the stamp. If that event is dropped, the first one
+            # that is kept gets it (invariant 3).
             if change.revision != revision:
                 revision = change.revision
                 stamp = stamp_of_kv(change.kv)
@@ -128,6 +130,7 @@ cdef class HistoryFilter:
         return 0
 
     cdef bint keeps(self, kv_slice key, int64_t revision) except -1 nogil:
+        # The newest revision is always kept (invariant 2).
         if not self.drops or revision == self.newest:
             return True
         with gil:

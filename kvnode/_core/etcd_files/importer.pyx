@@ -119,9 +119,10 @@ cdef class StampBucket:
         while self.more:
             if not decode_number_name(self.name, &starts_at):
                 self.walk.raise_corruption()
+            # An entry applies to all revisions up to the next entry.
             if starts_at > revision:
                 break
-            kv_buf_clear(&self.current)
+            kv_buf_clear(&self.current)  # it is a copy, because the walk may reuse its page
             kv_put_bytes(&self.current, self.value.p, self.value.n)
             check_memory(self.current.err)
             self.more = self.walk.next(&self.name, &self.value)
@@ -136,7 +137,7 @@ cdef class ChangeWalk:
     cdef int64_t first, last, revision
     cdef uint64_t sub
     cdef uint8_t name[ETCD_REVISION_BYTES + 1]
-    cdef dict leases  # the TTL by ID; 0 if it is only known that the lease has ended
+    cdef dict leases  # the TTL in seconds by ID; 0 if the archiver never learned it
 
     def __cinit__(self, files):
         self.files = iter(files)
@@ -162,6 +163,7 @@ cdef class ChangeWalk:
                     return False
             elif self.first <= change.revision <= self.last:
                 break
+        # An event has no sub-revision, so number the events of each revision from 0.
         self.sub = self.sub + 1 if change.revision == self.revision else 0
         self.revision = change.revision
         name[0] = etcd_record_name(self.name, change.revision, self.sub, change.deleted)
@@ -202,8 +204,8 @@ cdef class Importer:
     cdef StampBucket stamps  # None without a file
     cdef uint64_t stamped  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
-    cdef uint64_t revision  # the newest revision read
-    cdef uint64_t upto
+    cdef uint64_t revision  # the newest revision read, even if its records were skipped
+    cdef uint64_t upto  # the last revision to import; UINT64_MAX for all
 
     def __cinit__(self, Store store not None, key_file, HistoryFilter history not None):
         self.history = history
@@ -226,6 +228,7 @@ cdef class Importer:
         self.stamps = StampBucket(file)
         self.add_bucket(file.walk(BUCKETS[TREE_LEASES]), Importer.add_lease)
         self.add_bucket(file.walk(BUCKETS[TREE_REVS], "restoring"), Importer.add_record)
+        # The changes continue the file's records. Given None, `add_bucket` reads `self.changes`.
         self.changes = ChangeWalk(changes)
         self.add_bucket(None, Importer.add_record)
         file.progress("indexing", 0, None)
@@ -260,6 +263,7 @@ cdef class Importer:
         if revision != self.stamped:  # it has no record, so its time is unknown
             intervals_add(&self.writer.intervals, revision, time_ms=0, compacted=0)
         elif raised != <int64_t>revision:
+            # A revision that equals `compacted` takes the latest time, and ignores `time_ms`.
             intervals_add(&self.writer.intervals, raised, time_ms=0, compacted=raised)
         self.raise_if_failed(intervals_store(&self.writer.intervals, txn.txn))
 
@@ -336,6 +340,7 @@ cdef class Importer:
         self, kv_slice key, IndexEntry *new, IndexEntry *old
     ) except STATUS_RAISED nogil:
         """Makes *new the key's index entry, and stores the previous entry in *old."""
+        # For a new key, *old becomes all zeros, which means that there is no entry.
         cdef IndexEntry *waiting = NULL
         cdef Status rc
         if key.n <= SHORT_KEY_MAX:
@@ -365,6 +370,7 @@ cdef class Importer:
             if encoded.n == 0 and self.stamps is not None:
                 self.stamps.advance(main)
                 encoded = kv_slice(self.stamps.current.p, self.stamps.current.n)
+            # etcd writes no stamps. An empty one is valid, and means an unknown time and author.
             if decode_stamp(encoded, &stamp) != CODE_OK:
                 return STATUS_CORRUPT
             writer.stamp = Stamp(time_ms=stamp.time_ms, author=0, has_message=stamp.message.n != 0)
@@ -372,6 +378,8 @@ cdef class Importer:
             rc = number_author(
                 &writer.authors, writer.txn, stamp.kind, stamp.author, &writer.stamp.author
             )
+        # Every record counts as a reference to its revision's message. Only the first one stores
+        # the text, so `stamp.message` is empty for the others.
         if rc == STATUS_OK and writer.stamp.has_message:
             rc = hold_message(writer.txn, main, stamp.message, records=1)
         return rc
@@ -394,7 +402,7 @@ cdef class Importer:
             return STATUS_OK
         if not self.history.keeps(kv.key, main):
             return STATUS_OK
-        kv.mod_revision = <int64_t>main
+        kv.mod_revision = <int64_t>main  # etcd's tombstones lack this field
         memset(&new, 0, sizeof(IndexEntry))
         new.mod_main = main
         new.mod_sub = <uint32_t>sub
@@ -421,8 +429,11 @@ cdef class Importer:
             return rc
         cdef RecordHead head = head_of_version(new, &old, &writer.stamp)
         rc = append_record(writer.txn, &head, kv, &crc)
+        # Every 64th version of a key is indexed, so that a read of an old revision can jump to it.
         if rc == STATUS_OK and new.depth == 0:
             rc = hist_put(writer.txn, kv.key, new.mod_main, new.mod_sub)
+        # A lease lists its keys by their latest revisions. So the entry is replaced even if the key
+        # keeps its lease.
         if rc == STATUS_OK and old.lease:
             rc = lease_detach(writer.txn, old.lease, old.mod_main, old.mod_sub)
         if rc == STATUS_OK and new.lease:
@@ -448,6 +459,8 @@ cdef class Importer:
         if store_cursor_open(self.writer.txn, TREE_LEASE_KEYS, &cursor) != STATUS_OK:
             return False
         cdef Status status = ops.cursor_seek(cursor, no_key, no_key, &key, &value)
+        # The tree has an entry for each leased key, sorted by lease. Visit each lease once, by
+        # seeking to the next ID. The largest ID has no successor.
         while status == STATUS_OK and rc == STATUS_OK and decode_lease_entry(key, &id, &main, &sub):
             rc = self.ensure_lease(<int64_t>id)
             if id == UINT64_MAX:
@@ -463,6 +476,7 @@ cdef class Importer:
         cdef Lease lease = Lease(ttl=MISSING_LEASE_SECONDS, remaining=0)
         cdef Lease stored
         cdef Status rc = lease_get(self.writer.txn, id, &stored)
+        # None means that no change names this lease, and 0 that the archiver never learned its TTL.
         ttl = self.changes.leases.get(id)
         granted_again = rc == STATUS_OK and ttl is not None and ttl > 0
         if rc != STATUS_NOT_FOUND and not granted_again:

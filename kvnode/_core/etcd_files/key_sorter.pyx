@@ -131,9 +131,12 @@ cdef bint load_row(Run *run, int fd) except -1 nogil:
     cdef size_t loaded, needed
     while run.start + run.at < run.end:
         loaded = run.rows.n - run.at
+        # Sizes are multiples of 8, so if any of the row is in memory, its header is.
         needed = current_row(run).size if loaded else sizeof(Row)
         if needed <= loaded:
             return True
+        # Read again from the row's start. A row above READ_BYTES may take two reads, because only
+        # the first one reveals its size.
         run.start += run.at
         run.at = 0
         needed = max(needed, <size_t>READ_BYTES)
@@ -198,6 +201,7 @@ cdef class KeySorter:
             load_row(run, self.fd)
         kv_buf_free(&self.row)
         if self.newest.n:
+            # The last run is never written. Its offsets only rank it as the newest in the merge.
             sort_rows(&self.newest)
             run = <Run *>extend(&self.runs, sizeof(Run))
             run[0] = Run(self.file_bytes, self.file_bytes + self.newest.n, self.newest, 0)
@@ -211,10 +215,12 @@ cdef class KeySorter:
         cdef bint has_key = False
         while self.runs.n and (not has_key or kv_slice_cmp(key_of(current_row(heap)), key[0]) == 0):
             has_key = True
+            # Copy the row, because advancing its run may overwrite it.
             kv_buf_clear(&self.row)
             append_bytes(&self.row, current_row(heap), current_row(heap).size)
             key[0] = key_of(<Row *>self.row.p)
             memcpy(value, value_of(<Row *>self.row.p), self.value_bytes)
+            # pop_heap moves the top run to `last`. It returns to the heap if it has another row.
             last = <Run *>(self.runs.p + self.runs.n) - 1
             pop_heap(heap, last + 1, &is_merged_later)
             last.at += self.row.n
@@ -239,11 +245,13 @@ cdef class KeyTable(KeySorter):
         cdef size_t size = row_bytes(key.n, self.value_bytes)
         cdef const Row *row
         cdef void *value = NULL
+        # The table uses linear probing, and is kept at most three quarters full.
         if 4 * self.key_count >= 3 * self.slot_count:
             self.grow()
         cdef size_t at = hash % self.slot_count
         while self.slots[at].offset_plus_one:
             if self.slots[at].hash == hash:
+                # This may read from the file. Only a row of `size` bytes can have this key.
                 row = <const Row *>self.row_at(self.slots[at].offset_plus_one - 1, size)
                 if row.key_bytes == key.n and kv_slice_cmp(key_of(row), key) == 0:
                     value = value_of(row)
