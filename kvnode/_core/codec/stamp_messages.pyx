@@ -43,12 +43,12 @@ from kvnode.base.limits import MESSAGE_BYTES_MAX, NAME_BYTES_MAX
 
 assert NAME_BYTES_MAX == AUTHOR_NAME_BYTES_MAX
 cdef size_t message_bytes_max = MESSAGE_BYTES_MAX
-cdef uint32_t[4] LOWEST_LETTER = [0, 0x80, 0x800, 0x10000]  # by its number of further bytes
+cdef uint32_t[4] LOWEST_CODE_POINT = [0, 0x80, 0x800, 0x10000]  # by its number of further bytes
 
 
 cdef bint is_utf8(kv_slice text) noexcept nogil:
     cdef size_t at = 0, more, i
-    cdef uint32_t letter
+    cdef uint32_t code_point
     cdef uint8_t lead
     while at < text.n:
         lead = text.p[at]
@@ -64,13 +64,13 @@ cdef bint is_utf8(kv_slice text) noexcept nogil:
         # 0x80 to 0xBF can only continue a character, and UTF-8 never uses 0xF8 or above.
         if not 0xC0 <= lead < 0xF8 or more > text.n - at:
             return False
-        letter = lead & (0x3F >> more)
+        code_point = lead & (0x3F >> more)
         for i in range(at, at + more):
             if text.p[i] & 0xC0 != 0x80:
                 return False
-            letter = letter << 6 | text.p[i] & 0x3F
+            code_point = code_point << 6 | text.p[i] & 0x3F
         # Refuse overlong encodings, values beyond Unicode, and UTF-16's surrogates.
-        if not LOWEST_LETTER[more] <= letter <= 0x10FFFF or 0xD800 <= letter <= 0xDFFF:
+        if not LOWEST_CODE_POINT[more] <= code_point <= 0x10FFFF or 0xD800 <= code_point <= 0xDFFF:
             return False
         at += more
     return True

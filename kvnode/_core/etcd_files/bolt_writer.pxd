@@ -13,7 +13,7 @@ cdef enum:
 ctypedef struct OpenPage:
     uint32_t count
     size_t bytes  # total size of the keys and values
-    uint32_t first_key  # length of the first key
+    uint32_t first_key_bytes
     kv_buf heads  # entry headers, with offsets relative to `data`
     kv_buf data
 

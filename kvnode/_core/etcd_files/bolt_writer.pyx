@@ -136,14 +136,14 @@ cdef class BoltWriter:
                 raise MemoryError
         cdef OpenPage *level = &self.tree.levels[height]
         # The two further headers are the page's own and that of the new entry.
-        cdef size_t used = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
+        cdef size_t used_bytes = BOLT_HEAD_BYTES * (2 + <size_t>level.count) + level.bytes
         self.tree.top = max(self.tree.top, height)
         # A page takes two entries even if they overflow it (invariant 1). With one long key in each
         # page, every level would need as many pages as the level below it.
-        if level.count >= 2 and used + key.n + value.n > PAGE_BYTES:
+        if level.count >= 2 and used_bytes + key.n + value.n > PAGE_BYTES:
             self.close_page(height, is_root=False)
         if level.count == 0:
-            level.first_key = key.n
+            level.first_key_bytes = key.n
         if not self.counting:
             shift_offset(entry, height, level.bytes)
             append_bytes(&level.heads, entry, BOLT_HEAD_BYTES)
@@ -158,7 +158,9 @@ cdef class BoltWriter:
         cdef size_t i
         cdef size_t heads = BOLT_HEAD_BYTES * <size_t>level.count
         cdef uint32_t overflow = (BOLT_HEAD_BYTES + heads + level.bytes - 1) // PAGE_BYTES
-        cdef BranchEntry link = BranchEntry(offset=0, key_bytes=level.first_key, child=self.next)
+        cdef BranchEntry link = BranchEntry(
+            offset=0, key_bytes=level.first_key_bytes, child=self.next
+        )
         if not self.counting:
             body = self.new_page(
                 PageHeader(self.next, BOLT_BRANCH if height else BOLT_LEAF, level.count, overflow),
@@ -177,7 +179,7 @@ cdef class BoltWriter:
             self.add_entry(
                 height + 1,
                 <uint8_t *>&link,
-                kv_slice(level.data.p, level.first_key),
+                kv_slice(level.data.p, level.first_key_bytes),
                 kv_slice(NULL, 0),
             )
         level.count = 0

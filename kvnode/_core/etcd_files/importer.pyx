@@ -202,7 +202,7 @@ cdef class Importer:
     cdef KeyTable keys  # index entries that are not in the store yet
     cdef BucketWalk walk
     cdef StampBucket stamps  # None without a file
-    cdef uint64_t stamped  # the revision that writer.stamp belongs to
+    cdef uint64_t stamped_revision  # the revision that writer.stamp belongs to
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
     cdef uint64_t revision  # the newest revision read, even if its records were skipped
     cdef uint64_t upto  # the last revision to import; UINT64_MAX for all
@@ -260,7 +260,7 @@ cdef class Importer:
 
     def carry_time_over(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
         """Gives the bumped revision the time of `revision`, the last one imported."""
-        if revision != self.stamped:  # it has no record, so its time is unknown
+        if revision != self.stamped_revision:  # it has no record, so its time is unknown
             intervals_add(&self.writer.intervals, revision, time_ms=0, compacted=0)
         elif raised != <int64_t>revision:
             # A revision that equals `compacted` takes the latest time, and ignores `time_ms`.
@@ -305,13 +305,13 @@ cdef class Importer:
 
     cdef bint add_step(self, AddEntry add) except -1 nogil:
         """Imports the entries of one transaction. Returns False at the end of the bucket."""
-        cdef size_t spent = 0
+        cdef size_t spent_bytes = 0
         cdef kv_slice key, value
-        while spent < STEP_BYTES:
+        while spent_bytes < STEP_BYTES:
             if not self.next_entry(&key, &value):
                 return False
             self.raise_if_failed(add(self, key, value))
-            spent += key.n + value.n
+            spent_bytes += key.n + value.n
         return True
 
     cdef write_index(self):
@@ -326,14 +326,14 @@ cdef class Importer:
 
     cdef bint write_index_step(self) except -1 nogil:
         """Writes the index entries of one transaction. Returns False after the last one."""
-        cdef size_t spent = 0
+        cdef size_t spent_bytes = 0
         cdef kv_slice key
         cdef IndexEntry entry
-        while spent < STEP_BYTES:
+        while spent_bytes < STEP_BYTES:
             if not self.keys.next(&key, &entry):
                 return False
             self.raise_if_failed(index_write(self.writer.txn, key, &entry))
-            spent += key.n + sizeof(IndexEntry)
+            spent_bytes += key.n + sizeof(IndexEntry)
         return True
 
     cdef Status replace_entry(
@@ -364,8 +364,8 @@ cdef class Importer:
         cdef kv_slice encoded
         cdef Status rc = STATUS_OK
         stamp.message = kv_slice(NULL, 0)
-        if main != self.stamped:
-            self.stamped = main
+        if main != self.stamped_revision:
+            self.stamped_revision = main
             encoded = stamp_of_kv(kv)
             if encoded.n == 0 and self.stamps is not None:
                 self.stamps.advance(main)
