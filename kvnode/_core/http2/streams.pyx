@@ -547,11 +547,11 @@ cdef class Streams(CallTransport):
         """Returns whether the client of an abandoned call has given up because of its deadline.
 
         The client's timer starts before ours, so its reset usually arrives just before `expire`
-        would end the call. Calls whose job is to wait, and short timeouts, say nothing about this
-        member's health.
+        would end the call. Calls whose job is to wait, calls that a rate limit holds back, and
+        short timeouts say nothing about this member's health.
         """
         cdef uint64_t deadline_us = self.deadlines_us[stream.call.number]
-        if deadline_us == UINT64_MAX or not stream.route.ends_soon:
+        if deadline_us == UINT64_MAX or not stream.route.ends_soon or stream.held:
             return False
         cdef uint64_t timeout_us = deadline_us - stream.started_us
         if timeout_us < LATE_TIMEOUT_US_MIN:

@@ -11,9 +11,12 @@ import pytest
 from kvnode._core.shared import meters, metrics
 from kvnode.api.metrics import render
 from kvnode.base.codes import Grpc
+from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.load.rate_limits import Target
 from tests.ext.echo_calls import CHAT, ECHO, EchoMethods
-from tests.support.clients.h2_client import SECOND, Pair, Server, message
+from tests.support.clients.h2_client import SECOND, START, Pair, Server, message
 from tests.support.metrics import readings, values
+from tests.unit.server.gateway.load.metered_member import HOST, MeteredMember
 
 PUT, WATCH = "/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"
 LOCK, CAMPAIGN = "/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"
@@ -112,6 +115,22 @@ def test_a_call_that_is_given_up_at_its_deadline_has_timed_out(
     server.later(after_ms * MS)
     give_up(pair, stream)
     assert handled(region, path) == {status: 1}
+
+
+def test_a_call_that_waits_for_its_rate_limit_is_no_timeout_of_the_member(
+    region: meters.Region,
+) -> None:
+    member, path = MeteredMember(), "/etcdserverpb.KV/Range"
+    member.limits.set(Target(address=HOST.encode()), rate=1, seconds=60)
+    member.http2.set_clock(START)
+    pair = Pair(member.http2, peer=(HOST, 1))
+    streams = [pair.open(path, grpc_timeout="5S") for _ in range(20)]
+    for stream in streams:
+        pair.send(stream, message(pb.RangeRequest(key=b"k").SerializeToString()), end=True)
+    pair.run()
+    member.http2.set_clock(START + 4990 * MS)
+    reset(pair, streams[-1])
+    assert handled(region, path) == {Grpc.CANCELLED: 1}
 
 
 @pytest.mark.parametrize("metadata, calls", [(None, 0), ({"user-agent": "curl"}, 1)])
