@@ -36,7 +36,8 @@ groups:
         expr: |-
           max without (instance, pod) (
             (up{job=~".*kvnode.*"} unless last_over_time(kvnode_archive_lag_seconds[7d]))
-            or (0 * last_over_time(kvnode_process_restarts_total{job=~".*kvnode.*"}[1h])
+            or (0 * last_over_time(up{job=~".*kvnode.*"}[1h])
+              unless last_over_time(kvnode_archive_lag_seconds[7d])
               unless on (namespace, job) kvnode_process_restarts_total)) == 0
         for: 1m
         labels: {severity: critical}
@@ -46,8 +47,10 @@ groups:
 
       - alert: KvnodeMemberLags
         expr: |-
-          max by (job) (min_over_time(etcd_server_proposals_committed_total{job=~".*kvnode.*"}[2m]))
-            - on (job) group_right etcd_server_proposals_applied_total{job=~".*kvnode.*"} > 0
+          max by (namespace, job) (
+            min_over_time(etcd_server_proposals_committed_total{job=~".*kvnode.*"}[2m]))
+          - on (namespace, job) group_right
+            etcd_server_proposals_applied_total{job=~".*kvnode.*"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -167,18 +170,18 @@ groups:
 
       # Only gRPC has the label grpc_type, so each port is judged by itself. Lock and Campaign wait
       # until their deadline by design, and Leader fails whenever an election has no candidate.
-      # Check is gRPC's health check, whose job is to turn clients away from a member.
+      # Check and List are gRPC's health checks, whose job is to turn clients away from a member.
       - alert: KvnodeRequestsFail
         expr: |-
           sum without (grpc_code, grpc_method, grpc_service) (
             rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary",
-              grpc_method!~"Lock|Campaign|Leader|Check",
+              grpc_method!~"Lock|Campaign|Leader|Check|List",
               grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])
             or rate(kvnode_native_handled_total{
               grpc_code=~"Unknown|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m]))
           / sum without (grpc_code, grpc_method, grpc_service) (
             rate(grpc_server_handled_total{job=~".*kvnode.*", grpc_type="unary",
-              grpc_method!~"Lock|Campaign|Leader|Check"}[5m])
+              grpc_method!~"Lock|Campaign|Leader|Check|List"}[5m])
             or rate(kvnode_native_handled_total[5m])) > 0.05
         for: 5m
         labels: {severity: critical}

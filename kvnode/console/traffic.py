@@ -30,6 +30,8 @@ _TIMED_TYPES = "Range", "ReadonlyTxn", "Put", "DeleteRange", "Txn"
 _READ_ONLY_TXNS = {"type": "ReadonlyTxn", "success": "true", "le": "+Inf"}
 _READS = "Range", "RangeStream"
 _WRITES = {kind.request.rpc.rpartition("/")[2] for kind in Kind if kind.request.writes}
+# These streams end with an error when their client just leaves. A learner refuses health checks.
+_ERRORS_EXPECTED = "Watch", "LeaseKeepAlive", "Observe", "Check", "List"
 _RATES = "reads", "writes", "errors"
 _PERCENTILES = {"p50": 0.5, "p99": 0.99}
 
@@ -76,8 +78,7 @@ def _is_unused(line: str) -> bool:
 def _series_of(labels: dict[str, str]) -> str:
     method = labels.get("grpc_method")
     if labels.get("grpc_code") != "OK":
-        # These streams also end with an error when their client just leaves.
-        return "other" if method in ("Watch", "LeaseKeepAlive", "Observe") else "errors"
+        return "other" if method in _ERRORS_EXPECTED else "errors"
     if method in _READS:
         return "reads"
     return "writes" if method in _WRITES else "other"

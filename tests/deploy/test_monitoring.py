@@ -181,6 +181,7 @@ def test_native_errors_count_beside_a_busy_grpc_port(
         ("Campaign", "DeadlineExceeded", 0),
         ("Leader", "Unknown", 0),
         ("Check", "Unavailable", 0),
+        ("List", "Unavailable", 0),
     ],
 )
 def test_expected_errors_are_no_failures(
@@ -200,6 +201,20 @@ def test_a_cluster_whose_pods_vanish_is_down_for_an_hour(tmp_path: Path) -> None
     archiver = {f'{name}{{instance="b"}}': "1x120" for name in ("up", "kvnode_archive_lag_seconds")}
     series = member_series("1x30 stale") | archiver
     check_firing(tmp_path, "Kvnode.*", series, {"30m": 0, "32m": 1, "89m": 1, "92m": 0})
+
+
+def test_the_hour_begins_when_the_pods_vanish_and_not_with_the_outage(tmp_path: Path) -> None:
+    series = {"up": "1x10 0x70 stale", "kvnode_process_restarts_total": "0x10 stale"}
+    check_firing(tmp_path, "KvnodeClusterDown", series, {"70m": 1, "135m": 1, "145m": 0})
+
+
+def test_a_member_does_not_lag_behind_a_cluster_in_another_namespace(tmp_path: Path) -> None:
+    series = {
+        f'etcd_server_proposals_{name}_total{{namespace="{namespace}"}}': values
+        for name in ("committed", "applied")
+        for namespace, values in (("a", "9000+10x30"), ("b", "10+10x30"))
+    }
+    check_firing(tmp_path, "KvnodeMemberLags", series, {"20m": 0})
 
 
 def test_a_cluster_in_another_namespace_does_not_hide_an_outage(tmp_path: Path) -> None:

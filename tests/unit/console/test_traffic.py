@@ -81,9 +81,10 @@ def test_refused_requests_are_errors() -> None:
         handled("Put", 43, "ResourceExhausted")
         + handled("Authenticate", 2, "InvalidArgument")
         + handled("Watch", 7, "Canceled")
+        + handled("Check", 1, "FailedPrecondition")
         + handled("RangeStream", 10)
     )
-    assert parse_metrics(page, 0).requests == {"errors": 45, "reads": 10, "other": 7}
+    assert parse_metrics(page, 0).requests == {"errors": 45, "reads": 10, "other": 8}
 
 
 def test_a_transaction_without_writes_is_a_read() -> None:
