@@ -10,6 +10,13 @@ Python provides three callbacks:
 - `newest()` returns a reader whose snapshot includes all acknowledged writes, or an error code.
 - `on_change()` is called when users or roles have changed.
 
+A user is a number below USER_UNRESOLVED, and USER_NOBODY (0) has not logged in. The higher numbers
+are no users: an unresolved token (invariant 2), a name that no user has (USER_UNKNOWN), an invalid
+token (USER_INVALID), and the node itself (USER_NODE). A request's `need` is the authorization that
+it requires (`Need` in base/codes). The auth *epoch* changes with every change of users or roles,
+and when authentication is turned on or off. The applier publishes it in the shared counter
+AUTH_EPOCH.
+
 Invariants:
 1. With authentication off, a message costs a load of AUTH_EPOCH and a flag test, and a read two
    comparisons more.

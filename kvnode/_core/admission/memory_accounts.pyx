@@ -265,19 +265,24 @@ cdef class MemoryAccounts:
         return REFUSE if account.in_bytes > self.limits.native_waiting else WAIT
 
     cdef bint may_hold_writes(self, const Account *account) noexcept nogil:
-        # A held write is charged to its client, whose next calls would be refused at the limit. A
-        # proposed write counts as in execution, where too many first pause the reading of sockets.
-        # A native client needs no such relief, because it stops sending when its credit is used.
+        # `write_scheduler` asks this before it *holds* a write, which then waits for the write
+        # window. A held write is charged to its client, whose next calls would be refused at the
+        # limit. A proposed write counts as in execution, where too many first pause the reading of
+        # sockets. A native client (`is_ordered`) needs no such relief. It stops sending at its
+        # *credit*, the bytes of unanswered requests that its protocol allows.
         cdef bint is_busy = account.in_bytes > self.limits.client_busy and not account.is_ordered
         return not is_busy and self.for_gateway() == GO
 
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
+        # An *upload* is a large request that is still arriving. http2/request_windows lets a client
+        # send further ones only while their total is within the room that this returns.
         if account.in_bytes > self.limits.uploads and account.waiting_count:
             return -1  # its earlier requests have not even started, so more would only pile up
         # A room of 0 still allows one request at a time, so that a tight gateway makes progress.
         return self.limits.uploads if self.for_gateway() == GO else 0
 
     cdef int64_t slots(self) noexcept nogil:
+        # A slot allows a connection one open unary call. Further calls wait in http2/call_queue.
         cdef int64_t memory = self.limits.client
         if self.for_gateway() != GO:
             memory = min(memory, self.equal_share())
@@ -316,6 +321,7 @@ cdef class MemoryAccounts:
             return False
         if account.turn == self.turn and account.turn_bytes > BUDGET_BYTES:
             return True
+        # CLIENT_WORK is one client's share of a turn, in units of CPU work (shared/work).
         return account.served_turn == self.turn and account.work > CLIENT_WORK
 
     # --- responses that wait --------------------------------------------------------------------
@@ -563,6 +569,7 @@ cdef class AccountHolder:
         if self.author.startswith(CERTIFICATE):
             client.common_name = self.author.removeprefix(CERTIFICATE)
         client.is_connection = is_connection
+        # This makes the load meter look up the client's totals and rate limit again.
         client.epoch = UNBOUND
 
     def set_name(self, bytes name not None) -> None:
