@@ -8,9 +8,13 @@ its method. Invalid input ends the call with grpc-go's status and text.
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01
 
+A stream is `opened` once its headers were accepted and `Streams.open_call` has started the call. It
+`is_open` until the call finishes or is reset. Input is used only while both are true.
+
 Invariants:
   1. A message that admission refuses is parked first, because this member's database may lag behind
      what the client has seen elsewhere. It is refused only if it fails again after a read index.
+     A *read index* is the leader's commit index, and this member waits until it has applied it.
   2. Before that, a rate limit may hold a message back. The stream's later messages then wait too.
 """
 
@@ -103,6 +107,8 @@ cdef class CallInput:
             if starts_with(value, b"Bearer "):  # all later code sees the bare token
                 value = kv_slice(value.p + BEARER_BYTES, value.n - BEARER_BYTES)
             stream.has_token = True
+            # `identify` uses only what this member knows now. A token that it doesn't know leaves
+            # the user *unresolved*, and `unpark` gets the final answer from `resolve`.
             stream.user = self.admission.identify(token=bytes_of(value), name=b"")
         if stream.route.wants_metadata or is_unresolved(stream.user):
             add_metadata(stream, name, value)
@@ -111,6 +117,8 @@ cdef class CallInput:
 
     cdef int feed(self, Stream *stream, const uint8_t *p, size_t n) except -1:
         """Accepts request bytes. A streaming client's messages are delivered as they complete."""
+        # `framed_size` is the size of a message with its prefix. While the prefix is incomplete, it
+        # is PREFIX_BYTES, which passes `enforce_size` and is more than has arrived.
         cdef uint64_t size, part
         if not is_open(stream) or not stream.opened or n == 0:
             return 0
@@ -273,6 +281,8 @@ cdef class CallInput:
         if self.accounts.load.try_start(client, stream.user, stream.route.kind, message):
             return True
         count_work(WORK_PYTHON)
+        # `must_fit` queues the message even if the rate limit's queue is full. It is set for the
+        # later messages of a stream, because a refusal would end the stream's open watches.
         if not self.accounts.load.hold(
             client,
             stream.route.kind,
@@ -280,7 +290,7 @@ cdef class CallInput:
             resume=partial(self.resume_held, stream.call),
             is_wanted=partial(self.is_alive, stream.call),
             refuse=partial(self.refuse_held, stream.call),
-            must_fit=stream.has_started,  # a refusal would end its open watches
+            must_fit=stream.has_started,
         ):
             self.streams.refuse_with_code(stream, CODE_RATE_LIMITED)
         return False
@@ -291,7 +301,9 @@ cdef class CallInput:
             self.held[stream.call.number] = deque()
             self.streams.on_held(stream)
         elif message is not None and stream.account.in_bytes > self.accounts.limits.rate_limited:
-            # Keep-alives need the rest of the client's memory.
+            # Messages that wait behind a held one are not in the rate limit's queue, so they need
+            # their own bound. `rate_limited` is three quarters of the memory for a client's
+            # requests. The rest stays free for its keep-alives.
             return self.streams.refuse_with_code(stream, CODE_RATE_LIMITED)
         self.streams.charge(stream.call, PARKED_BYTES + len(message or b""))
         self.held[stream.call.number].append(message)
@@ -334,7 +346,8 @@ cdef class CallInput:
         stream.has_started = True
         if route.client_streams:
             # A new password gives the user a new number, but a certificate stays valid. A stream of
-            # keep-alives may have been opened long before that.
+            # keep-alives that was opened before would be refused under the old number. So the
+            # certificate's user is looked up again for each message.
             self.streams.identify_by_certificate(stream)
         self.accounts.load.count_request(
             &stream.account.client, stream.user, route.kind, kv_slice(p, n)

@@ -113,6 +113,8 @@ cdef class CallQueue:
         stream.slot = slot
 
     cdef bint has_free_slot(self) noexcept:
+        # A BRIEF slot belongs to a call that ends soon. A call that may never end, such as a watch,
+        # takes a LASTING one only while its client must slow down, and only briefly (`session`).
         cdef int64_t taken = self.slots_taken[<int> BRIEF] + self.slots_taken[<int> LASTING]
         return taken < self.accounts.slots()
 

@@ -213,6 +213,7 @@ cdef class LocalClient:
         cdef uint8_t prefix[PREFIX_BYTES]
         cdef Account *account = stream.account
         # For a call's first message, everything that the client holds counts as added.
+        # `has_started` is set once a message has passed the rate limit.
         cdef Py_ssize_t held = account.in_bytes if stream.has_started else 0
         write_prefix(prefix, n)
         self.streams.call_input.feed(stream, prefix, PREFIX_BYTES)
@@ -342,6 +343,7 @@ cdef class LocalCall(LocalClient):
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
         # Unless the call is done or paused, the loop has taken all output, so on_end comes last.
+        # `truncated` means that the method has ended the call in the middle of a message.
         if stream.finished and not self.done and not self.paused:
             self.done = True
             self.run(

@@ -69,6 +69,9 @@ cdef class RequestWindows:
 
     cdef int extend(self, nghttp2_session *session, Stream *stream) except -1:
         """Lets the client continue after a DATA frame, or makes the stream wait."""
+        # `received` counts the request's bytes so far, and `granted` is the sum of the window
+        # updates. The client may send `granted` bytes, plus the window that the stream started
+        # with.
         if stream.received < stream.granted:
             return 0  # inside a reserved message
         self.end_reservation(stream)

@@ -77,6 +77,7 @@ cdef ssize_t size_data(
     """Returns the size of a stream's next DATA frame. `session.send_data` copies its bytes."""
     cdef Stream *stream = stream_of(session, stream_id)
     cdef nghttp2_nv trailers[2]
+    # `queued` counts the unsent bytes. A `truncated` call has ended in the middle of a message.
     if stream == NULL or (stream.truncated and stream.queued == 0):
         # This error makes nghttp2 reset the stream (invariant 2).
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE

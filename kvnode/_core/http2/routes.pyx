@@ -41,6 +41,7 @@ cdef class RouteTable:
         route.method = number
         route.client_streams = client_streams
         route.server_streams = server_streams
+        # Only a call that ends soon keeps one of its connection's slots (call_queue).
         route.ends_soon = is_unary(route) and path not in WAITING_PATHS
         route.wants_metadata = metadata
         route.always_open = False
@@ -72,12 +73,15 @@ cdef class RouteTable:
         return &self.routes[<size_t> index] if index is not None else <Route *> NULL
 
     def keep_open(self, paths) -> None:
-        """Exempts these paths from `Streams.close_calls`."""
+        """Exempts these paths from `Streams.close_calls`, so that Status, for example, works."""
         for path in paths:
             self.routes[<size_t> self.indexes[path.encode()]].always_open = True
 
     def allow_large(self, str path not None, uint64_t message_bytes) -> None:
-        """Raises the limit on the size of a path's messages, unless they are compressed."""
+        """Raises the limit on the size of a path's messages, unless they are compressed.
+
+        Publish needs that, because it carries a whole import in one message.
+        """
         self.routes[<size_t> self.indexes[path.encode()]].large_bytes = message_bytes
 
     cdef bytes describe_unknown(self, bytes path):

@@ -269,7 +269,8 @@ cdef class Http2Session:
         cdef bint has_ack = self.ping_acks.is_delayed
         send_delayed_ack(&self.ping_acks, self.handle, now_us)
         self.free_lasting_slots()
-        # With narrow windows, a reservation may have become possible.
+        # Streams start with a smaller window while large requests wait for memory
+        # (request_windows). There may be room for one by now, and its window update is output.
         return has_ack or self.windows.initial < STREAM_WINDOW
 
     cdef int defer_error(self, error) noexcept:

@@ -5,6 +5,11 @@ This is the lowest layer of the gRPC server. It deals in messages and statuses. 
 them over HTTP/2, and `python_calls` within the process. It is not thread-safe. `call_input` passes
 a call's input to its method. The method's output waits in the stream until a flush takes it.
 
+An *upcall*, such as on_open, tells a method about its call (`calls`). A stream is `opened` once
+`open_call` has started the call, and `is_open` until the call finishes or is reset. A *long
+message* has its size announced first, and is then supplied in chunks, as for a large Range.
+`long_left` counts the bytes that it still lacks.
+
 Invariants:
   1. A stream's output is one queue of segments. Its own bytes are in `out`, and shared bytes are
      referenced. `queued` is their total.
@@ -618,6 +623,7 @@ cdef class Streams(CallTransport):
         cdef uint64_t us = self.now() - stream.started_us
         # A method can't report when, or from where, a client has given up.
         cdef bint given_up = status in (GRPC_CANCELLED, GRPC_DEADLINE_EXCEEDED)
+        # `timed_by_method` is set by `take_start`: such a method reports its calls to the logs.
         cdef bint reported = stream.timed_by_method and not given_up
         # A call that a rate limit still holds is not slow because of this node.
         if 0 < self.slow_us < us and is_unary(route) and not reported and not stream.held:

@@ -96,6 +96,8 @@ cdef class WebCall:
         """Completes the response. on_change is not called again."""
         cdef Stream *stream = self.http2.find(self.call)
         if stream != NULL:
+            # `long_left` counts the bytes that a long message still lacks. Unless it is 0, `finish`
+            # takes the response for incomplete, and resets the stream (invariant 2).
             stream.long_left = 0
             self.calls.forget(self.call)
             self.http2.finish(self.call, GRPC_OK, b"")
