@@ -10,6 +10,9 @@ A connection is *silent* until the gateway has sent it a message, normally the a
 Until then its client is unauthenticated, and may send only a few bytes. Its *credit* is the number
 of bytes of unanswered requests that the protocol allows it.
 
+`emptied` means that the ROUTER socket has had no message left at some time since the last count.
+All messages that were complete at that count have then been delivered.
+
 Invariants:
   1. A descriptor is used only right after `poll`. libzmq reports a connection's end before it
      closes the descriptor, so the number can't belong to one of this thread's files by then.

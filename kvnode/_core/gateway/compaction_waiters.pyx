@@ -1,6 +1,9 @@
 # distutils: language = c++
 """Answers a physical compaction only after garbage collection (GC) has deleted its revisions.
 
+A compaction is *physical* if its request has etcd's flag of that name. A *writer* sends responses
+for one protocol (`responses`).
+
 This writer sits in front of the request's own. Errors pass through at once. A successful response
 waits until this member's database shows that GC has finished the revision. The applier stores
 its progress (TREE_META "compact") between batches and notifies the gateways when a pass ends.
@@ -72,6 +75,7 @@ cdef class CompactionWaiters(ResponseWriter):
         """Answers the compactions whose revisions are freed in the reader's snapshot."""
         executed, self.executed = self.executed, []
         for original, revision, body in executed:
+            # GC has deleted everything that a compaction at the revision `freed_wholly` discards.
             if reader.heads.freed_wholly >= revision:
                 self.forward(original, CODE_OK, STATE_EXECUTED, body)
             else:

@@ -143,6 +143,8 @@ cdef uint64_t measure_removal(
     cdef InterestIndex watched = <InterestIndex>estimator.watched
     cdef uint64_t event_bytes = EVENT_COPIES * (BYTES_PER_EVENT + index_iter.key.n)
     size[0] += BYTES_PER_KEY + KEY_COPIES * index_iter.key.n
+    # `find` fills `matches` with the *interests* that contain the key. An interest is a key or a
+    # range that at least one watcher of this gateway watches.
     watched.find(index_iter.key)
     count_work(watched.matches.size())
     if not watched.matches.empty():

@@ -59,6 +59,8 @@ cdef class Dispatcher:
         size_t n,
     ) except CODE_RAISED:
         cdef Code code
+        # `inspect_request` counts the request's operations of each sort into `shape`. For example,
+        # `writes` counts the puts and deletes in a Txn (codec/request_checks.pxd).
         cdef RequestShape shape = RequestShape(
             writes=0, scans=0, large_ops=0, values=0, serializable=0, linearizable=0
         )
@@ -85,7 +87,8 @@ cdef class Dispatcher:
             code = CODE_REQUEST_TOO_LARGE
         if code or self.closed_code:
             return code or self.closed_code
-        # A purge may enter the Raft log only once the format in force has lease owners.
+        # A purge is a revoke that checks the lease's owner. It may enter the Raft log only once the
+        # format in force has lease owners.
         if kind == KIND_LEASE_PURGE and self.proposer.format < FORMAT_LEASE_OWNERS:
             return CODE_NEEDS_UPGRADE
         if read_only:
@@ -107,6 +110,7 @@ cdef class Dispatcher:
         cdef Code code = decode_range(p, n, &request) or check_range(&request)
         if code:
             return code
+        # `proposer.own` answers the requests of the gateway's own Python code (see `close`).
         cdef bint is_exempt = request.serializable or ref.writer == self.proposer.own.number
         if self.closed_code and (self.closed_to_all or not is_exempt):
             return self.closed_code

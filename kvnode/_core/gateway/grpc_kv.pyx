@@ -7,7 +7,10 @@ validated in this module; the dispatcher checks the rest.
 
 Invariants:
   1. Each call is finished exactly once, unless its client goes away first.
-  2. Calls are refused, not queued, while unanswered requests exceed `executing_max`.
+  2. Unanswered requests are bounded. `for_execution` compares their bytes with two limits of
+     config/memory_plan. Up to `executing` it returns GO. Above that it returns WAIT: the call is
+     still taken, but the gateway stops reading its sockets. Above `executing_max` it returns
+     REFUSE, and the call is refused.
 """
 
 from libc.stdint cimport uint8_t
@@ -54,13 +57,23 @@ cdef int applied_status = STATUS[CODE_APPLIED][0]
 
 
 cdef bytes applied_text(int kind, const uint8_t *p, size_t n):
-    """Returns the text for APPLIED, given the response's header and `succeeded`."""
+    """Returns the text for APPLIED, given the response's header and `succeeded`.
+
+    APPLIED is the error for a write that was executed, but whose response is lost, for example
+    because it was too large to hold. Only the start of the response is left, so that the client
+    still learns the revision, and which branch of a Txn ran:
+
+        0a 02    field 1, the header; p[1] is its length, which is below 128
+        18 07    the header's fields, all varints; here only the revision, 7
+        10 01    field 2 of a TxnResponse, `succeeded`; absent if it is false
+    """
     cdef kv_rd reader
     kv_rd_init(&reader, p, n)
     fields = {}
+    # The header's length is a varint too, so all the bytes can be read as pairs of varints.
     while kv_rd_left(&reader) and not reader.bad:
         tag = kv_get_varint(&reader)
-        fields[tag] = kv_get_varint(&reader)  # the header's length is followed by its own varints
+        fields[tag] = kv_get_varint(&reader)
     succeeded = None
     if kind == KIND_TXN and n > 1:
         succeeded = n > 2 + <size_t> p[1]  # the field follows the header only if it is true
@@ -167,8 +180,9 @@ cdef class KvMethods(MethodHandler):
         return 0
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
-        # The call may be a long read, or wait in its account. Only a turn notices that it is gone,
-        # and frees its memory.
+        # The call may be among the reads that take several turns (long_reads). Or its request may
+        # wait for memory, in a queue of its client's account, which is then `backlogged`. Only a
+        # turn notices that the call is gone, and frees its memory.
         if self.dispatcher.reads.longs.reads.size() or self.dispatcher.accounts.backlogged.size():
             self.wake()
         return 0

@@ -10,6 +10,9 @@ A keep-alive's header carries the revision from before the request was sent. So 
 later, no client sees it renewed at a revision that lacks its keys. The keys of LeaseTimeToLive are
 read from this member's database, once it has applied the index in the reply.
 
+A *listing* builds a response with all keys of a lease, or with all leases, in steps. A *share of a
+turn* is CLIENT_WORK units of CPU work (shared/work).
+
 Invariants:
 1. Each keep-alive gets one response, unless its stream is gone or ends with an error.
 2. A half-closed stream ends with OK after its last response.
@@ -254,8 +257,9 @@ cdef class LeaseCalls(MethodHandler):
         cdef Code code = decode_lease(p, n, &decoded)
         if code:
             return self.refuse(request, code)
-        # A stream also has no space while other calls of its client have much unread output. Ending
-        # it then would let healthy leases expire. So only its own unread responses end it.
+        # `request_space` is the stream's room minus its unsent bytes, so it can be negative. The
+        # room is 0 while other calls of its client have much unread output. Ending the stream then
+        # would let healthy leases expire. So only its own unread responses end it.
         is_unread = is_stream and self.calls.request_space(request.call) < -UNREAD_BYTES_MAX
         if self.open_count + len(self.blocked) >= self.open_max or is_unread:
             return self.refuse(request, CODE_TOO_MANY_REQUESTS)

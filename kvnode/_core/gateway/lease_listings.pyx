@@ -94,6 +94,7 @@ cdef class KeyListing(Listing):
                 visit_lease_keys(reader.txn, self.lease, &self.at, gather_key, <void *> self)
             )
         check_memory(self.keys.err or self.order.err)
+        # A lease's keys are stored in the order of their revisions, and `at` is one of those.
         self.at.sub += 1  # the next step starts after the last key that was visited
         self.held_bytes = self.keys.n
         if self.held_bytes > LEASE_KEYS_BYTES_MAX:

@@ -216,6 +216,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.user = USER_NOBODY
         conn.routing_id = routing_id
         conn.generation += 1
+        # This tells a rate limit to keep the writes of this connection in order.
         conn.account.client.pipeline = key_of(conn)
         conn.inflight = 0
         conn.held = 0
@@ -359,6 +360,8 @@ cdef class NativeConnections(ResponseWriter):
             conn.active = is_queued or conn.blocked
             if conn.active:
                 self.active.push_back(conn)
+                # A `starved` account has a stream that waits for room, and `waiting_count` counts
+                # its requests that wait. Both may need the refund.
                 if conn.blocked or conn.account.starved or conn.account.waiting_count:
                     retry = True
         return retry
@@ -607,6 +610,8 @@ cdef class NativeConnections(ResponseWriter):
         cdef uint64_t timeout_us
         for conn in self.conns:
             timeout_us = 1000 * (SILENT_MS if conn.phase == ACCEPTED else HELLO_MS)
+            # A closed socket (fd -1) may have left messages in the ROUTER. `emptied` means that
+            # they have all been read.
             if self.sockets.emptied and (<AcceptedSocket> self.socket_of[conn.number]).fd < 0:
                 self.drop(conn)
             elif in_use(conn) and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:

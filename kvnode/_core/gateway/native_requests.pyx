@@ -16,6 +16,9 @@ the later messages of their connection. The connections with a backlog take turn
 
 A rate limit holds single requests back, so pings and keep-alives overtake them.
 
+RECEIVING is a heartbeat from the gateway. Unlike a PONG, it never makes a client resend its
+unanswered requests. A message that is too long to send at once arrives as several PIECEs.
+
 docs/reference/protocol.md specifies the messages.
 """
 

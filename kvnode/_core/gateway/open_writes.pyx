@@ -6,6 +6,11 @@ process, the applier. Meanwhile a *slot* holds the handles by which the group's 
 answered. A group carries its slot's number through the Raft log, and the applier copies it into the
 results.
 
+A *proposal* holds the groups that are sent together, and is *sealed* once it is complete. A
+*session* remembers the outcomes of its numbered writes, so that a resent copy is not executed
+again. Writes without one use the gateway's own (`proposer`). APPLIED is the error for a write that
+was executed, but whose response can't be delivered.
+
 Invariants:
   1. Numbers count up, so a late or repeated result finds no slot.
   2. A slot is at its number modulo the size of the table. Numbers whose slot is in use are skipped.
@@ -281,7 +286,8 @@ cdef class OpenWrites:
         while res_next(&results, &left, &result) == ITEM_READ and i < slot.count:
             self.maybe_note_end(slot, i, result.code, result.body.n, now_ns)
             code = refusal if refused else result.code
-            # The body of this refusal becomes a detail in the text of the client's error.
+            # From FORMAT_FREE_PASSES on, a Txn may do more work, so an upgrade could help. The body
+            # of this refusal becomes a detail in the text of the client's error.
             if code == CODE_TOO_MUCH_WORK and result.kind == KIND_TXN:
                 if self.format < FORMAT_FREE_PASSES:
                     result.body = slice_of(UPGRADE_ADVICE)

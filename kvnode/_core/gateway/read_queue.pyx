@@ -10,6 +10,9 @@ Every valid Range and read-only Txn comes here, whatever its protocol.
 server/gateway/requests/linearizable_reads requests the read indexes and supplies the snapshots.
 This module decides which read is answered when.
 
+A client's *account* counts its memory, and queues its requests while they must wait
+(admission/memory_accounts). A *step* is about a millisecond of work (shared/work).
+
 Invariants:
   1. A read is never answered using a read index that was requested before the read arrived. Reads
      in `waiting` have a read index. Reads in `arriving` came later and get the next one.
@@ -371,11 +374,13 @@ cdef class ReadQueue:
         """Sends the open response of `size` bytes, unless it must wait (invariant 6)."""
         cdef ResponseWriter writer = self.writers.of(&item.ref)
         cdef Account *account = self.accounts.of(&item.ref)
+        # Only gRPC's writer has `calls`. Native responses share one byte stream, so none can wait.
         if writer.calls is not None and not self.accounts.admit_response(account, size):
             writer.undo_response(&item.ref)
             return self.restart_as_long(reader, item, body)
         self.note_end(item, body, code, size)
         if item.ref.account != NODE_ACCOUNT:
+            # `keys` samples requests to find the busiest keys. With no items, it counts a response.
             self.accounts.load.keys.offer(KIND_RANGE, body, items=0, size=size)
         writer.close_response(&item.ref, code)
         meter_range(code)

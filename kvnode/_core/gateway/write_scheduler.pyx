@@ -163,14 +163,15 @@ cdef class WriteScheduler:
             deadline=self.deadlines.current(),
             returns_values=shape.values != 0,
         )
+        # A publication or a batch of Txns enters the Raft log even if it writes nothing.
         if may_only_read(kind) and shape.writes == 0:
             write.scans = self.scans_max  # any reader may send it, so only one is open at a time
         cdef bint may_be_large = (
             kind in (KIND_LEASE_REVOKE, KIND_LEASE_PURGE) or shape.large_ops != 0
         )
         cdef bint needs_estimate = self.delete_bytes_max != 0 and may_be_large
-        # A native client sends writes without awaiting the earlier ones. With two queues, its put
-        # could overtake its own transaction, so all its writes share one.
+        # A native client (`is_ordered`) sends writes without awaiting the earlier ones. With two
+        # queues, its put could overtake its own transaction, so all its writes share one.
         cdef bint may_pass = not write.returns_values and not client.is_ordered
         cdef Queue queue = PLAIN_WRITES if may_pass else VALUE_WRITES
         cdef bint is_first = client.waiting[<int> queue].empty()
@@ -194,6 +195,7 @@ cdef class WriteScheduler:
         """Returns the first reason why a write can't be proposed now, or NO_WAIT.
 
         It claims the write's scans last, because a successful claim uses up the gateway's ticket.
+        That is its place in the queue of gateways that wait for scans (write_shares.pyx).
 
         is_first: no other write is before it in its queue.
         hold_until: the write window releases it MARGIN_SECONDS before this time.

@@ -4,6 +4,9 @@
 Both limits protect the applier (write_scheduler.pyx), so they apply to the whole node. Each gateway
 publishes its open writes in a record of the shared counters, which only it writes.
 
+A write is *open* from its proposal to its response. The write window limits the bytes of the open
+writes. A scan is a key range in a write, which may keep the applier busy for seconds.
+
 A gateway may always use an equal share of the *write window*, and also what the others leave
 unused. So it waits only for its own results.
 
