@@ -117,8 +117,9 @@ cdef class ProcessLinks(Poller):
         finally:
             self.io.z.close(&message)
         if not self.inbox:
-            # Looking for dead peers takes a system call, so it waits for a call without frames.
-            # One will come, because the descriptor stays readable after a death.
+            # Looking for dead peers takes a system call, so it waits for a call without frames. One
+            # will come: the subclass registers each peer's pidfd with `poll`, and a pidfd stays
+            # readable once its process has died.
             self.check_peers()
         messages, self.inbox = self.inbox, []
         return messages
@@ -142,6 +143,9 @@ cdef class ProcessLinks(Poller):
         else:
             self.inbox.append(new_tuple(LinkMessage, (peer, <uint8_t> frame[0], frame[1:size])))
             if not peer.has_spoken:
+                # The first call only sets `has_spoken`. The second gives the subclass the
+                # connection's Unix socket, so that it can enlarge the kernel's send buffer. libzmq
+                # tells that descriptor with a received message.
                 peer.on_first_frame()
                 self.on_first_frame(io.z.get(message, ZMQ_SRCFD_))
 

@@ -3,6 +3,9 @@
 It takes over a connection after net/tls/handshake. asyncio's own TLS transport is not used, because
 it runs the handshake in the loop, and has large buffers.
 
+OpenSSL never sees the socket. It reads ciphertext from one memory buffer (`ssl.MemoryBIO`),
+`incoming`, and writes it to another, `outgoing`.
+
 Invariants:
   1. A transport holds at most one read of its socket. It reads none while its protocol is paused.
   2. One MemoryBIO holds at most one read, and the other one record of data, because they never
