@@ -6,6 +6,9 @@ into a single buffer, and each interest collects a linked list of its events, ca
 the hub sends, an interest's events are copied into SharedBytes, which are reused for the next
 watcher with the same options. So 1,000 watchers of a prefix cost one copy of the events.
 
+An interest with a hit is *touched*. A *stamp* is a revision's time, author and message, which
+watchers with W_STAMPS get too.
+
 With W_BY_REVISION, each revision gets its own response, as in etcd. Many programs read only the
 first event of a response. If 20 leases expired together, they would otherwise miss 19 of them.
 
@@ -147,7 +150,10 @@ cdef class EventBatch:
     cdef Status add(
         self, StoreTxn txn, Record *rec, bint prevs, bint stamps, int64_t oldest_readable
     ) except STATUS_RAISED nogil:
-        """Adds a record as an event, also with prev_kv or stamps if wanted."""
+        """Adds a record, one stored version of a key, as an event. Adds prev_kv or stamps if asked.
+
+        `rec` may have only the first chunk of a large record. finish_record reads the others.
+        """
         cdef Record before
         cdef BatchEvent event
         cdef bint has_prev = False

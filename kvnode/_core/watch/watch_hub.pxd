@@ -55,7 +55,7 @@ cdef class WatchHub:
     cdef map[uint32_t, WatchStream *] streams  # by call number
     cdef readonly size_t watchers  # not counting dead ones
     cdef size_t ids  # watchers including dead ones
-    cdef uint64_t turn_work  # `step_work`, or less in a short turn
+    cdef uint64_t turn_work  # the `work` of the call of `run` that started the batch
     cdef size_t watchers_max
     cdef size_t interest_bytes  # keys and range ends, counted for each live watcher
     cdef size_t interest_bytes_max
