@@ -1,8 +1,9 @@
 """Evaluates the conditions of a Txn with etcd 3.7's semantics, at once or in steps.
 
 A compare must hold for every key in its range. If there is no key, zeros are compared, and a value
-compare fails. Only the union member that matches the target is used. Keys that have changed since
-the view's revision are read from their history, so pausing does not change the result.
+compare fails. Only the union member that matches the target is used. The *view* is a transaction of
+the store and the revision to compare at. Keys that have changed since that revision are read from
+their history, so pausing does not change the result.
 
 A step has two limits. The applier passes `cost_max`, and refuses a Txn that exceeds it. All members
 must agree on that, so the cost depends only on the data. A gateway passes `work_max`, and only
@@ -170,7 +171,8 @@ cdef Status compare_step(
             run.holds = holds_for(compare, &kv)
         elif rc != STATUS_NOT_FOUND:  # a key that the view does not see is skipped
             break
-    # Count the pass (passes.pyx). A compare that failed has covered only a part of its range.
+    # Count this scan of the range, because only the first few are free of charge (passes.pyx). A
+    # compare that failed has covered only a part of its range.
     if run.holds:
         pass_end(run.passes, compare.key, compare.range_end)
     else:

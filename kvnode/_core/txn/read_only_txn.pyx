@@ -7,6 +7,7 @@ goes on meanwhile.
 Protobuf puts the size of each nested response in front of it, so there are two passes. The first
 evaluates the compares, lists the operations of the chosen branches, and measures each Range. The
 second writes the response from front to back, so the caller can send each chunk and forget it.
+A *part* is one operation in that list, or the whole Txn.
 
 Invariants:
 1. All steps read the same revision, so the response is the one that txn_executor.pyx would give.
@@ -56,7 +57,10 @@ cdef extern from *:
 
 
 cdef void find_lowest(ReadOnlyTxn *txn, const Op *ops, size_t n) noexcept nogil:
-    """Lowers txn.lowest to the oldest readable revision that these operations name."""
+    """Lowers txn.lowest to the oldest readable revision that these operations name.
+
+    gateway/long_reads reports it, so that GC keeps that revision's records while the Txn runs.
+    """
     cdef size_t i
     for i in range(n):
         if ops[i].kind == OP_TXN:
@@ -72,6 +76,7 @@ cdef Status read_txn_init(
     # reader.heads does not tell "never compacted" from "compacted at 0", but etcd's Txn does.
     cdef StoredCompaction compaction
     cdef Status rc = read_compaction(reader.txn, &compaction, if_never=NEVER_COMPACTED)
+    # The gateway has validated the request already, so only an allocation can fail here.
     if decode_txn(body.p, body.n, &txn.request, &txn.arena):
         return STATUS_NO_MEMORY
     txn.compacted = compaction.revision
@@ -101,6 +106,8 @@ cdef inline uint64_t field_size(uint64_t message_bytes) noexcept nogil:
 cdef RespHeader header_of(const ReadOnlyTxn *txn, const TxnPart *part) noexcept nogil:
     if part.parent == NULL:
         return txn.head
+    # As in etcd, the header of a Range inside a Txn has only the revision, and that of a nested Txn
+    # is empty.
     cdef int64_t revision = txn.head.revision if part.op.kind == OP_RANGE else 0
     return RespHeader(cluster_id=0, member_id=0, revision=revision, raft_term=0)
 
@@ -124,7 +131,8 @@ cdef Status step_range(
             invariant(txn.range.head_revision == txn.head.revision, "read_only_txn 1")
             invariant(code == CODE_OK, "read_only_txn 2")  # `measure` has checked the revision
         # The first pass only measures, and its `keys` is still 0, which means "never stop". The
-        # second stops after the keys that the first has found.
+        # second stops after the keys that the first has found. With `stop_hard` it stops right
+        # there, and does not search for a further key.
         txn.range.sizing = not txn.measured
         txn.range.stop_hard = txn.measured
         txn.range.stop_at = txn.part.keys
@@ -181,6 +189,9 @@ cdef Status choose_branch(ReadOnlyTxn *txn, bint succeeded) noexcept nogil:
 cdef Status decide(ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max) noexcept nogil:
     """Works on the next compare, and chooses a branch once the result is known."""
     cdef const TxnReq *request = txn.part.op.body.txn_req
+    # `uncounted` and `cost_max` serve the applier's budget, which a gateway does not have: a
+    # cost_max of 0 means no limit. Only the applier keeps `gaps`, the runs of compacted tombstones
+    # that a scan can skip.
     cdef CompareView view = CompareView(
         txn=reader.txn,
         revision=txn.head.revision,
@@ -231,6 +242,7 @@ cdef void open_part(ReadOnlyTxn *txn, kv_buf *out) noexcept nogil:
     if txn.part.parent != NULL:
         kv_put_u8(out, TAG_TXN_RESPONSE_RESPONSES)
         kv_put_varint(out, field_size(txn.part.size))
+        # An operation's kind is also the number of its field in ResponseOp, so this is its tag.
         kv_put_u8(out, txn.part.op.kind << 3 | WIRE_DELIMITED)
         kv_put_varint(out, txn.part.size)
     if txn.part.op.kind == OP_TXN:

@@ -14,6 +14,10 @@ The *budget* (work_budget.pyx) bounds the work of one request, and exempts its m
 operation. Measuring a Range visits all its keys, even if it has a limit of 1. So the first such
 Range is *deferred*: it is measured only if the other operations alone exceed the bound.
 
+Besides the response, a Txn writes to `tail` its part of the *outcome*: the short form of the
+response that answers a retry (state/requests.pyx). The outcome is `partial` if the response has
+values, which it does not store.
+
 Invariants:
 1. `prepare` never writes, and `run_branch` never refuses.
 2. Both visit the selected branches in the same depth-first order, which `path` relies on.
@@ -162,12 +166,14 @@ cdef Code prepare_range(TxnRun *run, const RangeReq *request) except CODE_RAISED
         return code
     if request.sort_target == SORT_BY_VALUE or 0 < request.revision < run.writer.revision:
         # Sorting by value and reading an old revision are never free (work_budget.pyx).
+        # Measuring stops at `work_max`, because the request is refused beyond it anyway.
         work_max = scan_limit(run.budget) or run.budget.work_max
         work = range_cost(run.writer, request, passes=NULL, work_max=work_max)
         charge_fully(run.budget, work + unwritten)
         return check_budget(run)
     cdef bint may_skip_keys = request.range_end.n != 0 and (request.count_only or request.limit > 0)
-    # A batch can't defer, because its next item would measure the Range after this one's writes.
+    # The Txns of a TxnBatch share one budget. They can't defer, because the next one would measure
+    # the Range after this one's writes.
     if may_skip_keys and run.deferred == NULL and not run.budget.shared:
         run.deferred = request
         run.deferred_work = unwritten

@@ -4,7 +4,8 @@ Every member executes the Raft log one request at a time, so a Txn that scans th
 times would stop all writes. A timeout can't end it, because members would disagree on the result.
 So each request has a *budget* of work, and each operation has a cost that follows from the data
 alone. A *pass* is one compare, read or delete of a range. *Logical bytes* are the sizes of keys and
-values with a fixed overhead, whatever they take on disk.
+values with a fixed overhead, whatever they take on disk. A *batch* is a PutBatch or a TxnBatch,
+whose items share one budget. The *format* is the version of the request's Raft log entry.
 
 Each operation is measured and charged before the first write, so a refused request has no effect.
 docs/internals/bounds.md explains the design.
@@ -73,6 +74,7 @@ cdef Code charge_fully(Budget *budget, uint64_t work) noexcept nogil:
 
 
 cdef Code charge_space(Budget *budget, uint64_t size) noexcept nogil:
+    # A work_max of 0 switches off all bounds, for the replay of etcd's WAL.
     if size == 0 or budget.work_max == 0:
         return CODE_OK
     if budget.stored_max and budget.stored + size > budget.stored_max:
@@ -93,6 +95,7 @@ cdef int64_t size_at(
     cdef Status rc = index_at(writer.txn, key, entry, revision, floor, &main, &sub, &steps)
     if not exists(rc):
         return 0
+    # With a nonzero size_code, the index entry has the length of the key's latest value.
     if entry.mod_main <= revision and entry.size_code:
         return entry_kv_bytes(key.n, entry)
     must(read_head(writer.txn, main, sub, &record))

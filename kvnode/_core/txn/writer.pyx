@@ -131,7 +131,8 @@ cdef int read_range(
     KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
     cdef Code code
-    # A read changes nothing, so it is skipped if nobody will get its response.
+    # A read changes nothing, so it is skipped if nobody will get its response: either this member
+    # does not respond, or `out` has passed `out_max`, the memory that it has for responses.
     if out == NULL or out.n > writer.out_max:
         return 0
     if request.range_end.n:
@@ -175,6 +176,8 @@ cdef inline int choose_author(KeyWriter *writer, uint32_t *number) except -1 nog
     """Sets *number to the request's user if that exists, or else to its connection's author."""
     cdef uint32_t user = writer.stamp_source.user
     cdef kv_slice author = writer.stamp_source.author  # its kind, and then its name
+    # A stamp stores its author as a number (mvcc/stamps), which number_user and number_author find
+    # or assign. 0 means that the author is unknown.
     if user and exists(number_user(&writer.authors, writer.txn, user, number)):
         return 0
     if author.n == 0:
@@ -189,6 +192,7 @@ cdef int stamp_revision(KeyWriter *writer) except -1 nogil:
     cdef const StampSource *stamp_source = &writer.stamp_source
     cdef Stamp *stamp = &writer.stamp
     choose_author(writer, &stamp.author)
+    # `intervals` is the table with which a read finds the revision of a time (mvcc/revision_times).
     stamp.time_ms = intervals_next(&writer.intervals, stamp_source.clock_ms)
     stamp.has_message = stamp_source.message.n != 0
     intervals_add(&writer.intervals, writer.revision + 1, stamp.time_ms, writer.compacted)
