@@ -4,6 +4,10 @@ Each call, a *step*, checks part of one tree in its own snapshot, and returns fi
 the key to continue at. A full pass therefore consists of short read transactions and does not hold
 up the writer.
 
+A *record* is one version of a key, and a large one is stored in several *chunks*. Its *depth*
+counts the key's versions modulo 64. A *block* stores how many keys a part of TREE_KEYS has, and a
+*change* is a creation or deletion in the list that updates those counts (mvcc/counts).
+
 The checks:
  1. Every record in TREE_REVS has a well-formed key, correct CRCs and exactly the right chunks. Its
     message decodes and has the record's revision. A tombstone holds nothing but its key.

@@ -260,6 +260,8 @@ cdef int64_t gc_step(
         window.bytes_max = max(WINDOW_GROWTH * window.bytes_max, <size_t>WINDOW_BYTES_MIN)
         window.bytes_max = min(window.bytes_max, <size_t>WINDOW_BYTES_MAX)
         kv_buf_trim(&window.due, WINDOW_BYTES_MIN)
+    # The key counts keep a list of creations and deletions, to count at old revisions
+    # (mvcc/counts). Those that no read can need any more are garbage too.
     counter_trim(&writer.counter, writer.txn, progress.freed)
     if not gc_pending(progress, limit):
         # Gaps are the runs of compacted tombstones that scans skip (mvcc/tombstone_gaps). GC has

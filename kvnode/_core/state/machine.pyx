@@ -211,10 +211,12 @@ cdef Code repeat(
         raise_for(STATUS_CORRUPT)
     if n != group.count:  # the sequence was reused for different requests
         return CODE_MALFORMED
+    # `lowest` is the sender's lowest unanswered sequence, so the outcomes below it are dropped.
     session_touch(&executor.sessions, session, group.lowest, executor.index)
     machine.repeated += 1
     fold_event(&executor.writer.hash, EVENT_REPEATED, group.session, group.sequence, session.lowest)
     if out != NULL:
+        # The slot is the gateway's own number of the group, by which it finds the waiting requests.
         at = res_open_group(out, group.slot, group.incarnation, STATE_REPEATED, CODE_OK)
         put_results(executor.head, outcome, out, at)
     return CODE_OK
@@ -354,6 +356,7 @@ cdef int apply_group(MachineState *machine, const RequestGroup *group) except -1
     cdef kv_buf *out = NULL
     cdef Code code = CODE_OK
     if machine.responding and group.member == machine.executor.head.member_id:
+        # An outbox collects the results for one incarnation: one run of a gateway's process.
         out = open_outbox(&machine.outboxes, group.incarnation)
     if group.session:
         code = execute_once(machine, group, out)

@@ -20,6 +20,7 @@ Outcome of one request, all varints:
                     DELETE_RANGE: deleted; TXN: succeeded, n, ... again
     PUBLISH, batch  first revision (0 if nothing changed), applied, n, then n times index, code
 
+The part after the revision is the *tail*. Each request appends it to `executor.tail` as it runs.
 `partial` means that the response cannot be rebuilt from the outcome. This applies to ranges,
 prev_kv, lists of alarms, and anything above OUTCOME_BYTES_MAX. A partial TXN keeps `succeeded`.
 Example: a put at revision 5 without prev_kv: 00 02 05.
@@ -313,6 +314,7 @@ cdef void put_batch_outcome(
 
 
 cdef Code do_publish(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
+    """Executes a publication: many puts and deletes at one revision (txn/publication_executor)."""
     cdef Publication publication
     cdef Code code = decode_publication(body, &publication)
     code = code or check_publication(&publication, &executor.arena)
@@ -544,7 +546,10 @@ cdef Code do_lease_revoke(RequestExecutor *executor, kv_slice body) except CODE_
 
 
 cdef Code do_lease_purge(RequestExecutor *executor, kv_slice body) except CODE_RAISED nogil:
-    """Since the lease was listed, it may have got a key, or its ID may have got another owner."""
+    """Revokes a lease that `kvnode lease purge` has listed, if it still qualifies.
+
+    Since the lease was listed, it may have got a key, or its ID may have got another owner.
+    """
     cdef KeyWriter *writer = &executor.writer
     cdef LeasePurge request
     cdef Code code = decode_lease_purge(body.p, body.n, &request)
@@ -577,7 +582,8 @@ cdef Code do_auth(RequestExecutor *executor, int kind, kv_slice body) except COD
         grants_set_epoch(&executor.grants, epoch)
         fold_event_with_data(&executor.writer.hash, EVENT_AUTH, body, kind, epoch)
         if retires_users(kind):
-            # Nobody can resume the sessions of a retired user number.
+            # Deleting a user, changing a password or disabling authentication retires user numbers
+            # for good (auth/users). Nobody can resume their sessions, so these end.
             sessions_end(&executor.sessions, is_gone, executor, &executor.writer.hash)
     return code
 

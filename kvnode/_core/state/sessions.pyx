@@ -106,6 +106,7 @@ cdef uint64_t GATEWAYS = <uint64_t>1 << 32  # an owner, above all users
 
 
 cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil:
+    """Replaces `old` bytes at offset `at` by room for `new` bytes, and returns that room."""
     check_memory(not kv_buf_need(buf, new))
     memmove(buf.p + at + new, buf.p + at + old, buf.n - at - old)
     buf.n = buf.n - old + new
@@ -188,6 +189,7 @@ cdef inline uint64_t owner_of(uint32_t user, uint8_t flags) noexcept nogil:
 
 
 cdef inline int64_t held_bytes(const Session *session) noexcept nogil:
+    """The bytes before `start` belong to dropped outcomes, until `encode` releases them."""
     return session.outcomes.n - session.start
 
 

@@ -2,6 +2,7 @@
 
 A record is one version of a key. Its *position* is the pair (main, sub) of its revision.
 The store must be able to read its own pages, but its entries may have any content.
+server/offline/salvage uses this to copy what is intact out of a corrupt database.
 """
 
 from collections import namedtuple
