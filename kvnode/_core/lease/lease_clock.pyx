@@ -5,8 +5,9 @@ Only the leader's *lessor* tracks time, and keep-alives are not logged. So a new
 each lease at its whole TTL, and with frequent elections a long one would never expire. A
 *checkpoint* prevents that: it *persists* the remaining time through the Raft log.
 
-The lessor passes in its own time in microseconds, stored leases and lease events (leases.pyx), and
-keep-alives. Arrays of ids and times are bytes holding little-endian 64-bit integers.
+The lessor passes in stored leases, lease events (leases.pyx), keep-alives, and the *lease time* in
+microseconds. That is monotonic time minus the *pauses* in which no keep-alive could have arrived.
+Arrays of ids and times are bytes holding little-endian 64-bit integers.
 
 Each lease has a slot in a hash table and an entry in a heap of expiry times. A keep-alive only
 updates the slot. When the old time arrives, the heap entry is pushed back with the new one. So a
@@ -220,7 +221,7 @@ cdef class LeaseClock:
         """Gives each lease its whole TTL from `now`. With `count`, adds them to `renewed`.
 
         Returns (TTLs, whether `take_clears` is needed). A lease that is missing or being revoked
-        gets 0.
+        gets 0. A keep-alive that waits for its answer renews repeatedly, without `count`.
         """
         cdef const uint8_t *p = slice_of(ids).p
         cdef size_t i
@@ -368,7 +369,10 @@ cdef class LeaseClock:
         return checkpoints
 
     def all_checkpoints(self, int64_t now):
-        """Returns (id, remaining seconds) for every lease that has used a second or more."""
+        """Returns (id, remaining seconds) for every lease that has used a second or more.
+
+        A leader persists these when it shuts down.
+        """
         cdef int64_t left
         checkpoints = []
         for item in self.slots:

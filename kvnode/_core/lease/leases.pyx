@@ -149,6 +149,8 @@ cdef Status attached_key(StoreTxn txn, Attachment at, kv_slice *key) noexcept no
 cdef Status visit_lease_keys(
     StoreTxn txn, int64_t id, Attachment *at, KeyVisitor visit, void *context
 ) noexcept nogil:
+    # `at` is the (main, sub) to start from, and is left at the last key that was visited. So
+    # auth/grants can continue a long permission check later.
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef TreeScan scan = scan_range(
