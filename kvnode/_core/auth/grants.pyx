@@ -7,7 +7,8 @@ The state machine checks a logged request at its position in the Raft log. The g
 against the snapshot that serves it.
 
 The permissions of a user's roles are merged into sorted spans on first use, and cached until the
-epoch changes. For example, read on [a, c) and [c, f) and write on b become:
+*epoch* changes. That number packs the auth revision and whether authentication is on. For example,
+read on [a, c) and [c, f) and write on b become:
 
     reads [a, f)      writes [b, b\\0)
 
@@ -254,6 +255,8 @@ cdef Rights *load(PermissionCheck *check, uint32_t user) noexcept with gil:
 
 cdef inline Code identify(PermissionCheck *check, uint32_t user) noexcept nogil:
     """Sets check.rights to the user's rights, or returns the reason why the user has none."""
+    # A user is a number (auth/users). USER_NODE stands for the node's own requests, and USER_NOBODY
+    # for a client without credentials.
     if user == USER_NODE or not grants_on(check.grants):
         check.rights = &UNRESTRICTED
         return CODE_OK
@@ -348,7 +351,8 @@ cdef Code check_lease(PermissionCheck *check, int64_t lease, bint write) noexcep
         if check.undecided:
             at.sub += 1  # the check paused at a key that is permitted
         elif lease_check.code == CODE_OK:
-            # A memtable may remember many detached keys after the last attached one.
+            # A memtable may remember many detached keys after the last attached one. So the next
+            # check starts after the current revision, and need not skip them again.
             read_revision(check.txn, &revision)
             if revision >= at.main:
                 at = Attachment(main=revision + 1, sub=0)
@@ -370,7 +374,8 @@ cdef bint note_lease(Grants *grants, int64_t lease) noexcept nogil:
 cdef Code check_put(PermissionCheck *check, const PutReq *request) noexcept nogil:
     cdef Code code = check_keys(check.rights, request.key, NO_END, WRITE)
     # A user who may not revoke the lease must not attach a key to it. A gateway leaves that check
-    # to the applier. Its own could pause, and its verdict would then depend on the clock.
+    # to the applier. Its own could pause, and its verdict would then depend on the clock. Only a
+    # gateway sets `work_max`, so 0 means that this is the applier.
     cdef bint checks_lease = request.lease != 0 and check.grants.work_max == 0
     if code == CODE_OK and checks_lease and note_lease(check.grants, request.lease):
         code = check_lease(check, request.lease, WRITE)
@@ -425,6 +430,9 @@ cdef Code check_publication(PermissionCheck *check, kv_slice body) noexcept nogi
     cdef PutReq put
     cdef Guard guard
     cdef Code code = decode_publication(body, &publication)
+    # A publication is many puts and deletes. With a revision, they apply only if their keys and the
+    # ranges of its guards have not changed since. Setting prev_kv makes the checks below demand
+    # read access.
     cdef DeleteReq delete = DeleteReq(
         key=NO_END, range_end=NO_END, prev_kv=publication.revision != 0
     )
