@@ -87,6 +87,7 @@ cdef class LoadMeter:
         if user != USER_NOBODY and self.name_of is not None and not self.user_names.get(user):
             if len(self.user_names) >= USER_NAMES_MAX:
                 self.user_names = {}
+            # USER_OLD is a flag for an outdated token, and no part of the user's number.
             self.user_names[user] = self.name_of(user & ~USER_OLD).encode()
         return 0
 
@@ -116,6 +117,8 @@ cdef class LoadMeter:
     cdef bint try_limit(self, Client *client, int kind, kv_slice body) except -1:
         if is_exempt(kind, body):
             return True
+        # A small write may overtake a client's waiting requests, because it may release a lock.
+        # `pipeline` names a connection whose writes must still stay in order, or is 0.
         return (<object> client.limit).try_start(
             count_items(kind, body), body.n, is_small_write(kind, body), client.pipeline
         )
@@ -123,6 +126,12 @@ cdef class LoadMeter:
     cdef bint hold(
         self, Client *client, int kind, kv_slice body, resume, is_wanted, refuse, bint must_fit
     ) except -1:
+        """Queues a request that is over its rate limit. Returns False if the queues are full.
+
+        `resume` is called in the request's turn, if it `is_wanted` then. `refuse` is called instead
+        if its deadline comes first. `must_fit` queues it even if the queues are full: that is for a
+        message in an open stream, whose refusal would end all watches of that stream.
+        """
         label = self.label(client, client.user)
         if not counts_as_write(kind, body) and kind not in ADMIN_CHANGES:
             refuse = None  # a late read undoes nothing, so it may wait beyond its deadline
