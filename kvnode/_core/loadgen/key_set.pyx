@@ -77,6 +77,7 @@ cdef class KeySet:
         self.count = self.next_new = count
         self.value_min, self.value_max = value_sizes
         self.noise = np.random.default_rng(0).bytes(NOISE_OFFSETS + self.value_max)
+        # Each key's last change, packed: its revision and whether it was a delete. 0 means none.
         self.last_changes = np.zeros(count, np.int64)
         self.verify = history is not None
         self.history = history

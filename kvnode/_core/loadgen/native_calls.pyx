@@ -66,7 +66,7 @@ cdef class NativeCall:
             self.send(body, last=True)
 
     cpdef send(self, bytes body, bint last):
-        """Queues a message."""
+        """Queues a message. `last` is ignored: it is there only to match GrpcCall.send."""
         self.queue.append((self, body))
 
 
@@ -74,7 +74,7 @@ cdef class NativeCalls:
     """Requests wait here while they would exceed `credit_bytes`."""
 
     cdef int64_t credit_bytes
-    cdef readonly bint draining
+    cdef readonly bint draining  # no new calls; the caller closes it when the open ones have ended
     cdef int64_t pending_bytes  # the credit that sent and unanswered requests have taken
     cdef uint32_t last_id
     cdef dict calls
@@ -111,6 +111,7 @@ cdef class NativeCalls:
         cdef NativeCall call
         cdef bytes body
         cdef uint32_t count = 0
+        # Scratch space for each request's ITEM_BYTES, and at last for the message's larger header.
         cdef uint8_t[HEADER_BYTES] head
         kv_buf_clear(&self.out)
         while self.queue and self.out.n < OUTPUT_BYTES:

@@ -71,7 +71,8 @@ cdef enum:
     RESUMED_STREAMS = 8  # so many streams probe a resumption after the load
     WARM_UP_PARTS = 5  # the warm-up ends early if it uses a fifth of the allowed bytes
 
-# The rows of a plan.
+# The rows of a plan, which has a column for each request: its time after the start, the number of
+# its template, the index of its key, and a random number that selects its sizes.
 cdef enum:
     DUE, OPERATION, KEY, RANDOM
 

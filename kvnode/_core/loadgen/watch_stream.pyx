@@ -73,7 +73,7 @@ cdef struct WatchPosition:
     int64_t last_revision  # of its last event, or the one before its start
     int64_t last_events  # of that revision
     int64_t last_index  # of its last event's key
-    int64_t changes  # these two follow the fields of the KeySet
+    int64_t changes  # the count and the checksum of all events, to compare with the KeySet's
     uint64_t checksum
 
 
