@@ -185,6 +185,7 @@ def whole_fields_size(bytearray data not None):
         # caller would buffer the rest of a corrupt file.
         tag = kv_get_u8(&head)
         length = kv_get_varint(&head)
+        # The cast makes Python compare the numbers. C would mix a signed and an unsigned one.
         needs_more_data = head.end - head.p < <object>length <= RESPONSE_BYTES_MAX
         if not is_known(tag) or not needs_more_data:
             raise DecodeError("a field is unknown, or has a wrong length")
@@ -196,7 +197,11 @@ def whole_fields_size(bytearray data not None):
 
 
 def hash_events(bytes data not None, int64_t first, int64_t last, update):
-    """Passes these revisions' events, without stamps, to a hash's `update`. Errors: DecodeError."""
+    """Passes these revisions' events, without stamps, to a hash's `update`. Errors: DecodeError.
+
+    backup/files/change_reader compares overlapping files by SHA-256 this way. Fingerprints are only
+    CRCs, which a client could make equal for different events.
+    """
     cdef Fields message = fields_of(slice_of(data).p, len(data))
     cdef EncodedEvent change
     cdef KeyValueParts parts
@@ -225,9 +230,14 @@ cdef class ChangeBuffer:
     revision without events.
 
     `last` is the newest whole revision. `opening` has the fingerprints of `first` once that is
-    whole, and `closing` those of `last`. Unless `keep_first` is set, the events of `first` are
-    dropped. `size` is the bytes that `take` would return. `stamped` says whether the latest
-    revision came with a stamp. With `ignore_stamps`, no fingerprint covers a time.
+    whole, and `closing` those of `last`. `size` is the bytes that `take` would return. `stamped`
+    says whether the latest revision came with a stamp.
+
+    The archiver resumes at the last revision that it has stored, to compare its fingerprints. So
+    the events of `first` are dropped, unless `keep_first` says that no file has them yet.
+
+    With `ignore_stamps`, no fingerprint covers a time. That is for reading a stored file of etcd's
+    events again: it has the stamps of invariant 2, which its original fingerprints did not cover.
     """
 
     cdef readonly int64_t first, last
@@ -290,7 +300,10 @@ cdef class ChangeBuffer:
         return count
 
     def pass_first(self):
-        """Notes that the watch has passed `first`, which may have had no events."""
+        """Notes that the watch has passed `first`, which may have had no events.
+
+        No write has made revision 1 of a new cluster, or the revision that a restore jumps to.
+        """
         if self.opening is None and not self.revision:
             self.opening = self.closing = 0, 0
             self.last = self.first

@@ -2,7 +2,9 @@
 
 A gateway packs requests into a batch, the leader merges batches into one log entry, and the applier
 answers each group in it with results. A group is one (session, sequence) unit: it is executed
-whole, in one transaction, and has one outcome. All integers are little-endian.
+whole, in one transaction, and has one outcome. A sender numbers the groups of its *session* with a
+*sequence*, so that a resent group is executed only once (state/sessions). All integers are
+little-endian.
 
 Batch (a proposal, and the data of a log entry of type NORMAL):
 
@@ -22,9 +24,9 @@ Group, 80 bytes and its requests:
     12 u32 user          0 = none
     16 u64 session       0 = none
     24 u64 sequence
-    32 u64 lowest        lowest open sequence of the session
+    32 u64 lowest        the session's lowest sequence that is still unanswered
     40 u64 member        origin member
-    48 u64 incarnation   of the origin gateway
+    48 u64 incarnation   of the origin gateway; it changes when that process restarts
     56 u32 slot          the gateway's number of the group, echoed in its result
     60 u32 zero
     64 u64 time_ms       the leader's clock, which `merge` sets; 0 = unknown
