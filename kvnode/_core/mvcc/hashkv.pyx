@@ -151,6 +151,7 @@ cdef class HistoryHash:
         if self.done:
             return True
         assert txn_is_open(self.reader.txn), "refresh the reader first"
+        # `freed` is the revision that GC has reached (invariant 2).
         if self.reader.heads.freed > self.lowest:
             self.refuse(CODE_COMPACTED)
             return True
@@ -207,6 +208,7 @@ cdef class HistoryHash:
         cdef uint32_t sub, chunk
         cdef Record record
         cdef Status rc = decode_record_key(key, &main, &sub, &chunk)
+        # A large record is stored in several chunks. add_record reads the later ones with chunk 0.
         if rc != STATUS_OK or chunk:
             return rc
         if self.revision < 0 or main > <uint64_t>self.revision:

@@ -43,7 +43,7 @@ cdef enum:
 
 
 cdef uint64_t record_bytes(StoreTxn txn, const Record *record) noexcept:
-    """Returns a record's space. The first record of a revision also stands for its message."""
+    """Returns a record's space. The first record of a revision also counts the commit message."""
     cdef uint64_t size = LMDB_ENTRY_BYTES + REC_KEY_BYTES + REC_HEAD_BYTES + record.kv_bytes
     cdef StampMessage stamp
     if record.flags & REC_TOMBSTONE:

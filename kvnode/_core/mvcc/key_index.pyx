@@ -251,6 +251,7 @@ cdef Status read_long_key(StoreTxn txn, const IndexEntry *entry, kv_slice *key) 
     cdef Record record
     cdef Status rc = read_head(txn, entry.mod_main, entry.mod_sub, &record)
     rc = rc or key_of_kv(record.kv, key)
+    # `required` turns STATUS_NOT_FOUND into STATUS_CORRUPT: the record must exist (invariant 2).
     return STATUS_CORRUPT if rc == STATUS_OK and key.n <= SHORT_KEY_MAX else required(rc)
 
 
@@ -489,6 +490,7 @@ cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except 
         must(store_delete(txn, TREE_REVS, record_key(space, record.main, record.sub, chunk)))
     if record.depth == 0:
         exists(store_delete(txn, TREE_HIST, hist_key(space, key, record.main, record.sub)))
+    # A revision's commit message is stored once, and is deleted with the last of its records.
     if record.stamp.has_message:
         must(release_message(txn, record.main))
     return is_last

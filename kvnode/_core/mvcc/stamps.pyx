@@ -6,7 +6,8 @@ author's number, and whether it has a message (records.pyx). An author's *kind* 
 a user, a certificate or an address. The expiry of a lease is a kind too.
 
 An author's number is kind << 24 | ordinal, and ordinals count from 1 for each kind. Ordinal 0 has
-no stored name. It stands for an unknown author, an expiry, or "other" once a kind is full.
+no stored name. It stands for an unknown author, an expiry, or "other": every new address or
+certificate after the first AUTHORS_MAX of its kind.
 
 Each value starts with a u32 CRC-32C of the key and the rest of the value:
 
@@ -207,6 +208,8 @@ cdef void remember(RecentAuthor *slot, int32_t kind, kv_slice name, uint32_t num
 cdef Status number_author(
     Authors *authors, StoreTxn txn, int32_t kind, kv_slice name, uint32_t *number
 ) noexcept nogil:
+    # `kind` may be any byte from the Raft log. BY_USER_NUMBER could match what number_user has
+    # cached, and caches differ between members. store_author treats that kind as unknown.
     if name.n == 0 or kind == BY_USER_NUMBER:
         return store_author(txn, kind, name, number)
     cdef RecentAuthor *slot = recent_slot(authors, name)
@@ -235,7 +238,10 @@ cdef Status number_user(
 
 
 cdef Status replace_new_author(StoreTxn txn, kv_slice *author) noexcept nogil:
-    """Turns an unknown address or certificate into "other", so that a full store adds no name."""
+    """Turns an address or a certificate that has no number yet into "other".
+
+    The state machine calls this during a NOSPACE alarm, so that a delete stores no new name.
+    """
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint32_t number
     if author.n == 0:
@@ -270,6 +276,8 @@ cdef Status release_message(StoreTxn txn, uint64_t revision) noexcept nogil:
     cdef Status rc = get_number(txn, key, &held)
     if rc != STATUS_OK or held > 1:
         return rc or put_number(txn, key, held - 1)
+    # The record has a message, so both entries must exist. `required` turns STATUS_NOT_FOUND into
+    # STATUS_CORRUPT.
     return required(
         store_delete(txn, TREE_STAMPS, key)
         or store_delete(txn, TREE_STAMPS, revision_key(space, MESSAGE, revision))

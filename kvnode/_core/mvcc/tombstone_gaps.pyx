@@ -15,7 +15,7 @@ So the first scan that passes a run of them notes it here as a *gap*, and later 
 Invariants:
 1. A gap has no key that is live, or was deleted after the compact revision.
 2. Gaps neither overlap nor touch.
-3. They are only in memory, and no response or verdict depends on them.
+3. They are only in memory, and change neither a response nor what a request's budget counts.
 4. Above BYTES_MAX they are forgotten, and later ones have to be twice as long.
 """
 
