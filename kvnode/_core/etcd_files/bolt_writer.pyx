@@ -50,7 +50,8 @@ cdef class BoltWriter:
     """Counts pages. Given `plan`, a finished counting writer, it writes them instead.
 
     For each bucket in order, `add` its entries and call `end_bucket`. Then call `finish`.
-    With `switch_tree`, a later bucket can get its entries early.
+    With `switch_tree`, a later bucket can get its entries early. The exporter fills the bucket of
+    revision metadata that way, while it walks the records for the bucket "key".
     """
 
     def __cinit__(self, BoltWriter plan=None):
@@ -131,6 +132,8 @@ cdef class BoltWriter:
         self, int height, uint8_t *entry, kv_slice key, kv_slice value
     ) except -1 nogil:
         """Adds an entry to a level, after closing the level's page if it is full."""
+        # This only protects the array `levels`. The large buckets have short keys, so their branch
+        # pages have over 100 children, and no file gets this deep.
         if height == LEVELS_MAX:
             with gil:
                 raise MemoryError

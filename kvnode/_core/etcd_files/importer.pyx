@@ -4,8 +4,8 @@ kvnode/etcd_files/buckets imports the rest, such as users and alarms. See bolt_f
 exporter.pyx for the file's format.
 
 Records keep their revisions, versions and leases. Each key's index entry and each record's
-predecessor are derived from the order of the records. A record's stamp is the one in its KeyValue
-message, or else the one in the bucket of stamps.
+predecessor are derived from the order of the records. A record's *stamp*, which is its revision's
+time, author and message, is the one in its KeyValue, or else the one in the bucket of stamps.
 
 Invariants:
 1. The same file yields the same store and the same state hash on every member.
@@ -237,10 +237,11 @@ cdef class Importer:
         return self.revision, self.writer.hash
 
     def rebuild(self, records):
-        """Imports records without a file, and builds their indexes. The store has its leases.
+        """Imports records without a file, and builds their indexes, for server/offline/salvage.
 
         `records` yields ((main, sub), whether it is a tombstone, the KeyValue message with its
-        stamp), in the order of revisions. Blocking. Errors: CorruptionError, DiskError, OSError.
+        stamp), in the order of revisions. The store must have its leases already.
+        Blocking. Errors: CorruptionError, DiskError, OSError.
         """
         self.upto = UINT64_MAX
         self.changes = RecordWalk(records)
@@ -259,7 +260,11 @@ cdef class Importer:
             txn.commit()
 
     def carry_time_over(self, WriteTxn txn not None, uint64_t revision, int64_t raised):
-        """Gives the bumped revision the time of `revision`, the last one imported."""
+        """Gives the bumped revision the time of `revision`, the last one imported.
+
+        A restore may bump the revision to `raised`, which then has no record. The *intervals* are
+        the table by which a read finds the revision of a time (mvcc/revision_times).
+        """
         if revision != self.stamped_revision:  # it has no record, so its time is unknown
             intervals_add(&self.writer.intervals, revision, time_ms=0, compacted=0)
         elif raised != <int64_t>revision:
