@@ -15,6 +15,7 @@ A table is a sparse memory file, so only the bytes in use take memory. It has fo
 Nodes are apart from values, so that a search touches few pages. Both parts only grow. A version's
 offset is therefore also its age: a reader's snapshot is the offset of a Commit, and it skips the
 versions after it. A scan steps through nodes, so a hot key costs it no more than any other.
+An offset is stored as a *Ref*, which counts in UNIT_BYTES from the start of its part. 0 means none.
 
 Invariants:
  T1 Whatever a reader can reach is complete. The writer fills in a node or a Commit, and then links
