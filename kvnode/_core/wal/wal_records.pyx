@@ -6,6 +6,9 @@ can be cut off. Cutting off a corrupt record that was fsynced would lose acknowl
 format tells the two apart, because each header says how far the segment had been fsynced. No record
 follows the last fsync, so a header without data, the *mark*, does that job.
 
+A *hard state* is Raft's term, vote and commit index. A snapshot record says that a snapshot has
+replaced the entries up to its index, S. A segment's *salt* is a random number in its file name.
+
 A record is a 48-byte header followed by its data, zero-padded to a multiple of 8. Records follow
 each other from offset 0 of a segment. Integers are little-endian:
 
