@@ -166,12 +166,10 @@ class RaftNode(RaftState):
         return Index(0), Term(0)
 
     def _send_forwarded(self) -> None:
-        """Send the queued proposals to the leader, or append them if this member leads by now."""
-        for data in self.forwarding:  # one message each, to stay within the peer's size limit
-            entry = new_tuple(Entry, (0, 0, ENTRY_NORMAL, data))  # no index or term yet
-            if self.role == LEADER:
-                self._propose_forwarded(entry)
-            elif self.leader != NO_MEMBER:
+        """Send the queued proposals to the leader, or drop them if none is known any more."""
+        if self.leader != NO_MEMBER:  # not this member, which needs a Ready to win an election
+            for data in self.forwarding:  # one message each, to stay within the peer's size limit
+                entry = new_tuple(Entry, (0, 0, ENTRY_NORMAL, data))  # no index or term yet
                 self.send_to_leader(PROPOSE, entries=(entry,))
         self.forwarding = []
         self.forwarding_bytes = 0
