@@ -48,9 +48,7 @@ def propose(r: RaftState, change: Change, context: bytes) -> tuple[Index, Term]:
 
 
 def _check_caught_up(r: RaftState, member: MemberID) -> None:
-    progress = r.progress.get(member)
-    if progress is None:
-        raise LearnerNotReadyError(f"member {member} is not a learner yet")
+    progress = r.progress[member]
     lag = r.log.last_index - progress.match
     if not progress.recent_active or progress.state == SNAPSHOT or progress.match == 0:
         raise LearnerNotReadyError(f"learner {member} is not in sync with the leader")
