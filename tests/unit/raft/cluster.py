@@ -228,6 +228,11 @@ class Cluster:
                 if known != member.id:
                     raise SafetyError(f"term {member.node.term} has leaders {known}, {member.id}")
 
+    def check_counters(self) -> None:
+        for member in self.members.values():
+            if member.up:
+                member.node.check()
+
     def check_logs(self) -> None:
         """Checks log matching for each pair of members, on the entries that both still have."""
         logs = [self._log_of(member) for member in self.members.values() if member.up]

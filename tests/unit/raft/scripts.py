@@ -7,6 +7,7 @@ an empty line. KVNODE_REWRITE=1 regenerates the outputs; review the diff afterwa
 cluster 3 [option=value ...]   create members 1..3 with these RaftConfig options
 joiner 4                       start a member with empty storage
 campaign 1                     start an election
+elect 1                        settle, campaign, and settle again
 tick 1 [times]                 advance a member's clock
 propose 1 text [text ...]      propose one entry per text
 change 1 +2                    add a voter; ~ adds a learner, - removes, ^ promotes, = updates
@@ -18,6 +19,7 @@ apply 1                        apply the oldest committed span or snapshot
 deliver [1->2] [type] [count]  deliver the oldest matching messages
 drop [1->2] [type]             lose the matching messages
 copy [1->2] [type]             duplicate the matching messages
+inject 1->2 type [field=value] deliver this message, such as `append term=2 entries=1/1,2/2`
 settle                         run until all members are idle
 trace                          settle, and print every step
 settle-one 1                   run one member until it is idle, without delivering messages
@@ -27,21 +29,25 @@ compact 1 index                delete the entries up to an index
 lose 1 index                   delete the entries after an index, as disk corruption would
 image 1, old 1                 save an image of the disk, or restore it before a restart
 mute 1, unmute 1               stop or resume heartbeats
+heartbeats 1                   ask a member to send heartbeats to all others now
 quarantine 3, trust 3          enter or leave quarantine
 offer 1 3                      make member 1 offer a snapshot to 3
 gone 1 2                       notify member 1 that the process of 2 has exited
 reached 1 2 3                  notify member 1, after its start, that it can reach 2 and 3
 unreachable 1 2                notify member 1 that messages to 2 were lost
+reconnected 1 2                notify member 1 that its connection to 2 is new
 expect-idle                    fail if a read waits, or a running member has applied less
 status [1], log 1              print the members' state, or a log
+timer 1, tail 1                print the election timer, or the indexes of the entries in memory
 ```
 """
 
 from __future__ import annotations
 
 import ast
+from typing import Any
 
-from kvnode.base.integer_types import Index, MemberID
+from kvnode.base.integer_types import Index, MemberID, Term
 from kvnode.raft.configuration import (
     EMPTY,
     Change,
@@ -49,17 +55,18 @@ from kvnode.raft.configuration import (
     Configuration,
     ConfigurationChange,
     decode_change,
+    encode_change,
 )
 from kvnode.raft.errors import LogLostError, MessageError, ProposalRefusedError
 from kvnode.raft.events import Cause
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import (
     APPEND,
+    CONTEXT_COMMIT,
     ENTRY_CONFIGURATION,
+    ENTRY_NORMAL,
     HEARTBEAT,
     HEARTBEAT_RESPONSE,
-    PRE_VOTE_RESPONSE,
-    VOTE_RESPONSE,
     Entry,
     Message,
     Snapshot,
@@ -75,6 +82,20 @@ SIGNS = {
     "^": ChangeType.PROMOTE,
     "=": ChangeType.UPDATE,
 }
+
+
+def parse_change(word: str) -> Change:
+    return Change(SIGNS[word[0]], MemberID(int(word[1:])))
+
+
+def parse_entry(word: str) -> Entry:
+    """Reads `index/term`, or a configuration change such as `3/2:+4`."""
+    position, _, change = word.partition(":")
+    index, term = map(int, position.split("/"))
+    if not change:
+        return Entry(Index(index), Term(term), ENTRY_NORMAL, b"")
+    data = encode_change(ConfigurationChange((parse_change(change),)))
+    return Entry(Index(index), Term(term), ENTRY_CONFIGURATION, data)
 
 
 def format_configuration(configuration: Configuration) -> str:
@@ -105,17 +126,20 @@ def format_message(message: Message) -> str:
     if message.type == APPEND:
         text += f" after {message.index}/{message.log_term} commit {message.commit}"
         text += "".join(f" {format_entry(entry)}" for entry in message.entries)
-        return text
+        return text + (" (commit only)" if message.context == CONTEXT_COMMIT else "")
     if message.type in (HEARTBEAT, HEARTBEAT_RESPONSE):
-        return f"{text} round {message.context} commit {message.commit}"
+        text += f" round {message.context} commit {message.commit}"
+        return text + (f" index {message.index}" if message.index else "")
     if message.reject:
         text += " REFUSED"
     if message.index or message.log_term:
         text += f" index {message.index}" + (f"/{message.log_term}" if message.log_term else "")
     if message.hint:
         text += f" hint {message.hint}"
-    if message.type in (PRE_VOTE_RESPONSE, VOTE_RESPONSE) and message.commit:
-        text += f" commit {message.commit}/{message.commit_term}"
+    if message.commit:
+        text += f" commit {message.commit}"
+    if message.commit_term:
+        text += f"/{message.commit_term}"
     if message.snapshot is not None:
         text += f" snapshot {format_snapshot(message.snapshot)}"
     if message.entries:
@@ -218,6 +242,7 @@ class Script(Cluster):
             self.lines.append(f"{type(error).__name__}: {error}")
         self.tracing = False
         self.check()
+        self.check_counters()
         return self.lines
 
     def of(self, word: str) -> Member:
@@ -230,6 +255,9 @@ class Script(Cluster):
         if not self.of(member).node.campaign():
             self.lines.append("may not campaign")
 
+    def do_elect(self, member: str) -> None:
+        self.elect(MemberID(int(member)))
+
     def do_tick(self, member: str, times: str = "1") -> None:
         for _ in range(int(times)):
             self.of(member).node.tick()
@@ -240,8 +268,7 @@ class Script(Cluster):
             self.lines.append(f"{index}/{term}")
 
     def do_change(self, member: str, word: str) -> None:
-        change = Change(SIGNS[word[0]], MemberID(int(word[1:])))
-        index, term = self.of(member).node.propose_configuration(change)
+        index, term = self.of(member).node.propose_configuration(parse_change(word))
         self.lines.append(f"{index}/{term}")
 
     def do_read(self, member: str, name: str) -> None:
@@ -297,6 +324,23 @@ class Script(Cluster):
             self.lines.append("lost " + format_message(message))
             self.report(message, delivered=False)
 
+    def do_inject(self, link: str, name: str, *words: str) -> None:
+        """Omitted fields are 0. A snapshot, `index/term`, has the sender's configuration."""
+        sender, receiver = (self.of(word).node for word in link.split("->"))
+        fields: dict[str, Any] = {"term": 0}
+        for key, value in (word.split("=") for word in words):
+            if key == "entries":
+                fields[key] = [parse_entry(word) for word in value.split(",")]
+            elif key == "snapshot":
+                index, term, _, _ = parse_entry(value)
+                fields[key] = Snapshot(
+                    index, term, sender.configuration, sender.configuration_index
+                )
+            else:
+                fields[key] = ast.literal_eval(value)
+        [kind] = (kind for kind in MESSAGE_NAMES if MESSAGE_NAMES[kind] == name)
+        receiver.step(Message(kind, receiver.id, sender.id, **fields))
+
     def do_settle(self) -> None:
         self.stabilize()
 
@@ -347,6 +391,9 @@ class Script(Cluster):
     def do_mute(self, member: str) -> None:
         self.of(member).node.mute(True)
 
+    def do_heartbeats(self, member: str) -> None:
+        self.of(member).node.send_heartbeats()
+
     def do_resign(self, member: str) -> None:
         self.of(member).node.give_up_leadership(Cause.DISK_STALLED)
 
@@ -356,6 +403,9 @@ class Script(Cluster):
 
     def do_unreachable(self, member: str, other: str) -> None:
         self.of(member).node.report_unreachable(MemberID(int(other)))
+
+    def do_reconnected(self, member: str, other: str) -> None:
+        self.of(member).node.report_reconnected(MemberID(int(other)))
 
     def do_gone(self, member: str, other: str) -> None:
         self.of(member).node.report_gone(MemberID(int(other)))
@@ -394,6 +444,16 @@ class Script(Cluster):
         self.lines += [
             f"   {other}: {progress}" for other, progress in member.node.progress.items()
         ]
+
+    def do_timer(self, member: str) -> None:
+        node = self.of(member).node
+        self.lines.append(
+            f"{member}: {node.election_elapsed} of {node.random_election_ticks} ticks"
+        )
+
+    def do_tail(self, member: str) -> None:
+        indexes = [entry.index for entry in self.of(member).node.log.tail]
+        self.lines.append(f"{member}: in memory {indexes}")
 
     def do_log(self, member: str) -> None:
         log = self._log_of(self.of(member))

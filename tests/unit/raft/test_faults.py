@@ -24,6 +24,7 @@ def test_faults(block: int) -> None:
                 run.step()
                 if number % 50 == 0:
                     run.cluster.check_logs()
+                    run.cluster.check_counters()
             run.converge()
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error!r}") from error
