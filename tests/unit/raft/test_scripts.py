@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.raft.scripts import Script, play_lines
 
-SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))
+SCRIPTS = sorted((Path(__file__).parent / "testdata").rglob("*.txt"))
 
 
 def run(text: str) -> str:
