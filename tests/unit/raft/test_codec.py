@@ -5,12 +5,14 @@ from __future__ import annotations
 import struct
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.base.integer_types import Index, MemberID, Term
+from kvnode.raft import types
 from kvnode.raft.codec import decode_message, encode_message
-from kvnode.raft.configuration import Configuration
+from kvnode.raft.configuration import ChangeType, Configuration
 from kvnode.raft.types import (
     APPEND,
     HEARTBEAT,
@@ -97,3 +99,11 @@ def test_mutated_bytes() -> None:
         if random.random() < 0.2:
             del data[random.randrange(len(data)) :]
         fuzz_raft_message.fuzz(bytes(data))
+
+
+@pytest.mark.full
+def test_the_numbers_in_the_log_and_on_the_wire_never_change() -> None:
+    assert (types.ENTRY_NORMAL, types.ENTRY_CONFIGURATION) == (0, 1)
+    assert (types.CONTEXT_TRANSFER, types.CONTEXT_COMMIT) == (1, 2)
+    changes = {kind.name: kind.value for kind in ChangeType}
+    assert changes == {"ADD_VOTER": 1, "ADD_LEARNER": 2, "REMOVE": 3, "UPDATE": 4, "PROMOTE": 5}

@@ -132,3 +132,56 @@ def test_mutated_bytes_decode_or_raise_decode_error() -> None:
             data[random.randrange(len(data))] = random.randrange(256)
         cut = random.randrange(len(data) + 1) if random.random() < 0.2 else len(data)
         fuzz_configuration.fuzz(bytes([number % 2]) + bytes(data[:cut]))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("kind", "member", "outcome"),
+    [
+        (ChangeType.ADD_VOTER, 1, "is a voter already"),
+        (ChangeType.ADD_VOTER, 3, "promote it"),
+        (ChangeType.ADD_VOTER, 4, ((1, 2, 4), (3,))),
+        (ChangeType.ADD_LEARNER, 1, ((2,), (1, 3))),
+        (ChangeType.ADD_LEARNER, 3, "is a learner already"),
+        (ChangeType.ADD_LEARNER, 4, ((1, 2), (3, 4))),
+        (ChangeType.PROMOTE, 1, "is not a learner"),
+        (ChangeType.PROMOTE, 3, ((1, 2, 3), ())),
+        (ChangeType.PROMOTE, 4, "is not a learner"),
+        (ChangeType.REMOVE, 1, ((2,), (3,))),
+        (ChangeType.REMOVE, 3, ((1, 2), ())),
+        (ChangeType.REMOVE, 4, "no member 4"),
+        (ChangeType.UPDATE, 1, ((1, 2), (3,))),
+        (ChangeType.UPDATE, 3, ((1, 2), (3,))),
+        (ChangeType.UPDATE, 4, "no member 4"),
+    ],
+)
+def test_each_change_of_a_voter_a_learner_and_a_new_member(
+    kind: ChangeType, member: MemberID, outcome: object
+) -> None:
+    before = Configuration(ids(1, 2), learners=ids(3))
+    change = ConfigurationChange((Change(kind, member),))
+    if isinstance(outcome, str):
+        with pytest.raises(ConfigurationRefusedError, match=outcome):
+            apply_change(before, change)
+    else:
+        assert apply_change(before, change) == outcome
+
+
+@pytest.mark.full
+def test_a_replacement_discards_the_old_members() -> None:
+    wanted = Configuration(ids(2), learners=ids(4))
+    change = first_change(wanted, b"")._replace(replace=True)
+    assert apply_change(Configuration(ids(1, 2, 3)), change) == wanted
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("members", [ids(2, 1), ids(1, 1, 2), ids(0, 1)])
+def test_stored_ids_must_be_sorted_distinct_and_not_zero(members: tuple[MemberID, ...]) -> None:
+    for configuration in (Configuration(members), Configuration(ids(9), learners=members)):
+        with pytest.raises(DecodeError, match="C4"):
+            decode_configuration(encode_configuration(configuration))
+
+
+@pytest.mark.full
+def test_a_joining_member_can_store_its_empty_configuration() -> None:
+    assert decode_configuration(encode_configuration(EMPTY)) == EMPTY

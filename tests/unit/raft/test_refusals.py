@@ -44,6 +44,8 @@ def entry(index: int, term: int) -> Entry:
     ("receiver", "kind", "fields", "text"),
     [
         (TWO, types.APPEND, {"entries": [entry(3, 2), entry(5, 2)]}, "out of order"),
+        (TWO, types.APPEND, {"entries": [entry(3, 2), entry(3, 2)]}, "out of order"),
+        (TWO, types.APPEND, {"entries": [entry(3, 2), entry(4, 1)]}, "out of order"),
         (TWO, types.APPEND, {"entries": [entry(3, 1)]}, "out of order"),
         (TWO, types.APPEND, {"entries": [entry(3, 3)]}, "newer than its term"),
         (TWO, types.APPEND, {"entries": [entry(3, 2)], "to": THREE}, "for 3, not 2"),
@@ -178,6 +180,35 @@ def test_a_candidate_that_enters_quarantine_cannot_win(cluster: Cluster) -> None
     assert TWO not in cluster.leaders.values()
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("receiver", [ONE, TWO])
+def test_a_member_stops_if_its_term_has_a_second_leader(
+    cluster: Cluster, receiver: MemberID
+) -> None:
+    with pytest.raises(AssertionError, match="R2"):
+        cluster.members[receiver].node.step(Message(types.HEARTBEAT, receiver, THREE, TERM))
+
+
+@pytest.mark.full
+def test_a_snapshot_is_sent_only_to_a_member_that_waits_for_one(cluster: Cluster) -> None:
+    node = cluster.members[ONE].node
+    snapshot = node.snapshot_at(Index(2))
+    assert not node.send_snapshot(TWO, snapshot) and not node.send_snapshot(MemberID(9), snapshot)
+    assert node.ready() is None
+    assert node.offer_snapshot(TWO) and node.send_snapshot(TWO, snapshot)
+
+
+@pytest.mark.full
+def test_a_snapshot_cannot_hold_uncommitted_entries(cluster: Cluster) -> None:
+    node = cluster.members[ONE].node
+    index, _ = node.propose(b"uncommitted")
+    node.offer_snapshot(TWO)
+    with pytest.raises(AssertionError, match="L5"):
+        node.snapshot_at(index)
+    with pytest.raises(AssertionError, match="L5"):
+        node.send_snapshot(TWO, Snapshot(index, TERM, ALL, Index(1)))
+
+
 def test_member_zero_cannot_be_added(cluster: Cluster) -> None:
     node = cluster.members[ONE].node
     with pytest.raises(ConfigurationRefusedError, match="not a valid member"):
@@ -190,7 +221,9 @@ def test_member_zero_cannot_be_added(cluster: Cluster) -> None:
     [
         (Member(MemberID(0), ALL), "must not be 0"),
         (Member(ONE, ALL, heartbeat_ticks=10, election_ticks=10), "below election_ticks"),
+        (Member(ONE, ALL, heartbeat_ticks=0), "above 0"),
         (Member(ONE, ALL, window_bytes_max=1), "one whole message"),
+        (Member(ONE, ALL, window_messages_max=0), "one whole message"),
         (Member(ONE, Configuration((), (ONE,))), "no voter"),
         (Member(ONE, Configuration((ONE,), (ONE,))), "two roles"),
     ],

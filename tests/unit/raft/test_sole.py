@@ -108,6 +108,7 @@ def test_entries_apply_only_when_durable_and_can_share_an_fsync() -> None:
     node.on_persisted(first.number)
     ready = node.ready()
     assert ready is not None and ready.committed == CommittedSpan(Index(3), Index(3), Term(2))
+    assert node.released == 3
     node.propose(b"d")
     third = node.ready()
     assert third is not None
@@ -154,6 +155,9 @@ def test_a_start_finds_configurations_committed_after_the_last_hard_state() -> N
     node = start(storage, applied=3)
     assert node.configuration == Configuration((ONE,), learners=(MemberID(2),))
     assert node.configuration_index == 3
+    # It is written at once, because the storage may now drop the entry.
+    ready = node.ready()
+    assert ready is not None and ready.configuration == (3, node.configuration)
 
 
 def test_a_log_shorter_than_its_commit_is_refused() -> None:
@@ -217,6 +221,13 @@ def test_election_by_ticks_alone() -> None:
     for _ in range(100):
         node.tick()
     assert drive(node, storage) == []
+
+
+@pytest.mark.full
+def test_a_write_may_be_reported_after_a_later_one() -> None:
+    node, _ = leader()
+    node.on_persisted(node.ready_number - 1)
+    assert node.ready() is None and node.sole_voter
 
 
 def test_acknowledging_unissued_work_fails_an_assertion() -> None:
