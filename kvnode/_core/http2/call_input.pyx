@@ -8,8 +8,8 @@ its method. Invalid input ends the call with grpc-go's status and text.
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01
 
-A stream is `opened` once its headers were accepted and `Streams.open_call` has started the call. It
-`is_open` until the call finishes or is reset. Input is used only while both are true.
+`stream.opened` is set once the headers were accepted and `Streams.open_call` has started the call.
+`is_open(stream)` holds until the call finishes or is reset. Input is used only while both are true.
 
 Invariants:
   1. A message that admission refuses is parked first, because this member's database may lag behind

@@ -5,8 +5,8 @@ This is the lowest layer of the gRPC server. It deals in messages and statuses. 
 them over HTTP/2, and `python_calls` within the process. It is not thread-safe. `call_input` passes
 a call's input to its method. The method's output waits in the stream until a flush takes it.
 
-An *upcall*, such as on_open, tells a method about its call (`calls`). A stream is `opened` once
-`open_call` has started the call, and `is_open` until the call finishes or is reset. A *long
+An *upcall*, such as on_open, tells a method about its call (`calls`). `stream.opened` is set once
+`open_call` has started the call. `is_open` holds until the call finishes or is reset. A *long
 message* has its size announced first, and is then supplied in chunks, as for a large Range.
 `long_left` counts the bytes that it still lacks.
 

@@ -4,7 +4,7 @@ It takes over a connection after net/tls/handshake. asyncio's own TLS transport 
 it runs the handshake in the loop, and has large buffers.
 
 OpenSSL never sees the socket. It reads ciphertext from one memory buffer (`ssl.MemoryBIO`),
-`incoming`, and writes it to another, `outgoing`.
+`self.incoming`, and writes it to another, `self.outgoing`.
 
 Invariants:
   1. A transport holds at most one read of its socket. It reads none while its protocol is paused.
