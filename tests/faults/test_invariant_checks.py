@@ -48,7 +48,7 @@ BUGS = {
     ),
     "publication_executor 1": Bug(
         "publication_executor",
-        "code = code or admit_put(writer, budget, &put, &stored)",
+        "code = code or admit_put(writer, budget, &put, &stored_bytes)",
         "{}\n        if BUG: write_put(writer, &put, NULL, NULL)",
         PUBLISH,
     ),
