@@ -72,8 +72,8 @@ cdef class Deadlines:
 
     cdef bint has_expired_in_stall(self, double deadline) noexcept:
         """Returns whether the last long stall has expired a request with this deadline."""
-        # The member may have gained or lost its peers since the request arrived. So the deadline
-        # tells whether the request has a timeout, and `self.timeout` doesn't.
+        # A deadline that is decades away belongs to a request without a timeout. `self.timeout`
+        # can't tell us that, because it changes when the member gains or loses its peers.
         if deadline > self.running_at + TIMEOUT_SECONDS_MAX / 2:
             # Use the deadline that it would have in a cluster.
             deadline += self.stall_seconds_max - TIMEOUT_SECONDS_MAX

@@ -138,7 +138,8 @@ cdef class SlowRequests:
         cdef Account *account = self.accounts.of(ref)
         cdef uint64_t ended_us = meter_now_ns() // 1000
         # `queued_ns` belongs to a whole proposal or set of reads, and may precede this request's
-        # arrival. A write has no start of its own, so its end is used.
+        # arrival. The log reports the time from start to end as "reading". A write has no such
+        # stage, so it passes NO_START, and its start is set to its end.
         times = (
             ref.arrived_us,
             max(ref.arrived_us, queued_ns // 1000),

@@ -68,7 +68,7 @@ cdef enum:
     KEEP_STREAMS = 2048  # at most this many unused streams keep their buffers
     STREAM_BYTES = 2048  # the fixed cost of a call here, in nghttp2 and in its method
     SLOW_MAX = 64
-    LATE_PART = 10  # a call that is abandoned in this last part of its timeout has timed out
+    LATE_PART = 10  # a call that is abandoned in the last tenth of its timeout has timed out
     LATE_TIMEOUT_US_MIN = 950000  # 1 s, less the time that the client took to send the call
 
 cdef Counter RPCS_STARTED = metrics.RPCS_STARTED
