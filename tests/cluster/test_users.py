@@ -28,6 +28,7 @@ from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
 TTL = 2
+TWO_GATEWAYS = *FLAGS, f"--auth-token-ttl={TTL}", "--gateways=2"
 DENIED, INVALID = STATUS[Code.PERMISSION_DENIED], STATUS[Code.INVALID_AUTH_TOKEN]
 PASSWORD = "correct horse battery staple"
 
@@ -171,14 +172,10 @@ def test_token_expires_when_it_is_idle(made: Setup) -> None:
 @pytest.mark.slow(seconds=10)
 def test_a_gateway_without_clients_expires_tokens(tmp_path: Path) -> None:
     """No request shows the first gateway that authentication has been enabled."""
-    flags = *FLAGS, f"--auth-token-ttl={TTL}", "--gateways=2"
-    with serving(Cluster(tmp_path, 1, *flags)) as cluster:
+    with serving(Cluster(tmp_path, 1, *TWO_GATEWAYS)) as cluster:
         (node,) = cluster.nodes
         with node.only_gateway(1):
-            server = Server(node.port)
-            server.make_user("idle", both(b"i"))
-            server.start_auth()
-            server.log_in("idle")
+            server = log_in_idle_user(node.port)
             assert token_exists(cluster)
         wait_until(lambda: not token_exists(cluster), "the token expires", pause=0.05)
         assert put(server, b"i", "idle") == INVALID
@@ -187,14 +184,10 @@ def test_a_gateway_without_clients_expires_tokens(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=10)
 def test_a_token_expires_after_the_exit_of_the_gateway_that_used_it(tmp_path: Path) -> None:
     """The uses that it has not reported are lost. Its client logs in again at another gateway."""
-    flags = *FLAGS, f"--auth-token-ttl={TTL}", "--gateways=2"
-    with serving(Cluster(tmp_path, 1, *flags)) as cluster:
+    with serving(Cluster(tmp_path, 1, *TWO_GATEWAYS)) as cluster:
         (node,) = cluster.nodes
         with node.only_gateway(1):
-            server = Server(node.port)
-            server.make_user("idle", both(b"i"))
-            server.start_auth()
-            server.log_in("idle")
+            server = log_in_idle_user(node.port)
             for _ in range(2):  # only the first use is reported at once
                 assert isinstance(put(server, b"i", "idle"), int)
         node.kill_process("gateway-1")
@@ -204,6 +197,15 @@ def test_a_token_expires_after_the_exit_of_the_gateway_that_used_it(tmp_path: Pa
             assert put(server, b"i", "idle") == INVALID
         server.log_in("idle")
         assert isinstance(put(server, b"i", "idle"), int)
+
+
+def log_in_idle_user(port: int) -> Server:
+    """Creates the user `idle`, enables authentication, and returns a connection with its token."""
+    server = Server(port)
+    server.make_user("idle", both(b"i"))
+    server.start_auth()
+    server.log_in("idle")
+    return server
 
 
 def token_exists(cluster: Cluster) -> bool:

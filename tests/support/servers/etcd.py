@@ -73,18 +73,23 @@ def server_kinds() -> list[type[Node | Etcd]]:
     return [Node, Etcd] if find("etcd") else [Node]
 
 
-def module_folder(module: str) -> Path:
-    """Returns the files of a Go module, or skips the test. Without @VERSION, go.mod decides."""
-    if not (go := _find_go()):
-        pytest.skip(why_missing())
-    done = subprocess.run(
-        [go, "mod", "download", "-json", module],
+def _run_go(go: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Uses the installed toolchain, because a test must never download another Go."""
+    return subprocess.run(
+        [go, *arguments],
         cwd=PEERS,
         text=True,
         capture_output=True,
         timeout=BUILD_SECONDS_MAX,
         env=os.environ | {"GOTOOLCHAIN": "local"},
     )
+
+
+def module_folder(module: str) -> Path:
+    """Returns the files of a Go module, or skips the test. Without @VERSION, go.mod decides."""
+    if not (go := _find_go()):
+        pytest.skip(why_missing())
+    done = _run_go(go, "mod", "download", "-json", module)
     if done.returncode != 0:
         pytest.skip(f"Go could not download {module}: {done.stdout}{done.stderr}")
     return Path(json.loads(done.stdout)["Dir"])
@@ -117,15 +122,7 @@ def _build(name: str, go: str) -> Path | None:
     """Builds the program and moves it into place atomically. Go may be too old, or offline."""
     path, half = PEERS / "bin" / name, PEERS / "bin" / f"{name}.half"
     package, pins = _sources(name)
-    # Use the installed toolchain, because a test must never download another Go.
-    done = subprocess.run(
-        [go, "build", "-buildvcs=false", f"-modfile={pins}", "-o", half, package],
-        cwd=PEERS,
-        text=True,
-        capture_output=True,
-        timeout=BUILD_SECONDS_MAX,
-        env=os.environ | {"GOTOOLCHAIN": "local"},
-    )
+    done = _run_go(go, "build", "-buildvcs=false", f"-modfile={pins}", "-o", str(half), package)
     if done.returncode != 0:
         _build_errors[name] = done.stderr.strip().rpartition("\n")[2]
         return None
