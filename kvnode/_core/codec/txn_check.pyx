@@ -14,10 +14,10 @@ The rule (etcd's api/v3rpc/key.go) checks a list of operations in three steps:
 
 So a sibling may delete a key that an earlier sibling put, and deletes may overlap.
 
-With raised limits a client can send 64 MiB of operations, so everything is O(n log n). Puts and
-single-key deletes are hash sets. Ranges are a treap ordered by their first key, in which each node
-stores the largest end of its subtree. The hash is seeded by Python's per-process secret, and the
-result does not depend on it.
+With raised limits a client can send 64 MiB of operations, so each level of nested transactions
+costs O(n log n). Puts and single-key deletes are hash sets. Ranges are a treap ordered by their
+first key, in which each node stores the largest end of its subtree. The hash is seeded by Python's
+per-process secret, and the result does not depend on it.
 """
 
 from libc.stdint cimport uint8_t

@@ -4,8 +4,12 @@
 Each request is offered here when it is answered. The same calls feed the request log
 (`admission.request_reports`).
 
+A caller first asks `claim_report` whether either log wants the request. If so, it calls `note`
+before it offers another request, because this object remembers only the last answer.
+
 When a disk stalls, all requests are slow, and a line for each would flood the server log. So the
-slow-request log allows a number of reports, the *room*. Further slow requests are only counted.
+slow-request log allows a number of reports, the *room*, and lowers it through `allow` when it gets
+one. Further slow requests are only counted.
 
 Invariant: a fast success costs a few comparisons, with a time that its caller has anyway.
 """
@@ -81,7 +85,7 @@ def outline(message):
 
 
 cdef class SlowRequests:
-    """Selects the slow requests of a gateway. It reports nothing until `start` is called."""
+    """Selects a gateway's requests for both logs. None counts as slow until `start` is called."""
 
     def __cinit__(self, MemoryAccounts accounts not None):
         self.accounts = accounts

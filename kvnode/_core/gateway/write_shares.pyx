@@ -5,7 +5,8 @@ Both limits protect the applier (write_scheduler.pyx), so they apply to the whol
 publishes its open writes in a record of the shared counters, which only it writes.
 
 A write is *open* from its proposal to its response. The write window limits the bytes of the open
-writes. A scan is a key range in a write, which may keep the applier busy for seconds.
+writes. A scan is a key range in a write, which may keep the applier busy for seconds. A large
+delete counts as several scans, by its share of the memory. A node may have OPEN_SCANS_MAX open.
 
 A gateway may always use an equal share of the *write window*, and also what the others leave
 unused. So it waits only for its own results.
@@ -72,7 +73,7 @@ cdef class WriteShares:
                 self.others.push_back(gateway_slot(WRITE_SHARES, other))
 
     cdef uint64_t read(self, int gateway, int field) noexcept:
-        """Returns a field of another gateway's record, or 0 if that has expired (invariant 3)."""
+        """Returns a field of the record that starts at slot `gateway`, or 0 if it has expired."""
         if self.counters.load(gateway + VALID_UNTIL) < to_ms(self.deadlines.running_at):
             return 0
         return self.counters.load(gateway + field)
@@ -88,7 +89,8 @@ cdef class WriteShares:
             self.store_claim(0, open_scans)
             return 0
         self.store_claim(self.ticket, self.counters.load(self.own + CLAIM) & SCAN_MASK)
-        # Results extend the deadlines of waiting writes. These wait for other gateways' results.
+        # Results extend the deadlines of waiting writes (deadlines.pyx). A queued gateway may get
+        # no results itself, so it uses those of the gateways that it waits for.
         cdef double result_at
         for gateway in self.others:
             result_at = self.read(gateway, LAST_RESULT_AT) / 1000.0
@@ -129,6 +131,8 @@ cdef class WriteShares:
             sharers += claim != 0
             # Two gateways can take the same ticket at the same moment.
             is_earlier = ticket < self.ticket or (ticket == self.ticket and gateway < self.own)
+            # A gateway without a ticket yields to all claims. One with a ticket ignores later
+            # reservations, but still counts open scans, because their ticket is 0.
             if self.ticket == 0 or is_earlier:
                 total += claim & SCAN_MASK
         if open_scans and (open_scans + scans) * sharers > scans_max:

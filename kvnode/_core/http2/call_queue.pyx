@@ -6,9 +6,9 @@ can't just stop reading, because the window updates that its responses need arri
 So do its keep-alives. These frames, and all others of open calls, overtake the queue.
 
 A connection has a limited number of *slots*, 4,096 by default, and a unary call takes one until it
-ends. While no slot is free, new calls are queued. All input passes `next_piece`, which returns the
-bytes that nghttp2 may parse now. This module reads only the header of a frame, and leaves all
-validation to nghttp2:
+ends, unless its job is to wait, like Lock. While no slot is free, new calls are queued. All input
+passes `next_piece`, which returns the bytes that nghttp2 may parse now. This module reads only the
+header of a frame, and leaves all validation to nghttp2:
 
     offset 0 u24 length, 3 u8 type, 4 u8 flags, 5 u31 stream id; all big-endian
     00 00 07 00 01 00 00 00 03      7 bytes of DATA, which end stream 3
@@ -26,8 +26,8 @@ ever becomes free. So the calls that were queued before trailers, here call 7, s
 for a slot.
 
 Invariants:
-  1. nghttp2 gets whole frames. Each stream's frames keep their order, and so do all header blocks,
-     because they share HPACK's table.
+  1. nghttp2 gets whole frames. All header blocks keep their order, because they share HPACK's
+     table. So do a stream's frames, but an illegal one after queued trailers may overtake them.
   2. The queue has an account of its own. Above that account's limit, calls start without a slot.
   3. A piece has at most PIECE_BYTES, and at most one header block. That bounds its work.
 """

@@ -8,7 +8,8 @@ frame itself, which saves a copy into nghttp2's buffer.
 
 Invariants:
   1. A call that ends without a message gets one HEADERS frame, which includes the trailers.
-  2. A response that ends inside a message gets RST_STREAM instead of trailers.
+  2. A response that its method ends inside a message gets RST_STREAM instead of trailers. If the
+     server refuses the call there, as at its deadline, trailers with that error follow instead.
 """
 
 from libc.stdint cimport uint8_t, uint32_t

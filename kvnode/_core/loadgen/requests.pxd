@@ -54,10 +54,10 @@ cdef class LoadRequest:
     cdef RequestTemplate template
     cdef KeySet keys
     cdef Step step  # what the current request does
-    cdef int64_t planned  # nanoseconds
+    cdef int64_t planned  # when the schedule wants it sent, in nanoseconds
     cdef int64_t index  # of its first key
     cdef uint64_t random  # selects the sizes of values, and the limit of a read
-    cdef int64_t key_count  # keys written or returned
+    cdef int64_t key_count  # the keys to write; after a response, those written or returned
     cdef int64_t compared_revision  # of a swap's or a delete's key; 0 if the key is absent
     cdef int64_t list_revision  # 0 until the first page has arrived
     cdef int64_t compact_revision

@@ -4,11 +4,14 @@ The bytes are etcd's messages (proto/rpc.proto), which both protocols carry.
 docs/reference/load-generator.md describes the kinds.
 
 An operation sends one request at a time, and its *step* says what that request does. Most kinds
-have one step, which a list repeats for each page, and a swap or a delete after a conflict. Two
-kinds have a second step:
+have one step. A list repeats its step for each page, and a swap or a delete repeats it after a
+conflict. Two kinds have a second step:
 
     read-modify-write   READ_BEFORE_PUT, then PUT
     grant               GRANT, then REVOKE
+
+Keys are named by their *index* (key_set.pyx). An operation's *planned* time is when the schedule
+wants it sent. The *tally* collects the latencies and errors.
 
 With verification, a response is first checked by itself. What it *claims* about the store then goes
 to the history (history.pyx), which compares it with all other responses. A request's *ticket* has
@@ -109,7 +112,7 @@ KINDS = (
 
 cdef enum:
     GRANT_SECONDS = 60
-    PROBE_PERIOD = 256  # two in this many requests are probes, which is too few to move p99
+    PROBE_PERIOD = 256  # two in this many swaps, deletes or grants probe: too few to move p99
     NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
 
@@ -277,7 +280,8 @@ cdef class LoadRequest:
         self.stored_bytes = 0
         if self.is_write():
             self.stored_bytes = body.n + self.key_count * overhead_bytes(self.keys)
-            if not self.keys.revision_of(self.index):  # a new key is deleted in the end
+            # The cleanup after the load deletes each new key, which writes a record too.
+            if not self.keys.revision_of(self.index):
                 self.stored_bytes += self.key_count * overhead_bytes(self.keys)
         return body.p[:body.n]
 
@@ -331,7 +335,8 @@ cdef class LoadRequest:
             return self.on_lease(slice_of(response))
         if self.probe == PROBING:
             return self.report_wrong("a compacted revision can still be read")
-        # The probe reads the revision before this one, and revision 0 would mean the newest.
+        # With verification, every compaction ends with a probe. That reads the revision before
+        # this one, and revision 0 would mean the newest.
         if self.keys.verify and self.compact_revision > 1:
             self.probe = PROBING
             return NEXT_STEP
