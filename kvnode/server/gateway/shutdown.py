@@ -20,8 +20,6 @@ DRAIN_POLL_SECONDS = 0.005
 @dataclass
 class Shutdown:
     turns: TurnScheduler
-    pump: Callable[[], None]
-    """Does the work of one turn."""
     on_drained: Callable[[], None]
     draining: bool = False
     exit_status: int = 0
@@ -35,7 +33,7 @@ class Shutdown:
 
     def _stop_when_drained(self, deadline: float) -> None:
         loop = self.turns.loop
-        self.pump()
+        self.turns.now()
         if self.turns.is_busy() and loop.time() < deadline:
             loop.call_later(DRAIN_POLL_SECONDS, self._stop_when_drained, deadline)
         else:
