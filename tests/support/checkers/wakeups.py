@@ -8,6 +8,7 @@ runnable work has a turn scheduled.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from kvnode.server.gateway.gateway import Gateway, GatewayProcess
 from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
@@ -46,22 +47,26 @@ def check_gateways(report: Callable[[str], None]) -> None:
     """Makes the gateways that this process forks check the rule after each turn, and regularly."""
     run = GatewayProcess.run
 
+    def check(process: GatewayProcess) -> None:
+        shutdown = process.shutdown
+        state = " (it is draining)" if shutdown.draining else ""
+        state += " (it is exiting after an error)" if shutdown.exit_status else ""
+        for name in unscheduled_work(process.gateway):
+            report(f"a gateway sleeps although it has {name}{state}")
+
+    def checked(turn: Callable[[GatewayProcess], None]) -> Callable[[GatewayProcess], None]:
+        def checked_turn(process: GatewayProcess) -> None:
+            turn(process)
+            # The turn's caller may still schedule another.
+            process.gateway.turns.loop.call_soon(check, process)
+
+        return checked_turn
+
     def run_with_checks(process: GatewayProcess) -> None:
-        turns, native = process.gateway.turns, process.ports.native
-
-        def check() -> None:
-            for name in unscheduled_work(process.gateway):
-                report(f"a gateway sleeps although it has {name}")
-
-        def checked(turn: Callable[[], object]) -> Callable[[], None]:
-            def checked_turn() -> None:
-                turn()
-                turns.loop.call_soon(check)  # the turn's caller may still schedule another
-
-            return checked_turn
-
-        turns.run, native.pump = checked(turns.run), checked(native.pump)
         run(process)
-        turns.every(QUIET_SECONDS, check)  # for work that a callback has queued outside a turn
+        # This finds work that a callback has queued outside a turn.
+        process.gateway.turns.every(QUIET_SECONDS, partial(check, process))
 
     GatewayProcess.run = run_with_checks  # type: ignore[method-assign,assignment]
+    for name in "_turn", "_pump":
+        setattr(GatewayProcess, name, checked(getattr(GatewayProcess, name)))
