@@ -178,11 +178,15 @@ def test_late_heartbeats_and_failed_requests_are_counted(tmp_path: Path) -> None
             page = ask(leader.port, "GET", "/metrics")[1].decode()
             return float(re.findall(rf"(?m)^etcd_server_{name}_total (\S+)", page)[0])
 
+        def count_after_a_pause() -> float:
+            leader.signal_processes(signal.SIGSTOP, "consensus")
+            time.sleep(0.25)  # more than two heartbeat intervals
+            leader.signal_processes(signal.SIGCONT, "consensus")
+            return count("heartbeat_send_failures")
+
+        # A pause isn't counted if it begins before the member's first tick as leader.
         late = count("heartbeat_send_failures")
-        leader.signal_processes(signal.SIGSTOP, "consensus")
-        time.sleep(0.25)  # more than two heartbeat intervals
-        leader.signal_processes(signal.SIGCONT, "consensus")
-        wait_until(lambda: count("heartbeat_send_failures") > late, pause=0.05)
+        wait_until(lambda: count_after_a_pause() > late, pause=0.25)
 
         follower.kill()
         while not count("read_indexes_failed"):
