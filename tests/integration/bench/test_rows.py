@@ -329,7 +329,7 @@ def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
 
 @pytest.mark.slow(seconds=150)
 @pytest.mark.parametrize(
-    ("name", "count"), [("quota", 10), ("archive", 4), ("rollback", 21), ("background_work", 32)]
+    ("name", "count"), [("quota", 10), ("archive", 4), ("rollback", 23), ("background_work", 32)]
 )
 def test_a_group_has_all_its_rows(tmp_path: Path, name: str, count: int) -> None:
     """The limits are not checked, because most depend on the machine's speed."""
