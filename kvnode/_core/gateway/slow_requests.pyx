@@ -8,8 +8,8 @@ A caller first asks `claim_report` whether either log wants the request. If so, 
 before it offers another request, because this object remembers only the last answer.
 
 When a disk stalls, all requests are slow, and a line for each would flood the server log. So the
-slow-request log allows a number of reports, the *room*, and lowers it through `allow` when it gets
-one. Further slow requests are only counted.
+slow-request log collects a limited number of lines at a time. It calls `allow` to say how many more
+it can take, which `room` holds. While that is 0, slow requests are only counted.
 
 Invariant: a fast success costs a few comparisons, with a time that its caller has anyway.
 """

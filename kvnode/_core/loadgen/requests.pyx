@@ -112,7 +112,8 @@ KINDS = (
 
 cdef enum:
     GRANT_SECONDS = 60
-    PROBE_PERIOD = 256  # two in this many swaps, deletes or grants probe: too few to move p99
+    # Of every 256 swaps, deletes or grants, two are probes. That is under 1%, so p99 is unaffected.
+    PROBE_PERIOD = 256
     NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
 
