@@ -25,7 +25,9 @@ from tests.support.servers.programs import program
 def main() -> int:
     parser = argparse.ArgumentParser("make soak", description=__doc__)
     parser.add_argument("--seconds", type=float, default=3600, help="with faults  [3600]")
-    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument(
+        "--seed", type=int, default=0, help="also sets the number of gateways: 1 + SEED mod 4  [0]"
+    )
     parser.add_argument("--keep", action="store_true", help="keep the evidence after a success too")
     parser.add_argument(
         "--check", type=Path, metavar="FOLDER", help="only check the evidence of an earlier run"

@@ -71,7 +71,9 @@ class Soak:
         self.tools: list[Server] = []
         self.temporary, self.archive = evidence.folder / "tmp", evidence.folder / "archive"
         self.temporary.mkdir()
-        self.members = members = Members(evidence, stack, f"--gateways={1 + seed % 4}")
+        gateways = 1 + seed % 4
+        print(f"gateways of each member: {gateways}", flush=True)
+        self.members = members = Members(evidence, stack, f"--gateways={gateways}")
         self.root = stack.enter_context(
             Client(members.urls["native"], 60, **members.login("native", "root"))
         )
