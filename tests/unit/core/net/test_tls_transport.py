@@ -127,8 +127,9 @@ def test_a_forged_record_ends_the_connection(link: Link) -> None:
     link.transport.connection_lost(None)
     (error,) = link.protocol.connection_lost.call_args.args
     assert isinstance(error, ssl.SSLError)
-    # Newer versions of OpenSSL give the second reason for TLS 1.2.
-    assert error.reason in ("DECRYPTION_FAILED_OR_BAD_RECORD_MAC", "RECORD_LAYER_FAILURE")
+    # Newer versions of OpenSSL give the second reason. Python 3.11 has no name for it, so
+    # `error.reason` would be None.
+    assert "bad record mac" in str(error) or "record layer failure" in str(error)
 
 
 def test_a_failed_write_ends_the_connection(link: Link) -> None:
