@@ -9,7 +9,7 @@ before it offers another request, because this object remembers only the last an
 
 When a disk stalls, all requests are slow, and a line for each would flood the server log. So the
 slow-request log collects a limited number of lines at a time. It calls `allow` to say how many more
-it can take, which `room` holds. While that is 0, slow requests are only counted.
+it can take. While that is 0, slow requests are only counted.
 
 Invariant: a fast success costs a few comparisons, with a time that its caller has anyway.
 """
