@@ -129,7 +129,8 @@ def test_a_forged_record_ends_the_connection(link: Link) -> None:
     assert isinstance(error, ssl.SSLError)
     # Newer versions of OpenSSL give the second reason. Python 3.11 has no name for it, so
     # `error.reason` would be None.
-    assert "bad record mac" in str(error) or "record layer failure" in str(error)
+    reasons = "decryption failed or bad record mac", "record layer failure"
+    assert any(f"] {reason} (" in str(error) for reason in reasons), error
 
 
 def test_a_failed_write_ends_the_connection(link: Link) -> None:
