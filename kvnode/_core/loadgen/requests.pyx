@@ -112,7 +112,7 @@ KINDS = (
 
 cdef enum:
     GRANT_SECONDS = 60
-    # Of every 256 swaps, deletes or grants, two are probes. That is under 1%, so p99 is unaffected.
+    # Of every 256 swaps, deletes or grants, two are probes. That is too few to dominate p99.
     PROBE_PERIOD = 256
     NO_REVISION = 1  # no key has it, because an empty store starts there
     COMPARE_MOD = 2
