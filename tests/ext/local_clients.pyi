@@ -4,6 +4,7 @@ from kvnode._core.gateway.dispatcher import Dispatcher
 from kvnode._core.gateway.responses import ResponseWriter
 
 class LocalClients(ResponseWriter):
+    has_waited: bool
     def send(
         self,
         dispatcher: Dispatcher,
@@ -14,4 +15,5 @@ class LocalClients(ResponseWriter):
         sequence: int,
         done: Callable[[int, bool, bytes], None],
         is_wanted: Callable[[], bool] = ...,
+        on_read: Callable[[], object] = ...,
     ) -> None: ...

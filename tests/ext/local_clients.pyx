@@ -18,6 +18,7 @@ cdef class LocalClients(ResponseWriter):
     cdef kv_buf body
     cdef dict pending
     cdef uint32_t last_id
+    cdef readonly bint has_waited  # in a callback: the write scheduler has delayed this write
 
     def __cinit__(self):
         self.pending = {}
@@ -35,16 +36,18 @@ cdef class LocalClients(ResponseWriter):
         uint64_t sequence,
         done,
         is_wanted=lambda: True,
+        on_read=lambda: None,
     ):
         """Hands over a request, and later calls `done(code, refused, body)`.
 
         A read has the sequence 0. A write is the only open one of its session. A change of users
         is proposed in the client's session too, so that it can be retried.
         `is_wanted()` returns whether the client is still connected.
+        `on_read()` is called when a read begins, and again when a long read ends.
         """
         cdef SessionPosition position = SessionPosition(session, sequence, sequence)
         self.last_id += 1
-        self.pending[self.last_id] = done, is_wanted
+        self.pending[self.last_id] = done, is_wanted, on_read
         cdef RequestHandle ref = self.local_handle(self.last_id, user)
         cdef Write write
         cdef Code code = dispatcher.take(&ref, kind, &position, body, len(body))
@@ -63,12 +66,17 @@ cdef class LocalClients(ResponseWriter):
             self.refuse(&ref, code)
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
-        _, is_wanted = self.pending[ref.id]
+        _, is_wanted, _ = self.pending[ref.id]
         return is_wanted()
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
+        _, _, on_read = self.pending[ref.id]
+        on_read()
         kv_buf_clear(&self.body)
         return &self.body
+
+    cdef int undo_response(self, const RequestHandle *ref) except -1:
+        return 0
 
     cdef int close_response(self, const RequestHandle *ref, Code code) except -1:
         return self.respond(ref, code, 0, self.body.p, 0 if code else self.body.n)
@@ -76,6 +84,7 @@ cdef class LocalClients(ResponseWriter):
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1:
-        done, _ = self.pending.pop(ref.id)
+        done, _, _ = self.pending.pop(ref.id)
+        self.has_waited = ref.wait_reason != 0
         done(code, state == STATE_REFUSED, p[:n])
         return 0

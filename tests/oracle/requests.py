@@ -170,10 +170,11 @@ def encode_op(op: Put | Range | Delete | Txn) -> bytes:
 @dataclass(frozen=True)
 class Compact:
     revision: int
+    physical: bool = False
     kind = Kind.COMPACT
 
     def encode(self) -> bytes:
-        return num(1, self.revision)
+        return num(1, self.revision) + num(2, self.physical)
 
 
 @dataclass(frozen=True)

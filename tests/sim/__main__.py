@@ -13,6 +13,7 @@ import sys
 from collections import Counter
 
 from kvnode.base.typed_modules import build_problem
+from tests.sim.effects import Effect
 from tests.sim.seeds import run_many
 from tests.sim.simulation import Report, Simulation
 from tests.sim.world import SafetyError
@@ -31,46 +32,23 @@ def is_full_run(report: Report) -> bool:
 
 
 def summary(reports: list[Report]) -> str:
-    """Returns a paragraph that describes what the runs covered."""
-    whole = [report for report in reports if is_full_run(report)]
-    few = len(reports) - len(whole)
-    reports, n = whole, max(1, len(whole))
-    faults: Counter[str] = Counter()
-    for report in reports:
-        faults += report.faults
-    total = sum(r.simulated_us for r in reports) / 3.6e9
-
-    def mean(name: str) -> str:
-        return f"{sum(getattr(r, name) for r in reports) / n:.1f}"
-
-    lines = [
-        f"{len(reports)} seeds"
-        + (f" (and {few} with too little activity)" if few else "")
-        + f", {total:.1f} simulated hours, {sum(r.operations for r in reports)} operations, "
-        f"{sum(r.acknowledged for r in reports)} acknowledged, "
-        f"{sum(r.retries for r in reports)} retried, "
-        f"{sum(r.watch_events for r in reports)} events watched",
-        f"per seed: {mean('elections')} elections, {mean('snapshots')} snapshots installed, "
-        f"{mean('changes')} membership changes, {mean('crashes')} crashes, "
-        f"{sum(r.faults.total() for r in reports) / n:.1f} faults, "
-        f"{mean('reordered')} messages out of order, {mean('watch_streams')} watch streams "
-        f"({mean('watch_compacted')} ended by compaction), "
-        f"{mean('expiries')} leases expired, "
-        f"{mean('sole_reads')} sole-voter reads, "
-        f"{mean('flushes')} flushes ({mean('stalls')} with writes waiting), "
-        f"{mean('bypasses')} transactions too large for a memtable",
-        ", ".join(f"{name} {count}" for name, count in faults.most_common()),
+    """Returns a few paragraphs that describe what the runs covered."""
+    few = sum(not is_full_run(report) for report in reports)
+    hours = sum(report.simulated_us for report in reports) / 3.6e9
+    faults = sum((report.faults for report in reports), Counter[str]())
+    effects = sum((report.effects for report in reports), Counter[Effect]())
+    paragraphs = [
+        f"{len(reports)} seeds ({few} with too little activity), {hours:.1f} simulated hours, "
+        f"{sum(report.operations for report in reports)} operations, "
+        f"{sum(report.acknowledged for report in reports)} acknowledged, "
+        f"{sum(report.retries for report in reports)} retried",
+        "Injected: " + ", ".join(f"{name} {count}" for name, count in faults.most_common()),
+        "Effects: "
+        + ", ".join(f"{kind.value} {effects[kind]}" for kind in Effect if effects[kind]),
     ]
-    lines.append(
-        f"{sum(r.user_changes > 0 for r in reports)} seeds with users, "
-        f"{sum(r.user_changes for r in reports)} user changes; "
-        f"{sum(r.appliers_lost for r in reports)} applier-only exits, "
-        f"{sum(r.repaired for r in reports)} members repaired; old disks: "
-        f"{sum(r.old_detected for r in reports)} detected by the member, "
-        f"{sum(r.old_refused for r in reports)} refused by others, "
-        f"{sum(r.old_undetected for r in reports)} would have voted or acknowledged first"
-    )
-    return "\n".join(lines)
+    if missing := [effect.value for effect in Effect if not effects[effect]]:
+        paragraphs.append("Never occurred: " + ", ".join(missing))
+    return "\n\n".join(paragraphs)
 
 
 def replay(seed: int, trace: bool) -> int:

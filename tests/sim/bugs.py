@@ -61,10 +61,10 @@ from kvnode.state.members import MemberTable
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.wal.log import Log
-from tests.sim import databases, faults, gateway_bugs, proposal_bugs, readers
+from tests.sim import databases, faults, gateway_bugs, gc_bugs, lease_bugs, proposal_bugs, readers
+from tests.sim.seeds import aim
 from tests.sim.simulation import Simulation
 from tests.sim.wakeup_bugs import WAKEUP_BUGS
-from tests.sim.world import SECOND
 from tests.support import compiled
 from tests.support.faults.repeating import forget_sessions
 from tests.unit.raft import seeded_bugs as raft_bugs
@@ -492,11 +492,6 @@ def read_allowed_after_revocation(patch: Patch) -> None:
     patch.setattr(paths, "Admission", Lenient)
 
 
-def aim(seconds: int, *kinds: str, **options: object) -> dict[str, Any]:
-    """Returns the options of a short run of three members, with only these kinds of faults."""
-    return {"initial_members": 3, "faulty_us": seconds * SECOND, "only": kinds, **options}
-
-
 BUGS: list[Callable[[Patch], None]] = [
     acknowledged_before_the_sync,
     fed_while_a_snapshot_is_saved,
@@ -550,7 +545,9 @@ BUGS: list[Callable[[Patch], None]] = [
     users_forgotten_in_a_snapshot,
     read_allowed_after_revocation,
     *WAKEUP_BUGS,
-    *gateway_bugs.GATEWAY_BUGS,
+    *gateway_bugs.OPTIONS,
+    *gc_bugs.OPTIONS,
+    *lease_bugs.OPTIONS,
 ]
 # No seed can catch this change. A configuration takes effect when it commits, and the sole-voter
 # flag is stored before that commit index is sent. Until then, no other member can commit.
@@ -581,7 +578,7 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     raft_bugs.two_votes_per_term: aim(
         15, "isolated_leader", "lossy", initial_members=5, pre_vote=False
     ),
-    raft_bugs.two_changes_in_flight: aim(20, "change_members"),
+    raft_bugs.two_changes_in_flight: aim(10, "overlapping_changes"),
     sole_voter_reads_without_waiting: aim(5, "shrink_to_one", initial_members=2),
     sole_voter_flag_cleared_late: {"initial_members": 1},
     read_index_not_awaited: aim(5, "slow_applier"),
@@ -600,11 +597,9 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     login_survives_a_new_password: aim(20, "transfer", users=True),
     users_forgotten_in_a_snapshot: {**LAGGING, "users": True},
     read_allowed_after_revocation: aim(20, "transfer", users=True),
-    gateway_bugs.heartbeat_of_a_dead_gateway_stays: aim(15, "kill_gateway"),
-    gateway_bugs.turn_reuses_an_old_snapshot: aim(30, "pause_gateway", initial_members=1),
-    gateway_bugs.single_member_ignores_a_long_stall: aim(20, "pause_gateway", initial_members=1),
-    gateway_bugs.gc_does_not_wait_for_watches: aim(30, "pause_gateway"),
-    gateway_bugs.keep_alive_renews_too_little: aim(10, "transfer", initial_members=1),
+    **gateway_bugs.OPTIONS,
+    **gc_bugs.OPTIONS,
+    **lease_bugs.OPTIONS,
 }
 
 

@@ -52,6 +52,7 @@ from tests.oracle.requests import (
     Alarm,
     Group,
     GroupResult,
+    LeaseCheckpoint,
     LeaseRevoke,
     Range,
     Request,
@@ -62,6 +63,7 @@ from tests.oracle.requests import (
 )
 from tests.oracle.state_machine import StateMachine
 from tests.sim import watchers
+from tests.sim.effects import Effect
 from tests.sim.majorities import Majorities
 from tests.sim.world import Crashed
 from tests.support.checkers import invariants
@@ -133,7 +135,7 @@ class Checks:
         node = member.node
         if node.role != Role.LEADER:
             return
-        self.sim.elections += 1
+        self.sim.world.count(Effect.ELECTION)
         if node.in_quarantine:
             self.fail(f"{member.id} is leader of term {node.term} while quarantined")
         known = self.leaders.setdefault(node.term, member.id)
@@ -160,6 +162,8 @@ class Checks:
         sent.
         """
         self.majorities.on_ready(member, ready)
+        if ready.configuration is not None:
+            self.sim.add_members(member.node.configuration)
         if ready.soft_state is not None:
             self.on_role(member)
         for message in ready.messages_after_persist:
@@ -310,6 +314,11 @@ class Checks:
         index, term, vote = self.acknowledged.get(member.id, (0, 0, 0))
         if member.stale:
             return
+        if index > member.machine.applied_index:
+            self.sim.world.count(Effect.WAL_REPLAY)
+        others = [other for other in self.sim.members.values() if other is not member]
+        if index and others and not any(other.up for other in others):
+            self.sim.world.count(Effect.CLUSTER_RESTART)
         state = member.wal.state
         if state.term < term:
             self.fail(f"{member.id} starts in term {state.term}, but had reached term {term}")
@@ -415,6 +424,8 @@ class Checks:
                 if key in writes and key not in executed and result.state == 0:
                     executed.add(key)
                     writes[key].index = index
+                    if writes[key].is_abandoned:
+                        self.sim.world.count(Effect.ABANDONED_WRITE)
                     self.check_write(writes[key], result)
             if index in self.hashes and self.hashes[index] != model.mvcc.hash:
                 self.fail(f"the members' state at {index} differs from the model's")
@@ -444,9 +455,15 @@ class Checks:
         """Returns the model's form of a request that a client or a member proposed."""
         if kind == Kind.AUTOMATIC_ALARM:
             asked = pb.AlarmRequest.FromString(body)
+            if asked.alarm == pb.NOSPACE:
+                raises = asked.action == asked.ACTIVATE
+                self.sim.world.count(Effect.NOSPACE_RAISED if raises else Effect.NOSPACE_CLEARED)
             return Alarm(asked.action, asked.memberID, asked.alarm, Kind.AUTOMATIC_ALARM)
         if kind == Kind.LEASE_REVOKE:
             return LeaseRevoke(pb.LeaseRevokeRequest.FromString(body).ID)
+        if kind == Kind.LEASE_CHECKPOINT:
+            points = pb.LeaseCheckpointRequest.FromString(body).checkpoints
+            return LeaseCheckpoint(tuple((point.ID, point.remaining_TTL) for point in points))
         if kind == Kind.SESSION_OPEN:
             opening = kvnodepb.SessionOpen.FromString(body)
             return SessionOpen(opening.session, opening.gateway)

@@ -29,7 +29,7 @@ from tests.oracle.requests import (
     SessionOpen,
     Txn,
 )
-from tests.sim.leases import TTLS, Holder
+from tests.sim.lease_holders import Holder
 from tests.sim.member_order import revision_of
 from tests.sim.world import MS, SECOND
 from tests.support.crc_collisions import with_same_crc
@@ -108,6 +108,14 @@ class Client:
         self.token = b""
         self.user = 0
         self.holder: Holder | None = None  # of its latest lease
+        self.burst: list[tuple[Member, Request]] = []
+        self.burst_at = 0
+
+    def plan_burst(self, member: Member, at: int, requests: list[Request]) -> None:
+        """Makes the client send `requests` to `member` without pauses, from the time `at` on."""
+        if not self.burst:
+            self.burst_at = at
+        self.burst += [(member, request) for request in requests]
 
     def stay(self, member: Member, until: int) -> None:
         """Makes the client send only reads, all to `member`, until the given time."""
@@ -122,6 +130,9 @@ class Client:
         if not self.ready:
             self.run(SessionOpen(self.session))
             return
+        if self.burst:
+            self.continue_burst()
+            return
         random = self.sim.world.random
         if random.random() < STATUS_CHANCE:
             self.send_beside(lambda gateway, sent_at_arrival: gateway.status(sent_at_arrival))
@@ -133,6 +144,27 @@ class Client:
             return
         self.sequence += 1
         self.run(self.write(roll), sequence=self.sequence)
+
+    def continue_burst(self) -> None:
+        if self.sim.world.now < self.burst_at:
+            self.sim.world.after(self.burst_at - self.sim.world.now, self.begin)
+            return
+        member, request = self.burst.pop(0)
+        if member.serving_gateways():
+            self.member = member
+        if isinstance(request, Range):
+            self.run(request)
+        else:
+            self.sequence += 1
+            self.run(request, sequence=self.sequence)
+
+    def compaction(self) -> Compact:
+        """Returns the compaction of etcd's recipe for maintenance."""
+        return Compact(self.sim.revision, physical=self.sim.world.chance(0.7))
+
+    def new_lease(self) -> LeaseGrant:
+        """Returns a grant. If it succeeds, this client keeps the lease alive for some time."""
+        return self.sim.leases.add_holder(self).grant
 
     def write(self, roll: float) -> Request:
         random = self.sim.world.random
@@ -148,8 +180,11 @@ class Client:
         if roll < 0.70:
             return Delete(b"p/", b"p0")
         if roll < 0.72 and self.sim.revision > 60:
-            # etcd's recipe for maintenance compacts at the current revision.
-            return Compact(self.sim.revision - random.choice([0, random.randrange(1, 40)]))
+            return (
+                self.compaction()
+                if roll < 0.71
+                else Compact(self.sim.revision - random.randrange(1, 40))
+            )
         if roll < 0.9:
             key = random.choice(COUNTERS)
             old = self.known.get(key)
@@ -171,13 +206,10 @@ class Client:
         """Returns the grant of a lease, a put that attaches a key to it, or its revoke."""
         random, holder = self.sim.world.random, self.holder
         if holder is None or not holder.is_alive:
-            grant = LeaseGrant(len(self.sim.leases.leases) + 1, random.choice(TTLS))
-            self.holder = Holder(self, grant)
-            return grant
+            return self.new_lease()
         if random.random() < 0.8:
             return Put(random.choice(KEYS), b"leased", holder.grant.lease)
-        holder.is_alive = False
-        return LeaseRevoke(holder.grant.lease)
+        return holder.revoke()
 
     def run(self, request: Request, sequence: int = 0, serializable: bool = False) -> None:
         self.current = operation = Operation(
@@ -189,6 +221,8 @@ class Client:
             session=self.session,
             user=self.user,
         )
+        if isinstance(request, LeaseGrant):
+            self.sim.leases.holders[request.lease].on_grant_sent()
         if not operation.opens_session:
             self.sim.history.append(operation)
         if self.sim.world.chance(0.2) and not self.stays:
@@ -207,7 +241,7 @@ class Client:
                 sim.member_order.on_read(member, "a read", revision_of(body), sent_at_arrival)
             elif not code:
                 sim.member_order.on_response(member, revision_of(body))
-            index = 0 if operation.sequence else gateway.served_index()
+            index = 0 if operation.sequence else gateway.served_index
             sim.network.send(
                 member.id,
                 self.name,
@@ -277,9 +311,12 @@ class Client:
             self.ready = True
         else:
             self.sim.checks.on_response(operation, self.known)
-        if self.holder is not None and operation.request is self.holder.grant and not code:
+        if isinstance(operation.request, LeaseGrant) and not code:
+            self.holder = self.sim.leases.holders[operation.request.lease]
             self.holder.on_granted()
+        elif isinstance(operation.request, LeaseRevoke) and not code:
+            self.sim.leases.holders[operation.request.lease].on_revoked()
         random = self.sim.world.random
         pause = random.randrange(1, 250) * MS if random.random() < 0.9 else SECOND // 2
         if not self.sim.ended:
-            self.sim.world.after(pause, self.begin)
+            self.sim.world.after(0 if self.burst else pause, self.begin)

@@ -22,6 +22,7 @@ from kvnode.storage.disk.files import DiskFullError
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.snapshot.file_format import SnapshotID
 from tests.ext.memory_store import MemStore
+from tests.sim.effects import Effect
 from tests.sim.folder import File, map_bytes
 from tests.sim.world import MS, SECOND
 
@@ -79,14 +80,14 @@ class Database:
             if self.map_full:
                 raise StoreError("the database is full")
             if self.member.disk_full:
-                sim.world.faults["flush to a full disk"] += 1
+                sim.world.count(Effect.FAILED_FLUSH)
                 raise DiskFullError("the disk is full")
             hit("flush-written")
             txn.commit()
         hit("flush-committed")
         self.flushed, _ = position(self.store)
         hit("flush-recorded")
-        sim.flushes += 1
+        sim.world.count(Effect.FLUSH)
         return self.flushed
 
     def page_bytes(self) -> int:
@@ -221,6 +222,9 @@ class WritableDatabase:
         )
         member.resources.callback(self.store.close)
         member.resources.callback(self.flusher.close)
+
+    def close_clean(self, on_progress: Callable[[float], None]) -> None:
+        self.flusher.flush_now(on_progress)
 
     def switch(self, new: WritableDatabase) -> RetiredGeneration:
         """Durably makes another generation the current one."""

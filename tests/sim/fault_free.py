@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from kvnode.base.codes import Code
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT
+from kvnode.state.lessor import CHECKPOINT_SECONDS
 from tests.oracle.requests import Request
+from tests.sim.member import Member
 from tests.sim.simulation import Simulation
 from tests.sim.world import MS, SECOND
 
@@ -21,6 +24,8 @@ class FaultFreeCluster(Simulation):
             heartbeat_ms=heartbeat_ms,
             election_ms=election_ms,
             gateways=1,
+            checkpoint_seconds=CHECKPOINT_SECONDS,
+            quota_bytes=QUOTA_BYTES_DEFAULT,
             pre_vote=True,
             check_quorum=True,
         )
@@ -36,6 +41,10 @@ class FaultFreeCluster(Simulation):
         self.term = self.first.node.term
         self.others = [m for m in self.members.values() if m is not self.first]
 
+    @property
+    def client_member(self) -> Member:
+        return self.others[0] if self.others else self.first
+
     def wait(self, seconds: float) -> None:
         self.world.run(self.world.now + int(seconds * SECOND))
 
@@ -46,16 +55,16 @@ class FaultFreeCluster(Simulation):
             self.world.run(self.world.now + 5 * MS)
 
     def write(self, request: Request, seconds: float = 5) -> None:
-        """Executes a request through a follower."""
+        """Executes a request through a follower, or through the only member."""
         codes: list[int] = []
         self.checks.record(request)
-        self.others[0].gateway.paths.own.propose(
+        self.client_member.gateway.paths.own.propose(
             request.kind, request.encode(), lambda code, _: codes.append(code)
         )
         self.until(lambda: codes == [Code.OK], seconds)
 
     def has_lease(self) -> bool:
-        return bool(self.others[0].machine.lease_count())
+        return bool(self.client_member.machine.lease_count())
 
     def has_kept_its_leader(self) -> bool:
         return self.leader() is self.first and self.first.node.term == self.term

@@ -7,16 +7,16 @@ produce them. `faults` schedules each scenario at its own rate.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from kvnode.base.integer_types import MemberID
 from kvnode.net.frames import Frame
+from kvnode.net.members import MemberOp
 from kvnode.raft.configuration import Change, ChangeType
 from kvnode.raft.errors import ProposalRefusedError
 from kvnode.raft.types import Role
-from tests.sim.world import MS, SECOND
+from tests.sim.effects import Effect
+from tests.sim.world import MS, SECOND, Steps
 
 if TYPE_CHECKING:
     from tests.sim.faults import Faults
@@ -35,6 +35,7 @@ class FaultScenarios:
         self.world = faults.world
         self.network = faults.network
         self.absent_until = 0
+        self.is_shrinking = False
 
     def leader(self) -> Member | None:
         """Returns the leader if it is running and is not the only member."""
@@ -118,9 +119,8 @@ class FaultScenarios:
             return
         voters = [v for v in leader.node.configuration.voters if v != leader.id]
         if voters:
-            with suppress(ProposalRefusedError):
-                leader.node.transfer_leadership(self.world.random.choice(voters))
-            leader.turn()
+            target = self.world.random.choice(voters)
+            self.faults.maintenance.request(leader, MemberOp.MOVE_LEADER, target)
         # More clients read from the old leader once the new one has served some requests.
         self.world.after(
             self.world.between(50 * MS, 300 * MS), partial(self.pin_readers, leader, SECOND)
@@ -199,55 +199,81 @@ class FaultScenarios:
 
         self.world.after(500 * MS, strike)
 
-    def shrink_to_one(self) -> None:
-        """A leader becomes the sole voter before it has applied what the other has acknowledged."""
-        leader = self.leader()
-        if leader is None or leader.link is None or len(leader.node.configuration.voters) != 2:
+    # --- appliers that lag ----------------------------------------------------------------------
+
+    def hung_applier(self) -> None:
+        """The leader's applier hangs while leases expire. Late keep-alives follow its kill."""
+        leader = self.sim.leader()
+        if leader is None or leader.link is None or leader.link.frozen:
             return
-        self.faults.count("two voters shrink to one")
+        self.faults.count("hung applier")
         applier = leader.link
         applier.frozen = True
 
-        def remove() -> None:
-            if self.leader() is not leader or self.faults.ended or leader.corrupt:
-                return
-            others = [voter for voter in leader.node.configuration.voters if voter != leader.id]
-            if len(others) == 1:
-                with suppress(ProposalRefusedError):
-                    leader.node.propose_configuration(Change(ChangeType.REMOVE, others[0]))
-                leader.turn()
-                self.pin_readers(leader, SECOND)
+        def kill() -> None:
+            if leader.link is applier and not self.faults.ended:
+                leader.lose_applier()
+                self.sim.leases.renew_within(100 * MS)
+            applier.thaw()
 
-        self.world.after(300 * MS, remove)
-        self.world.after(900 * MS, applier.thaw)
+        self.world.after(self.world.between(SECOND, 4 * SECOND), kill)
+
+    def shrink_to_one(self) -> None:
+        if not self.is_shrinking:
+            self.faults.count("removal of all voters but one")
+            self.world.spawn(self._remove_voters())
+
+    def _remove_voters(self) -> Steps:
+        """Often the last voter has not yet applied what the other has acknowledged."""
+        self.is_shrinking = True
+        while not self.faults.ended and (leader := self.leader()) and not leader.node.sole:
+            voters = leader.node.configuration.voters
+            leaving = self.sim.members[self.world.random.choice(voters)]
+            if len(voters) == 2 and leaving is not leader and (applier := leader.link):
+                applier.frozen = True
+                self.world.after(900 * MS, applier.thaw)
+                for client in self.world.random.sample(self.sim.clients, 2):
+                    client.plan_burst(leaving, 0, [client.new_lease()])
+                yield 300 * MS
+                self.pin_readers(leader, SECOND)
+                self.sim.leases.renew_within(600 * MS)
+            self.faults.maintenance.request(leader, MemberOp.REMOVE, leaving.id)
+            yield SECOND
+        self.is_shrinking = False
 
     # --- two quorums ----------------------------------------------------------------------------
 
     def split_during_change(self) -> None:
-        """Proposes a change of voters, then cuts the leader and a new voter off from the others."""
+        """Requests a change of members, then cuts the leader and a new one off from the others."""
         leader = self.leader()
-        if leader is None or not self.faults.can_lose_voter(leader):
-            return
+        if leader is not None and self.faults.can_lose_voter(leader):
+            self.faults.count("membership change and partition")
+            self.world.spawn(self._change_and_split(leader))
+
+    def _change_and_split(self, leader: Member) -> Steps:
         voters = [v for v in leader.node.configuration.voters if v != leader.id]
-        new = [MemberID(self.sim.next_id)] if len(voters) < 3 else []
-        try:
-            leader.node.propose_configuration(
-                Change(ChangeType.ADD_VOTER, new[0])
-                if new
-                else Change(ChangeType.REMOVE, self.world.random.choice(voters))
-            )
-        except ProposalRefusedError:
+        new = [next(self.sim.new_ids)] if len(voters) < 3 else []
+        op = MemberOp.ADD if new else MemberOp.REMOVE
+        self.faults.maintenance.request(leader, op, self.world.random.choice(new or voters))
+        until = self.world.now + 300 * MS  # the leader may first wait for a round of heartbeats
+        while not leader.node.log.changes and self.world.now < until:
+            yield MS
+        yield self.world.between(0, 6 * MS)
+        if not self.faults.ended:
+            for name in (leader.id, *new):
+                self.network.isolate(name, list(voters), inward=True, outward=True)
+            self.faults.restore_later(self.network.cut.clear)
+
+    def overlapping_changes(self) -> None:
+        """Calls Raft directly, because consensus never gives it a second change to refuse."""
+        leader = self.leader()
+        if leader is None:
             return
-        self.faults.count("membership change and partition")
-        self.sim.changes += 1
-        for member in new:
-            self.sim.add_member(member)
+        self.faults.count("two membership changes at once")
+        try:
+            for _ in range(2):
+                leader.node.propose_configuration(Change(ChangeType.UPDATE, leader.id))
+        except ProposalRefusedError:
+            if leader.node.log.changes:
+                self.world.count(Effect.OVERLAPPING_CHANGE)
         leader.turn()
-
-        def part() -> None:
-            if not self.faults.ended:
-                for name in (leader.id, *new):
-                    self.network.isolate(name, list(voters), inward=True, outward=True)
-
-        self.world.after(self.world.between(1 * MS, 8 * MS), part)
-        self.faults.restore_later(self.network.cut.clear)

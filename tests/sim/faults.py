@@ -1,4 +1,4 @@
-"""Injects faults and operator actions. The seed decides how often each kind occurs."""
+"""Injects faults, maintenance and bursts. The seed decides how often each kind occurs."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from kvnode.base.integer_types import MemberID
-from kvnode.net.frames import Defrag, Frame
-from kvnode.raft.configuration import Change, ChangeType, Configuration
-from kvnode.raft.errors import ProposalRefusedError
+from tests.sim.effects import Effect
 from tests.sim.fault_scenarios import FaultScenarios
+from tests.sim.maintenance import Maintenance
 from tests.sim.readers import TABLE_POINTS
-from tests.sim.world import MS, SECOND
+from tests.sim.workloads import Workloads
+from tests.sim.world import MS, SECOND, Steps
 
 if TYPE_CHECKING:
     from tests.sim.gateway import Gateway
@@ -33,13 +32,6 @@ POINTS = [
     "committed",
     "results",
 ]
-DEFRAG_POINTS = [
-    "defrag-copy",
-    "defrag-copied",
-    "defrag-caught",
-    "defrag-switch",
-    "defrag-switched",
-]
 SNAPSHOT_POINTS = [
     "snapshot-chunk",
     "snapshot-sent",
@@ -51,6 +43,7 @@ SNAPSHOT_POINTS = [
 ]
 OLD_DISK_US = 6 * SECOND
 GATEWAY_PAUSES_US_MAX = (300 * MS, 2 * SECOND, 10 * SECOND)
+RESET_DELAY_US = 200 * MS  # a reset loses the frames of this long
 FREQUENT_SECONDS = 2
 OUTAGE_US = 3 * SECOND  # without an acknowledged write
 
@@ -67,61 +60,76 @@ class Faults:
         self.old_disks = 0
         # Exit notifications have their own generator, so they don't affect seeds without them.
         self.alarms = Random(sim.world.seed) if sim.world.seed % 3 == 0 else None
+        self.maintenance = Maintenance(self)
+
+    def kinds(self) -> list[tuple[Callable[[], None], float, Effect]]:
+        """Returns each kind, the average seconds between two, and the effect that it aims at."""
+        maintenance, workloads, scenarios = self.maintenance, Workloads(self), FaultScenarios(self)
+        return [
+            (self.kill, 8, Effect.WAL_REPLAY),
+            (self.power, 10, Effect.POWER_LOSS),
+            (self.all_lose_power, 40, Effect.CLUSTER_RESTART),
+            (self.crash_at, 6, Effect.FAILPOINT),
+            (self.crash_at_table, 6, Effect.MEMTABLE_FAILPOINT),
+            (self.kill_applier, 10, Effect.NEW_APPLIER),
+            (self.kill_gateway, 8, Effect.GATEWAY_EXIT),
+            (self.freeze, 12, Effect.CONSENSUS_STALL),
+            (self.freeze_applier, 14, Effect.APPLY_LAG),
+            (self.pause_gateway, 4, Effect.GATEWAY_STALL),
+            (self.slow_applier, 14, Effect.APPLY_LAG),
+            (self.slow_gateway, 10, Effect.GATEWAY_BACKLOG),
+            (self.clock, 14, Effect.CLOCK_DRIFT),
+            (self.partition, 9, Effect.LEADER_LOST),
+            (self.one_way, 12, Effect.ONE_WAY_FRAME),
+            (self.lossy, 12, Effect.MESSAGE_GAP),
+            (self.slow_member, 14, Effect.DELAYED_MESSAGE),
+            (self.reset_connection, 5, Effect.RECONNECTION),
+            (self.false_alarm, 12, Effect.EXIT_NOTIFICATION),
+            (self.fall_behind, 40, Effect.SNAPSHOT),
+            (self.slow_disk, 12, Effect.SLOW_FSYNC),
+            (self.disk_error, 25, Effect.DISK_ERROR),
+            (self.full_disk, 20, Effect.FAILED_FLUSH),
+            (self.full_log_disk, 30, Effect.DISK_FULL_REFUSAL),
+            (self.old_disk, 20, Effect.OLD_DISK),
+            (self.corruption, 20, Effect.REPAIR),
+            (maintenance.clean_restart, 12, Effect.CLEAN_STOP),
+            (maintenance.rolling_restart, 40, Effect.ROLLING_RESTART),
+            (maintenance.change_members, 5, Effect.MEMBER_ADDED),
+            (maintenance.transfer, 15, Effect.LEADER_MOVED),
+            (maintenance.defragment, 14, Effect.DEFRAGMENTATION),
+            (workloads.range_writes, 20, Effect.QUEUED_WRITE),
+            (workloads.many_leases, 20, Effect.KEEP_ALIVE),
+            (workloads.fill_wal, 30, Effect.WAL_WITHOUT_ROOM),
+            (workloads.exceed_quota, 50, Effect.NOSPACE_CLEARED),
+            (workloads.long_read, 12, Effect.LONG_READ),
+            (scenarios.isolated_leader, 25, Effect.DEPOSED_LEADER_READ),
+            (scenarios.delayed_leader, 25, Effect.DEPOSED_LEADER_READ),
+            (scenarios.frozen_leader, 35, Effect.DEPOSED_LEADER_READ),
+            (scenarios.split_during_change, 30, Effect.CHANGE_IN_PARTITION),
+            (scenarios.overlapping_changes, 40, Effect.OVERLAPPING_CHANGE),
+            (scenarios.late_read_index, 25, Effect.LATE_READ_INDEX),
+            (scenarios.resent_to_a_full_disk, 25, Effect.REFUSED_PROPOSAL),
+            (scenarios.shrink_to_one, 60, Effect.ONE_VOTER_LEFT),
+            (scenarios.hung_applier, 40, Effect.EXPIRY_AT_APPLIER_EXIT),
+            (scenarios.long_partition, 40, Effect.WRITE_TIMEOUT),
+            (scenarios.long_freeze, 60, Effect.GATEWAY_STALL),
+            (scenarios.blocked_consensus, 40, Effect.EXPIRED_PROPOSAL),
+        ]
 
     def plan(self) -> None:
         """Picks a random subset of the fault kinds and schedules each at its own rate."""
-        scenarios = FaultScenarios(self)
-        kinds: list[tuple[Callable[[], None], float]] = [
-            (self.kill, 8),
-            (self.power, 10),
-            (self.all_lose_power, 40),
-            (self.crash_at, 6),
-            (self.partition, 9),
-            (self.one_way, 12),
-            (self.lossy, 12),
-            (self.slow_disk, 12),
-            (self.disk_error, 25),
-            (self.freeze, 12),
-            (self.slow_member, 14),
-            (self.slow_applier, 14),
-            (self.clock, 14),
-            (self.old_disk, 30),
-            (self.change_members, 7),
-            (self.transfer, 20),
-            (self.kill_applier, 10),
-            (self.freeze_applier, 14),
-            (self.kill_gateway, 8),
-            (self.pause_gateway, 4),
-            (self.slow_gateway, 10),
-            (self.corruption, 25),
-            (scenarios.isolated_leader, 25),
-            (scenarios.delayed_leader, 25),
-            (scenarios.frozen_leader, 35),
-            (scenarios.split_during_change, 30),
-            (self.defragment, 14),
-            (self.crash_at_table, 6),
-            (self.full_disk, 20),
-            (self.full_log_disk, 30),
-            (self.fall_behind, 40),
-            (scenarios.late_read_index, 25),
-            (scenarios.resent_to_a_full_disk, 25),
-            (scenarios.shrink_to_one, 20),
-            (scenarios.long_partition, 40),
-            (scenarios.long_freeze, 60),
-            (scenarios.blocked_consensus, 40),
-        ]
+        kinds = self.kinds()
         if self.only:
-            named = {kind.__name__: kind for kind, _ in kinds}
+            named = {kind.__name__: kind for kind, _, _ in kinds}
             for name in self.only:
                 self.schedule(named[name], FREQUENT_SECONDS)
             return
         random = self.world.random
-        for kind, seconds in kinds:
-            if random.random() < 0.35:
-                continue
-            self.schedule(kind, seconds * random.choice([0.7, 1.5, 3]))
-        if self.alarms is not None:
-            self.schedule(self.false_alarm, 12)
+        # With few kinds, each is frequent, and the cluster is healthy enough for long procedures.
+        share = random.choice([0.15, 0.3, 0.6])
+        for kind, seconds, _ in kinds:
+            if random.random() < share:
+                self.schedule(kind, seconds * share * random.choice([1.2, 2.5, 5]))
         # A run without a fault would prove nothing.
         self.world.after(random.randrange(5, 50) * SECOND, self.kill)
 
@@ -146,7 +154,7 @@ class Faults:
         self.network.restore()
         for member in self.sim.members.values():
             member.slow_disk = member.slow_applier = member.disk_full = False
-            member.log_disk_full = False
+            member.log_disk_full = member.disk.is_full = False
             member.crash_at = None
             member.disk.faults.clear()
             if member.frozen:
@@ -324,6 +332,7 @@ class Faults:
             if (
                 self.ended
                 or not member.up
+                or member.is_stopping
                 or member.gone
                 or leader is None
                 or leader is member
@@ -367,6 +376,7 @@ class Faults:
             len(configuration.voters) >= 3
             and len(here) == len(configuration.voters)
             and not node.log.changes
+            and not self.maintenance.may_remove_member
             and not any(m.corrupt or (m.stale and not m.gone) for m in self.sim.members.values())
         )
 
@@ -395,6 +405,23 @@ class Faults:
             others: list[object] = [i for i in self.sim.members if i != member.id]
             self.network.isolate(member.id, others, inward=inward, outward=not inward)
             self.restore_later(self.network.cut.clear)
+
+    def reset_connection(self) -> None:
+        """Resets a member's connections. Nobody's timeout expires, but some frames are lost."""
+        member = self.victim()
+        if member is not None and member.net is not None:
+            self.count("connection reset")
+            self.world.spawn(self._reset_with_frames_in_flight(member))
+
+    def _reset_with_frames_in_flight(self, member: Member) -> Steps:
+        others = [other for other in self.sim.members if other != member.id]
+        for other in others:
+            self.network.late[member.id, other] = RESET_DELAY_US
+        yield RESET_DELAY_US
+        for other in others:
+            self.network.late.pop((member.id, other), None)
+            if member.net is not None:
+                member.net.reset(other)
 
     def fall_behind(self) -> None:
         """Cuts a follower off for so long that it may need a snapshot."""
@@ -477,75 +504,3 @@ class Faults:
             self.count("clock rate change")
             member.set_rate(self.sim.draw_rate(wild=True))
             self.restore_later(lambda: member.set_rate(self.sim.draw_rate()))
-
-    # --- the operator ---------------------------------------------------------------------------
-
-    def defragment(self) -> None:
-        """Requests a defragmentation, and sometimes crashes the member during it."""
-        gateway = self.victim_gateway()
-        if gateway is not None and (member := gateway.host).link is not None:
-            self.count("defragmentation")
-            gateway.applier.send(Frame.DEFRAG, Defrag(1).encode())
-            if member.crash_at is None and self.world.chance(0.3):
-                point = self.world.random.choice(DEFRAG_POINTS)
-                member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)
-
-    def transfer(self) -> None:
-        leader = self.sim.leader()
-        if leader is not None and not leader.frozen:
-            try:
-                leader.node.transfer_leadership(
-                    self.world.random.choice(leader.node.configuration.voters)
-                )
-            except ProposalRefusedError:
-                return
-            self.count("leadership transfer")
-            leader.turn()
-
-    def change_members(self) -> None:
-        """Proposes one or several membership changes. The leader may refuse some of them."""
-        for _ in range(self.world.random.choice([1, 1, 3])):
-            self.change_once()
-
-    def change_once(self) -> None:
-        """Proposes one membership change."""
-        leader = self.sim.leader()
-        # A quarantined member doesn't vote, so no other member may leave until it is repaired.
-        corrupt = any(m.corrupt for m in self.sim.members.values() if not m.gone)
-        if leader is None or leader.frozen or corrupt:
-            return
-        change = self.choose_change(leader.node.configuration)
-        try:
-            leader.node.propose_configuration(change)
-        except ProposalRefusedError:
-            return
-        self.sim.changes += 1
-        self.count("membership change")
-        self.world.log_step(f"{leader.id} proposes {change}")
-        if change.type in (ChangeType.ADD_LEARNER, ChangeType.ADD_VOTER):
-            self.sim.add_member(change.member)
-        elif change.type == ChangeType.PROMOTE:
-            self.count("promotion")
-        elif change == (ChangeType.REMOVE, leader.id):
-            self.count("removal of the leader")
-        leader.turn()
-
-    def choose_change(self, configuration: Configuration) -> Change:
-        random, sim = self.world.random, self.sim
-        voters, learners = configuration
-        lost = [m for m in configuration.members() if sim.members[m].gone]
-        new = MemberID(sim.next_id)
-        if lost:
-            return Change(ChangeType.REMOVE, lost[0])
-        if learners and random.random() < 0.7:
-            kind = ChangeType.PROMOTE if random.random() < 0.85 else ChangeType.REMOVE
-            return Change(kind, random.choice(learners))
-        roll = random.random()
-        if len(voters) < 4:
-            if roll < 0.1:
-                return Change(ChangeType.UPDATE, random.choice(voters))
-            return Change(ChangeType.ADD_LEARNER, new)
-        if roll < 0.15:
-            return Change(ChangeType.ADD_VOTER, new)
-        kind = ChangeType.ADD_LEARNER if roll < 0.35 else ChangeType.REMOVE
-        return Change(kind, random.choice(voters))

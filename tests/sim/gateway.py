@@ -15,33 +15,42 @@ from typing import TYPE_CHECKING, Any
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared.counters import COMMIT, QUARANTINE, SOLE, STORED_MAX
+from kvnode._core.shared.work import replace_time
 from kvnode.base import failpoint
 from kvnode.base.codes import Code, Kind
 from kvnode.net.frames import (
-    Defragged,
     Frame,
+    LeaseAnswer,
+    LeaseQuery,
     ProcessHello,
     ProcessRole,
+    ProposalRefusal,
     ReadIndex,
     ReadIndexOk,
     split_deadline,
 )
 from kvnode.net.link import GONE, LinkMessage
-from kvnode.proto.rpc_pb2 import LeaseKeepAliveRequest, RangeRequest
+from kvnode.proto.rpc_pb2 import RangeRequest
+from kvnode.server.consensus.leases.routing import ANSWER_FRAMES
 from kvnode.server.gateway import gateway as real
 from kvnode.server.gateway.cluster_view import ClusterView
 from kvnode.server.gateway.readiness import Readiness
+from kvnode.server.gateway.requests.lease_service import LEASE_RESPONSES
 from kvnode.server.gateway.requests.paths import create_paths
+from kvnode.server.gateway.shutdown import Shutdown
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 from tests.ext.local_clients import LocalClients
+from tests.oracle.requests import UserChange
+from tests.sim import compactions
 from tests.sim.clients import LOG_IN_AGAIN, TRY_AGAIN, Operation
+from tests.sim.effects import Effect
 from tests.sim.gateway_loop import GatewayLoop
 from tests.sim.links import Party, Server
 from tests.sim.readers import View
 from tests.sim.users import Users
 from tests.sim.watchers import Hub
-from tests.sim.world import Crashed
+from tests.sim.world import MS, SECOND, Crashed
 from tests.support.checkers.wakeups import unscheduled_work
 
 if TYPE_CHECKING:
@@ -85,6 +94,7 @@ class Link:
         self.stalled = False
         self.applied_at_request: dict[int, int] = {}
         """For each request of a read index, the last index that any member had applied."""
+        self.applied_at_lease_request: dict[int, int] = {}  # the same, by token
 
     def connect(
         self,
@@ -110,8 +120,11 @@ class Link:
         if kind == Frame.READ_INDEX:
             (number,) = ReadIndex.numbers.unpack(payload)
             self.applied_at_request[number] = self.gateway.host.sim.checks.last_applied
-        elif kind == Frame.KEEP_ALIVE:
-            self.gateway.host.sim.leases.on_keep_alives(split_deadline(payload)[1])
+        elif kind in ANSWER_FRAMES:
+            sim, (_, query) = self.gateway.host.sim, split_deadline(payload)
+            token = LeaseQuery.decode(query).token
+            self.applied_at_lease_request.setdefault(token, sim.checks.last_applied)
+            sim.leases.on_request(self.gateway.host, kind, query)
         elif kind == Frame.PROPOSE:
             self.gateway.host.sim.late_writes.on_proposed(self.gateway, split_deadline(payload)[1])
         self.connection.server.arrive(self.connection, kind, payload)
@@ -122,10 +135,16 @@ class Link:
         if message.kind == Frame.READ_INDEX_OK:
             number, index = ReadIndexOk.numbers.unpack(message.payload)
             host.sim.checks.on_read_index(host, index, self.applied_at_request[number])
-        if message.kind == Frame.DEFRAGGED and not Defragged.decode(message.payload).code:
-            host.sim.world.faults["defragmentation completed"] += 1
+        elif message.kind in LEASE_RESPONSES:
+            answer = LeaseAnswer.decode(message.payload)
+            host.sim.leases.check_lessor(answer.index, self.applied_at_lease_request[answer.token])
+        elif message.kind == Frame.REFUSED:
+            is_late = ProposalRefusal.decode(message.payload).code == Code.TIMEOUT
+            host.sim.world.count(Effect.EXPIRED_PROPOSAL if is_late else Effect.REFUSED_PROPOSAL)
         if not self.inbox:
             self.gateway.loop.on_input(self.on_readable)
+        elif self.gateway.loop.is_slow:
+            host.sim.world.count(Effect.GATEWAY_BACKLOG)
         self.inbox.append(message)
 
     def resume(self) -> None:
@@ -142,6 +161,12 @@ class Link:
                 self.on_down()
                 self.gateway.loop.call_soon(self._try_to_connect)
                 return
+            if message.kind == Frame.READ_INDEX_OK:
+                number, _ = ReadIndexOk.numbers.unpack(message.payload)
+                if number < self.gateway.paths.reads.request_number:
+                    self.gateway.world.count(Effect.LATE_READ_INDEX)
+            elif message.kind == Frame.RESULTS:
+                self.gateway.host.sim.late_writes.on_results(self.gateway)
             self.on_message(message)
         self.gateway.turns.now()
 
@@ -231,6 +256,9 @@ class Gateway:
         self.paths.writers.add(self.clients)
         self.users: Any = Users(self) if host.sim.accounts is not None else None
         self.writes = 0
+        self.served_index = 0  # in a read's `reply`: the applied index at which the read began
+        self.shutdown = Shutdown(self.turns, on_drained=lambda: None)
+        self.turns.drain_while(self.paths.has_open_requests)
 
     @property
     def has_database(self) -> bool:
@@ -239,7 +267,7 @@ class Gateway:
 
     @property
     def is_serving(self) -> bool:
-        return self.paths.availability.session_ready
+        return self.paths.availability.session_ready and not self.shutdown.draining
 
     def run(self) -> None:
         """Connects to consensus and to the applier."""
@@ -251,14 +279,22 @@ class Gateway:
         self.turns.every(real.TICK_SECONDS, self.tick)
 
     def guard(self, call: Callable[[], object]) -> None:
-        """Runs `call` with the member's failpoint armed."""
+        """Runs `call` with the member's failpoint armed, and ends a gateway that has drained."""
         crash_at = self.host.crash_at
         if crash_at is not None:
             failpoint.put(crash_at[0], partial(self.crash, crash_at[0], alone=crash_at[2]))
+        if self.host.has_cold_cache:
+            replace_time(self.host.sim.slow_work_clock)
         try:
             call()
         finally:
             failpoint.armed.clear()
+            replace_time(None)
+        if self.loop.is_stopped:
+            self.host.lose_gateway(self)
+        elif self.host.has_cold_cache and self.paths.reads.queue.long_reads:
+            self.host.has_cold_cache = False
+            self.loop.pause_now(self.world.between(MS, 2 * SECOND))
 
     def crash(self, point: str, alone: bool) -> bool:
         """Kills this gateway, or its whole member, at a failpoint."""
@@ -274,7 +310,7 @@ class Gateway:
 
     def exit(self) -> None:
         """Ends the process, without any cleanup in shared memory."""
-        self.loop.is_stopped = True
+        self.loop.stop()
         self.consensus.close()
         self.applier.close()
         self.hub.close()
@@ -293,10 +329,8 @@ class Gateway:
         """Handles one attempt of a client's operation, as the native port would."""
         self.admit(token, partial(self.execute, operation, reply), reply)
 
-    def keep_alive(self, lease: int, reply: Reply, token: bytes) -> None:
-        body = LeaseKeepAliveRequest(ID=lease).SerializeToString()
-        submit = partial(self.paths.leases.calls.submit, Kind.LEASE_KEEP_ALIVE, body, reply)
-        self.admit(token, submit, reply)
+    def ask_lessor(self, kind: Kind, body: bytes, reply: Reply, token: bytes) -> None:
+        self.admit(token, partial(self.paths.leases.calls.submit, kind, body, reply), reply)
 
     def status(self, sent_at_arrival: int) -> None:
         """Opens the turn's snapshot, as `LocalMember.header` does for Status and other calls."""
@@ -325,8 +359,16 @@ class Gateway:
     def execute(self, operation: Operation, reply: Reply, user: int) -> None:
         request, counters, checks = operation.request, self.counters, self.host.sim.checks
         attempt = (self.incarnation, operation.session, operation.sequence)
+        read_at: list[int] = []
 
         def done(code: int, refused: bool, body: bytes) -> None:
+            compactions.check_response(self.host, operation, code, body)
+            if operation.sequence:
+                self.count_write(operation, code, refused)
+            elif code == Code.COMPACTED:
+                code = TRY_AGAIN
+            else:
+                self.served_index = read_at[0] if read_at else self.snapshot_index()
             if refused and code in NOT_DONE:
                 checks.open_attempts[attempt] -= 1
             if code in NO_ANSWER or (refused and code in NOT_DONE):
@@ -348,7 +390,7 @@ class Gateway:
             if self.writes % NEARLY_FULL_EVERY == 0:
                 counters.set(STORED_MAX, self.host.machine.stored_bytes + NEARLY_FULL_BYTES)
         elif not operation.serializable and counters.get(COMMIT) & SOLE:
-            self.host.sim.sole_reads += 1
+            self.world.count(Effect.SOLE_VOTER_READ)
         self.clients.send(
             self.paths.dispatcher,
             request.kind,
@@ -358,11 +400,24 @@ class Gateway:
             operation.sequence,
             done,
             is_wanted=lambda: not operation.is_cancelled,
+            on_read=lambda: read_at.append(self.snapshot_index()),
         )
         counters.set(STORED_MAX, stored_max)
         self.turns.soon()
 
-    def served_index(self) -> int:
+    def count_write(self, operation: Operation, code: int, refused: bool) -> None:
+        if self.clients.has_waited:
+            self.world.count(Effect.QUEUED_WRITE)
+        if code == Code.TIMEOUT:
+            self.world.count(Effect.WRITE_TIMEOUT)
+        elif code == Code.NO_SPACE and refused:
+            self.world.count(Effect.DISK_FULL_REFUSAL)
+        elif code == Code.NO_SPACE and self.host.consensus.quota.raised:
+            self.world.count(Effect.NOSPACE_REFUSAL)
+        elif not code and isinstance(operation.request, UserChange):
+            self.world.count(Effect.USER_CHANGE)
+
+    def snapshot_index(self) -> int:
         """Returns the applied index of the snapshot that is answering reads."""
         reader = self.view.reader
         return reader.applied_index if reader is not None else 0

@@ -1,7 +1,4 @@
-"""Deliberate bugs with several gateways, and with leases. `bugs` lists and runs them.
-
-Release 0.5 had the first four.
-"""
+"""Deliberate bugs with several gateways, which release 0.5 had. `bugs` lists and runs them."""
 
 from __future__ import annotations
 
@@ -11,11 +8,10 @@ from pytest import MonkeyPatch as Patch
 
 from kvnode._core.gateway.deadlines import Deadlines
 from kvnode._core.shared.counters import GATEWAY_LIVENESS, gateway_slot
-from kvnode.server.applier.gc_job import WatchTracker
 from kvnode.server.gateway.readiness import Readiness
 from kvnode.server.gateway.requests import paths
 from kvnode.server.gateway.requests.linearizable_reads import LinearizableReads
-from kvnode.state.lessor import Lessor
+from tests.sim.seeds import aim
 
 
 def heartbeat_of_a_dead_gateway_stays(patch: Patch) -> None:
@@ -49,24 +45,8 @@ def single_member_ignores_a_long_stall(patch: Patch) -> None:
     patch.setattr(paths, "Deadlines", lambda *arguments: Deadlines(*arguments[:3], math.inf))
 
 
-def gc_does_not_wait_for_watches(patch: Patch) -> None:
-    patch.setattr(WatchTracker, "poll", lambda tracker, compact_revision: None)
-
-
-def keep_alive_renews_too_little(patch: Patch) -> None:
-    """The lessor answers a keep-alive with the full TTL, but counts from a second earlier."""
-    original = Lessor.renew
-
-    def renew(lessor: Lessor, ids: bytes, now: int, count: bool = True) -> tuple[bytes, bool]:
-        return original(lessor, ids, max(now - 1_000_000, 0), count)
-
-    patch.setattr(Lessor, "renew", renew)
-
-
-GATEWAY_BUGS = [
-    heartbeat_of_a_dead_gateway_stays,
-    turn_reuses_an_old_snapshot,
-    single_member_ignores_a_long_stall,
-    gc_does_not_wait_for_watches,
-    keep_alive_renews_too_little,
-]
+OPTIONS = {
+    heartbeat_of_a_dead_gateway_stays: aim(15, "kill_gateway"),
+    turn_reuses_an_old_snapshot: aim(30, "pause_gateway", initial_members=1),
+    single_member_ignores_a_long_stall: aim(20, "pause_gateway", initial_members=1),
+}

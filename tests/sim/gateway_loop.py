@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from tests.sim.effects import Effect
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class GatewayLoop:
         self.is_stopped = self.is_paused = self.is_slow = False
         self.stall_seconds = stall_seconds
         self.stalled_until = 0  # in the world's time, or 0 if it has never stalled
-        self._ran_at = self.time()
+        self.ran_at = self.time()
         self._scheduled: list[Handle] = []
         self._inputs: list[Handle] = []
         self._iteration: deque[Handle] = deque()
@@ -70,6 +71,9 @@ class GatewayLoop:
         handle = Handle(partial(call, *arguments))
         self.world.after(int(seconds * SECOND / self.host.rate), partial(self._schedule, handle))
         return handle
+
+    def stop(self) -> None:
+        self.is_stopped = True
 
     # --- the simulator's side -------------------------------------------------------------------
 
@@ -92,6 +96,11 @@ class GatewayLoop:
         separate a request's arrival from its turn.
         """
         self._next_pause_us = duration_us
+
+    def pause_now(self, duration_us: int) -> None:
+        self.is_paused = True
+        self.world.after(duration_us, self.resume)
+        self.world.log_step(f"a gateway of {self.host.id} pauses for {duration_us} us")
 
     def resume(self) -> None:
         """Ends a pause, or cancels one that has not begun."""
@@ -117,9 +126,10 @@ class GatewayLoop:
         self._will_step = False
         if not self.is_running:
             return
-        ran_at, self._ran_at = self._ran_at, self.time()
-        if self._ran_at - ran_at > self.stall_seconds:
+        ran_at, self.ran_at = self.ran_at, self.time()
+        if self.ran_at - ran_at > self.stall_seconds:
             self.stalled_until = self.world.now
+            self.world.count(Effect.GATEWAY_STALL)
         if not self._iteration:
             self.world.random.shuffle(self._inputs)
             self._iteration.extend(self._scheduled + self._inputs)
@@ -129,8 +139,6 @@ class GatewayLoop:
                 self.guard(call)
                 break
         if self._next_pause_us and self._scheduled and self.world.chance(PAUSE_CHANCE):
-            self.is_paused = True
-            self.world.after(self._next_pause_us, self.resume)
-            self.world.log_step(f"a gateway of {self.host.id} pauses for {self._next_pause_us} us")
+            self.pause_now(self._next_pause_us)
         if self._iteration or self._scheduled or self._inputs:
             self.wake()

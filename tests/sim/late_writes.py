@@ -4,6 +4,7 @@ Such a history is linearizable, because a failed write may take effect at any la
 `checks` accepts it. These checks keep their own times, and ignore the product's deadlines:
 
  - No member forwards a write later than the request timeout after its gateway has last read it.
+   While the write waits in a queue, each result of another write starts that timeout again.
  - In the log, an abandoned write precedes every write that began long enough after its failure.
 
 A single member has no request timeout. Only this applies to it, and to all other members too:
@@ -14,6 +15,7 @@ A single member has no request timeout. Only this applies to it, and to all othe
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from kvnode.raft.types import Message
@@ -26,7 +28,6 @@ if TYPE_CHECKING:
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
-QUEUE_SECONDS = 0.5  # the timeout starts again if a write leaves a queue while results arrive
 UNNOTICED_SECONDS = 2  # a gateway that was frozen no longer than this takes its input for new
 
 
@@ -38,11 +39,28 @@ class LateWrites:
         self.read_at: dict[tuple[int, int, int], int] = {}
         """On the member's own clock, by gateway, session and sequence."""
         self.writes: dict[tuple[int, int], Operation] = {}  # by session and sequence
+        self.result_at: dict[int, tuple[int, int]] = {}
+        """When each gateway last got results, on its member's clock and in the world's time."""
+        self.proposed: set[tuple[int, int, int, int]] = set()  # the keys of `read_at`, with a slot
+        self.queued_until: Counter[tuple[int, int]] = Counter()  # by session and sequence
+
+    def on_results(self, gateway: Gateway) -> None:
+        self.result_at[gateway.incarnation] = gateway.host.own_clock(), self.sim.world.now
+
+    def _on_queue_left(self, attempt: tuple[int, int, int]) -> None:
+        clock, time = self.result_at.get(attempt[0], (0, 0))
+        if clock > self.read_at.get(attempt, clock):
+            self.read_at[attempt] = clock
+            self.queued_until[attempt[1:]] = max(time, self.queued_until[attempt[1:]])
 
     def on_proposed(self, gateway: Gateway, batch: bytes) -> None:
         stall_end = gateway.loop.stalled_until
-        if stall_end and gateway.host.gateway_count > 1:
-            for group in parse_batch(batch):
+        for group in parse_batch(batch):
+            attempt = gateway.incarnation, group["session"], group["sequence"]
+            if (*attempt, group["slot"]) not in self.proposed:  # otherwise it is being resent
+                self.proposed.add((*attempt, group["slot"]))
+                self._on_queue_left(attempt)
+            if stall_end and gateway.host.gateway_count > 1:
                 operation = self.writes.get((group["session"], group["sequence"]))
                 if operation is not None and operation.last_arrival < stall_end:
                     raise self.sim.violated(
@@ -66,7 +84,7 @@ class LateWrites:
                 if attempt not in self.read_at:
                     continue
                 age = (member.own_clock() - self.read_at[attempt]) / SECOND
-                if age > TIMEOUT_SECONDS + QUEUE_SECONDS:
+                if age > TIMEOUT_SECONDS:
                     raise self.sim.violated(
                         f"{member.id} forwards a write {age:.1f} s after it has read it"
                     )
@@ -79,7 +97,8 @@ class LateWrites:
         for failed in executed:
             if not (failed.is_abandoned and failed.has_deadline):
                 continue
-            safe_from = failed.last_arrival + in_member_us + sim.network.longest_delay_us
+            since = max(failed.last_arrival, self.queued_until[failed.session, failed.sequence])
+            safe_from = since + in_member_us + sim.network.longest_delay_us
             for newer in executed:
                 if newer.start > safe_from and newer.index < failed.index:
                     later = (newer.start - failed.last_arrival) / SECOND

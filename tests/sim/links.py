@@ -16,6 +16,7 @@ from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_heade
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.raft.codec import decode_message
 from kvnode.raft.types import PROPOSE
+from tests.sim.effects import Effect
 
 if TYPE_CHECKING:
     from tests.sim.loop import Loop
@@ -120,14 +121,16 @@ class Net:
             return
         header = PeerHeader(kind, CLUSTER_ID, source.id, to, source.incarnation)
         head = header.encode(self.senders.format)
+        # Each connection has a route of its own.
+        route = b"%d/%d/%d" % (source.id, source.starts, source.sim.network.resets[source.id, to])
 
         def arrive() -> None:
             if target.net is not None:
-                target.net.arrive(source, head, payload)
+                target.net.arrive(source, route, head, payload)
 
         source.sim.network.send(source.id, to, lambda: target.deliver(arrive))
 
-    def arrive(self, source: Member, head: bytes, payload: bytes) -> None:
+    def arrive(self, source: Member, route: bytes, head: bytes, payload: bytes) -> None:
         """Checks the sender of a frame from another member, then queues or refuses the frame."""
         verdict = self.senders.check(head)
         if isinstance(verdict, FrameRefusal):
@@ -139,8 +142,12 @@ class Net:
         if verdict.kind == PeerFrame.MESSAGE:
             self.member.sim.checks.on_frame(self.member, source, verdict.incarnation, is_raft=True)
         elif verdict.kind == PeerFrame.LEASE_REQUEST:
-            self.member.sim.leases.on_keep_alives(Forwarded.decode(payload).payload)
-        self.inbox.append(ReceivedFrame(verdict.sender, verdict.kind, payload, b""))
+            forwarded = Forwarded.decode(payload)
+            self.member.sim.leases.on_request(self.member, forwarded.kind, forwarded.payload)
+        network = self.member.sim.network
+        if (self.member.id, source.id) in network.cut:
+            network.world.count(Effect.ONE_WAY_FRAME)
+        self.inbox.append(ReceivedFrame(verdict.sender, verdict.kind, payload, route))
         self.member.loop.ready(NET)
 
     def notify_exit(self, member: int) -> None:
@@ -148,7 +155,17 @@ class Net:
         self.gone.add(member)
         self.member.loop.ready(NET)
 
+    def reset(self, member: int) -> None:
+        """Resets the connection to another member. ZeroMQ dials again by itself."""
+        self.member.sim.network.resets[self.member.id, member] += 1
+        self.reconnected.add(member)
+        self.member.loop.ready(NET)
+
     def receive(self) -> list[ReceivedFrame]:
+        if self.gone:
+            self.member.sim.world.count(Effect.EXIT_NOTIFICATION)
+        if self.reconnected:
+            self.member.sim.world.count(Effect.RECONNECTION)
         received, self.inbox = self.inbox, []
         return received
 

@@ -34,7 +34,7 @@ class Loop:
         self._due: list[Callback] = []
         self._at_end: list[Callback] = []
         self._idle: Callable[[], bool] = lambda: False
-        self._scheduled = self._stopped = self._idle_wanted = False
+        self._scheduled = self.is_stopped = self._idle_wanted = False
         self._blocked_until = 0
         self._turn_by = -1  # the time that `turn_within` has requested
 
@@ -86,7 +86,7 @@ class Loop:
         self.after(seconds * self.world.random.random(), again)
 
     def stop(self) -> None:
-        self._stopped = True
+        self.is_stopped = True
 
     # --- the simulator's side -------------------------------------------------------------------
 
@@ -103,16 +103,16 @@ class Loop:
         self.world.after(duration_us, self._wake)
 
     def _schedule(self) -> None:
-        if not self._scheduled and not self._stopped:
+        if not self._scheduled and not self.is_stopped:
             self._scheduled = True
             self.world.after(self.process.wake_delay(), self._wake)
 
     def _wake(self) -> None:
-        if not self._stopped:
+        if not self.is_stopped:
             self.process.deliver(self.turn)
 
     def _on_timer(self) -> None:
-        if self._scheduled or self._stopped:
+        if self._scheduled or self.is_stopped:
             return
         if self.process.on_time():
             self.process.guard(self.turn)
@@ -121,7 +121,7 @@ class Loop:
 
     def turn(self) -> None:
         """Runs one turn."""
-        if self._stopped or self.world.now < self._blocked_until:
+        if self.is_stopped or self.world.now < self._blocked_until:
             return
         self._scheduled = False
         self._turn_by = -1
@@ -131,11 +131,11 @@ class Loop:
         for fd in ready:
             if fd in self._callbacks:
                 self._callbacks[fd]()
-                if self._stopped:
+                if self.is_stopped:
                     return
         for callback in due + self._at_end:
             callback()
-            if self._stopped:
+            if self.is_stopped:
                 return
         if self._idle_wanted:
             self._idle_wanted = bool(ready) or self._idle()

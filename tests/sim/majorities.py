@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from kvnode.raft.configuration import EMPTY, apply_change, decode_change
 from kvnode.raft.ready import Ready
 from kvnode.raft.types import ENTRY_CONFIGURATION, Entry
+from tests.sim.effects import Effect
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -52,6 +53,8 @@ class Majorities:
         if entry.type == ENTRY_CONFIGURATION:
             self.old_configuration = self.configuration
             self.configuration = apply_change(self.configuration, decode_change(entry.data))
+            if len(self.old_configuration.voters) > len(self.configuration.voters) == 1:
+                self.sim.world.count(Effect.ONE_VOTER_LEFT)
 
     def _check(self, entry: Entry) -> None:
         synced = {member.id for member in self.sim.members.values() if has_synced(member, entry)}

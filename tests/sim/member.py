@@ -12,7 +12,6 @@ import os
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from random import Random
 from typing import TYPE_CHECKING
 from unittest import mock
 
@@ -23,23 +22,24 @@ from kvnode.base import failpoint
 from kvnode.base.errors import CallerError, DiskError
 from kvnode.base.integer_types import MemberID
 from kvnode.base.system.system_calls import memfd_create
-from kvnode.base.system.thread_activity import Activity, ActivityMonitor
 from kvnode.base.trees import TREE_LEASES
-from kvnode.base.versions import FORMAT
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ProcessHello
 from kvnode.net.peers.peer_frames import START_BYTES, incarnation_after
 from kvnode.raft.errors import LogLostError
 from kvnode.raft.node import RaftNode
-from kvnode.raft.ready import Ready
 from kvnode.server.consensus import startup
 from kvnode.server.consensus.consensus import Consensus, create_consensus
+from kvnode.server.consensus.leases import expiry
 from kvnode.server.process import EXIT_REMOVED, InitialMember, NodeLayout, ProcessContext
 from kvnode.storage.quarantine import QuarantineFile
+from kvnode.storage.wal.disk import NoSpaceError
 from kvnode.storage.wal.log import Log
 from tests.ext.memory_store import MemStore
 from tests.sim.applier import ApplierProcess
+from tests.sim.consensus import CheckedNode, ConsensusIO
 from tests.sim.databases import Database
+from tests.sim.effects import Effect
 from tests.sim.folder import Folder
 from tests.sim.gateway import Gateway
 from tests.sim.links import CLUSTER_ID, Net, Server
@@ -56,116 +56,6 @@ CHUNK_BYTES = 8 << 10
 BACKLOG_BYTES = 6000
 LOG_KEPT_BYTES = 6000
 LOG = -1  # the WAL's descriptor
-
-
-class MemberRandom(Random):
-    """A node's random generator. It also gives `CheckedNode` a reference to its member."""
-
-    member: Member
-
-
-class CheckedNode(RaftNode):
-    """A Raft node that passes every Ready to the simulator's checks."""
-
-    @property
-    def member(self) -> Member:
-        random = self.config.random
-        assert isinstance(random, MemberRandom)
-        return random.member
-
-    def tick(self) -> None:
-        self.member.consensus.check()
-        super().tick()
-
-    def ready(self) -> Ready | None:
-        ready = super().ready()
-        if ready is not None:
-            self.member.sim.checks.on_ready(self.member, ready)
-        return ready
-
-    def set_quarantine(self, in_quarantine: bool) -> None:
-        if in_quarantine and not self.in_quarantine:
-            self.member.sim.checks.on_quarantine(self.member)
-        super().set_quarantine(in_quarantine)
-
-
-class Space:
-    """Replaces `DiskSpace` for the WAL's disk, which is either empty or nearly full."""
-
-    path = "a disk in memory"
-    reserve = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
-
-    def __init__(self, member: Member) -> None:
-        self.member = member
-
-    def free(self) -> int:
-        return self.reserve // 4 if self.low() else 1 << 40
-
-    def low(self) -> bool:
-        return self.member.log_disk_full
-
-    def text(self) -> str:
-        return "the disk is almost full"
-
-    def segment_bytes(self, wanted: int) -> int:
-        return wanted
-
-
-class StartFiles:
-    """Replaces `start_files.StartFiles`. It forgets fencing: safety must not depend on it."""
-
-    def __init__(self, member: Member) -> None:
-        self.member = member
-
-    def load(self) -> dict[int, int]:
-        return dict(self.member.known_starts)
-
-    def save(self, known: dict[int, int]) -> None:
-        self.member.known_starts = dict(known)
-
-    def fence_off(self, why: str) -> None:
-        pass
-
-    def format(self) -> int:
-        return FORMAT
-
-    def set_format(self, format: int) -> None:
-        assert format == FORMAT
-
-    def close(self) -> None:
-        pass
-
-
-class ConsensusIO:
-    """Replaces `server/consensus/startup.ConsensusIO`."""
-
-    def __init__(self, member: Member) -> None:
-        self.member = member
-        self.counters = member.counters
-        self.disk = member.disk
-        self.random = MemberRandom(f"{member.sim.world.seed}/{member.id}/{member.starts}")
-        self.random.member = member
-        self.activity = ActivityMonitor(lambda _: Activity())  # a simulated turn takes no time
-
-    def wall_us(self) -> int:
-        """A change of leader sets this clock back by a little or by much, or forward."""
-        skew_ms = (0, 20_000, -90_000)[self.member.id % 3]
-        return (1_800_000_000_000 + skew_ms) * 1000 + int(self.member.sim.world.now)
-
-    def space(self) -> Space:
-        return Space(self.member)
-
-    def snapshots(self) -> Folder:
-        return self.member.folder
-
-    def start_files(self) -> StartFiles:
-        return StartFiles(self.member)
-
-    def read_database(self) -> LayeredStore:
-        return self.member.open_for_read()
-
-    def peers(self) -> Net:
-        return Net(self.member)
 
 
 class Member:
@@ -195,6 +85,7 @@ class Member:
         self.resources = ExitStack()
         self.waiting = False  # consensus has started and waits for the applier's HELLO
         self.up = self.gone = self.stale = self.older = False
+        self.is_stopping = False  # its supervisor has got SIGTERM, and starts no more processes
         self.starts = 0
         self.history = b""  # the numbers of the data directory's starts
         self.known_starts: dict[int, int] = {}
@@ -206,6 +97,9 @@ class Member:
         self.leader_seen_at = 0
         self.history_lost_at = 0
         """When the applier was last allowed to drop records that a watch still needed."""
+        self.half_full_at = 0
+        self.has_cold_cache = False
+        """Its gateways wait for the disk, so the next read of many keys pauses halfway."""
         self.net: Net | None = None
         self.slow_disk = self.slow_applier = self.frozen = self.writing = False
         self.sync_us = 0  # is added to each write of the WAL
@@ -261,7 +155,15 @@ class Member:
     def lacks_space(self) -> bool:
         """Whether a disk is full, or the node has not noticed yet that it has room again."""
         pressure = self.counters.get(DB_DISK_PRESSURE) or self.counters.get(WAL_DISK_PRESSURE)
-        return self.disk_full or self.log_disk_full or bool(pressure)
+        return self.disk_full or self.log_disk_full or self.disk.is_full or bool(pressure)
+
+    @property
+    def is_half_full(self) -> bool:
+        """Whether the database takes over half of the quota."""
+        return 2 * self.machine.used_bytes() > self.sim.quota_bytes
+
+    def serving_gateways(self) -> list[Gateway]:
+        return [gateway for gateway in self.gateways.values() if gateway.is_serving]
 
     def has_lease(self, lease: int) -> bool:
         with self.observer.begin_read() as txn:
@@ -317,14 +219,16 @@ class Member:
 
     def start_gateway(self, number: int) -> None:
         """Starts a gateway, unless it is running."""
-        if number not in self.gateways:
+        if number not in self.gateways and not self.is_stopping:
             self.gateways[number] = gateway = Gateway(self, self.start_parameters(number))
             gateway.run()
 
     def lose_gateway(self, gateway: Gateway) -> None:
         """Kills only this gateway, and later starts its successor."""
-        self.gateways.pop(gateway.number).exit()
         world = self.sim.world
+        if self.up and gateway.consensus.connection in self.consensus.gateways:
+            world.count(Effect.GATEWAY_EXIT)
+        self.gateways.pop(gateway.number).exit()
         # The supervisor waits before it restarts a gateway that keeps crashing.
         pause_us = world.between(MS, 3 * SECOND if world.chance(0.3) else 50 * MS)
         self.later(pause_us, partial(self.start_gateway, gateway.number))
@@ -339,8 +243,7 @@ class Member:
 
         `read` also gets the highest revision that this member has sent so far (`member_order`).
         """
-        serving = [gateway for gateway in self.gateways.values() if gateway.is_serving]
-        if serving:
+        if serving := self.serving_gateways():
             gateway = self.gateways.get(number % self.gateway_count)
             if gateway not in serving:
                 gateway = serving[number % len(serving)]
@@ -349,7 +252,10 @@ class Member:
     def begin(self, hello: object) -> None:
         """Starts consensus from the contents of the disk."""
         start = self.start_parameters()
-        with mock.patch.object(startup, "RaftNode", CheckedNode):
+        with (
+            mock.patch.object(startup, "RaftNode", CheckedNode),
+            mock.patch.object(expiry, "CHECKPOINT_SECONDS", self.sim.checkpoint_seconds),
+        ):
             self.consensus = consensus = create_consensus(
                 start,
                 self.loop,
@@ -397,6 +303,9 @@ class Member:
             gateways=self.gateway_count,
             wal_segment_bytes=SEGMENT_BYTES,
             compaction_batch_limit=5,
+            quota_backend_bytes=self.sim.quota_bytes,
+            auto_promote=self.sim.auto_promote,
+            strict_reconfig_check=self.sim.strict_reconfig_check,
             flush_interval=self.sim.policy.seconds,
             scrub_period=1.0,
             initial_election_tick_advance=self.sim.world.chance(0.5),
@@ -479,6 +388,8 @@ class Member:
             failpoint.put(crash_at[0], lambda: self.point(crash_at[0]))
         try:
             call()
+            if self.loop.is_stopped:
+                self.crash(power=False, alone=True)
         except SystemExit as end:
             self.on_exit(end.code)
         except LogLostError as error:
@@ -500,6 +411,7 @@ class Member:
 
             def end() -> None:
                 self.sim.world.faults[f"crash at {name}"] += 1
+                self.sim.world.count(Effect.FAILPOINT)
                 self.crash(power, alone)
                 self.sim.restart_later(self, power)
 
@@ -526,14 +438,15 @@ class Member:
             if writer.queue and random.random() < 0.6:
                 writer.step(sync=random.random() < 0.5)
         self.sim.checks.on_crash(self)
-        self.sim.crashes += 1
-        self.disk = self.disk.crash(power)
+        written, self.disk = self.disk, self.disk.crash(power)
+        if power and self.disk.contents() != written.contents():
+            self.sim.world.count(Effect.POWER_LOSS)
         self.folder.crash(power)
         self.loop.stop()
         self.up = self.frozen = False
         self.crash_at = None
         self.net = None
-        self.sim.world.log_step(f"member {self.id} {'loses power' if power else 'is killed'}")
+        self.sim.world.log_step(f"member {self.id} {'loses power' if power else 'exits'}")
 
     @staticmethod
     def lose(applier: ApplierProcess | None) -> None:
@@ -544,7 +457,8 @@ class Member:
         """Kills only the applier, and later starts a new one on the same database."""
         applier = self.applier
         self.lose(applier)
-        self.sim.appliers_lost += 1
+        if self.up and any(work.expires for _, work in self.consensus.leases.appended):
+            self.sim.world.count(Effect.EXPIRY_AT_APPLIER_EXIT)
         for gateway in self.gateways.values():
             gateway.applier.on_server_exit()
         if self.up and applier is not None:
@@ -553,14 +467,16 @@ class Member:
             self.sim.restart_later(self, power_lost=False)
 
         def back() -> None:
-            if self.applier is applier and applier is not None and applier.dead:
+            if self.applier is applier and applier is not None and not self.is_stopping:
                 self.start_applier()
 
         self.later(self.sim.world.between(10 * MS, 2 * SECOND), back)
 
     def fatal(self, error: Exception) -> None:
         """Restarts consensus after an injected disk error. Any other error is a bug."""
-        if "[Errno 5]" not in str(error):
+        if "[Errno 5]" in str(error):
+            self.sim.world.count(Effect.DISK_ERROR)
+        elif not (isinstance(error, NoSpaceError) and self.disk.is_full):
             raise self.sim.violated(f"{self.id} exits without a disk fault: {error}") from error
         self.sim.world.log_step(f"member {self.id} exits: {type(error).__name__} {error}")
         self.crash(power=False, alone=True)
@@ -600,13 +516,14 @@ class Member:
         def done() -> None:
             self.writing = False
             writer.step()
+            if delay > 100 * MS:
+                world.count(Effect.SLOW_FSYNC)
             self.point("synced")
             self.loop.ready(LOG)
 
         self.later(delay, done)
 
-    # --- the database
-    # --------------------------------------------------------------------------------
+    # --- the database -----------------------------------------------------------------------------
 
     def open_for_read(self) -> LayeredStore:
         """Replaces `storage/store.open_for_read`."""

@@ -5,9 +5,15 @@ from __future__ import annotations
 import multiprocessing
 import time
 from collections.abc import Iterator
+from typing import Any
 
 from tests.sim.simulation import Report, Simulation
-from tests.sim.world import SafetyError
+from tests.sim.world import SECOND, SafetyError
+
+
+def aim(seconds: int, *kinds: str, **options: object) -> dict[str, Any]:
+    """Returns the options of a short run of three members, with only these kinds of faults."""
+    return {"initial_members": 3, "faulty_us": seconds * SECOND, "only": kinds, **options}
 
 
 def run_seed(seed: int) -> Report | str:

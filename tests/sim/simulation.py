@@ -17,10 +17,12 @@ from kvnode.base.integer_types import MemberID
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, tally
 from kvnode.raft.types import Role
+from kvnode.state.quota import is_well_below_quota, reaches_quota
 from kvnode.storage.flusher import FlushPolicy
-from tests.oracle.requests import UserChange
+from tests.sim import compactions
 from tests.sim.checks import Checks
 from tests.sim.clients import Client, Operation
+from tests.sim.effects import Effect
 from tests.sim.faults import Faults
 from tests.sim.late_writes import LateWrites
 from tests.sim.leases import LeaseChecks
@@ -30,6 +32,7 @@ from tests.sim.users import Accounts, Administrator, UserClient
 from tests.sim.watchers import WATCHERS, Watcher
 from tests.sim.world import MS, SECOND, Network, SafetyError, World
 from tests.support.checkers import invariants
+from tests.support.faults.work_clocks import always_jumping
 
 FAULTY_US = 60 * SECOND
 CONVERGE_US = 40 * SECOND
@@ -38,6 +41,8 @@ CLIENTS = 6
 GATEWAYS_MAX = 4
 MEMTABLE_BYTES = (16 << 10, 32 << 10, 64 << 10, 1 << 20)  # an empty table takes 5 KiB
 FLUSH_SECONDS = (0.3, 1.0, 3.0, 10.0)
+CHECKPOINT_SECONDS = (1, 2, 300)  # the longest TTL is 5 s
+QUOTA_BYTES = 384 << 10
 
 
 @dataclass
@@ -50,27 +55,8 @@ class Report:
     operations: int
     acknowledged: int
     retries: int
-    elections: int
-    snapshots: int
-    changes: int
-    crashes: int
-    watch_events: int
-    watch_streams: int
-    watch_compacted: int
-    expiries: int
-    sole_reads: int
-    reordered: int
-    old_detected: int
-    old_undetected: int
-    old_refused: int
-    appliers_lost: int
-    repaired: int
-    user_changes: int
-    flushes: int
-    stalls: int
-    bypasses: int
     faults: Counter[str]
-    longest_silence_us: int
+    effects: Counter[Effect]
 
 
 class Simulation:
@@ -86,11 +72,14 @@ class Simulation:
         heartbeat_ms: int = 100,
         election_ms: int = 1000,
         gateways: int = 0,
+        checkpoint_seconds: int = 0,
+        quota_bytes: int = QUOTA_BYTES,
         **options: object,
     ) -> None:
         """`only` names kinds of faults. They are then frequent, and no others occur.
 
-        Unless they are given, the seed chooses `initial_members`, and each member's `gateways`.
+        Unless they are given, the seed chooses `initial_members`, each member's `gateways`, and the
+        `checkpoint_seconds` of leases.
         """
         self.gateways = gateways
         self.faulty_us = faulty_us
@@ -104,6 +93,11 @@ class Simulation:
         self.drift = random.choice([0.0, 0.05, 0.3])
         self.pre_vote = bool(options.pop("pre_vote", random.random() < 0.85))
         self.policy = FlushPolicy(random.choice(FLUSH_SECONDS), random.choice(MEMTABLE_BYTES))
+        self.checkpoint_seconds = checkpoint_seconds or random.choice(CHECKPOINT_SECONDS)
+        self.quota_bytes = quota_bytes
+        self.auto_promote = random.random() < 0.6
+        self.strict_reconfig_check = random.random() < 0.7
+        self.slow_work_clock = always_jumping()
         self.options = {
             "message_bytes_max": random.choice([2000, 1 << 20]),
             "window_messages_max": random.choice([2, 256]),
@@ -118,7 +112,7 @@ class Simulation:
         self.late_writes = LateWrites(self)
         self.leases = LeaseChecks(self)
         self.member_order = MemberOrder(self)
-        self.slowest_rate = 1.0  # of any member's clock so far
+        self.slowest_rate = self.fastest_rate = 1.0  # of any member's clock so far
         self.members: dict[MemberID, Member] = {}
         self.history: list[Operation] = []
         self.observed: list[Operation] = []  # reads in the middle of an applier's step
@@ -126,17 +120,13 @@ class Simulation:
         self.converged = False  # stays False if the quorum is lost for good
         self.revision = 1
         self.written_at = 0  # when the last write was acknowledged
-        self.refused = self.retries = self.elections = self.snapshots = self.changes = 0
-        self.crashes = self.sole_reads = self.watch_compacted = 0
-        self.watch_events = self.watch_streams = 0
-        self.old_detected = self.old_undetected = self.old_refused = 0
-        self.appliers_lost = self.repaired = self.flushes = self.stalls = self.bypasses = 0
+        self.retries = 0
         self.small_bytes = random.choice([0, 200, 1 << 20])  # the size limit of a small entry
         count = initial_members or random.choice([1, 3, 3, 3, 3, 3, 5, 5])
         first = Configuration(tuple(MemberID(i + 1) for i in range(count)))
         for member in first.voters:
             self.members[member] = Member(self, member, first.voters)
-        self.next_id = count + 1
+        self.new_ids = map(MemberID, itertools.count(count + 1))
         if self.accounts is None:
             self.clients = [Client(self, number) for number in range(CLIENTS)]
         else:
@@ -153,6 +143,7 @@ class Simulation:
         drift = 0.6 if wild else self.drift
         rate = 1.0 + self.world.random.uniform(-drift, drift)
         self.slowest_rate = min(self.slowest_rate, rate)
+        self.fastest_rate = max(self.fastest_rate, rate)
         return rate
 
     def draw_gateway_count(self) -> int:
@@ -198,6 +189,7 @@ class Simulation:
             world.after(world.random.randrange(SECOND, 5 * SECOND), watcher.begin)
         self.faults.plan()
         self.leases.poll()
+        world.spawn(compactions.check_progress(self))
         for at in range(LOG_MATCHING_US, self.faulty_us, LOG_MATCHING_US):
             world.run(at)
             self.checks.log_matching()
@@ -216,8 +208,7 @@ class Simulation:
         world = self.world
         for member in list(self.members.values()):
             member.set_rate(1.0)
-            if not member.up and not member.gone and not member.stale:
-                member.start(power_lost=True)
+            self.restart(member, power_lost=True)
         world.run(world.now + 5 * SECOND)
         self.ended = True
         end = world.now + CONVERGE_US
@@ -261,10 +252,19 @@ class Simulation:
         states = {(m.machine.applied_index, m.machine.state_hash) for m in here if m.up}
         if len(states) != 1 or not all(m.up for m in here) or leader.machine.lease_count():
             return False
+        if not all(map(self.has_right_alarm, here)):
+            return False
         table = leader.consensus.membership.applied.table.members
         known = {row.id: row.incarnation for row in table.values()}
         # A single member does not publish its start count.
         return len(table) == 1 or all(known.get(m.id, m.incarnation) == m.incarnation for m in here)
+
+    def has_right_alarm(self, member: Member) -> bool:
+        """Returns whether a member's NOSPACE alarm agrees with the size of its database."""
+        used_bytes = member.machine.used_bytes()
+        if member.id in member.consensus.quota.raised:
+            return not is_well_below_quota(used_bytes, self.quota_bytes)
+        return not reaches_quota(used_bytes, self.quota_bytes)
 
     def describe(self, member: Member) -> str:
         if not member.up:
@@ -273,25 +273,25 @@ class Simulation:
         return (
             f"{member.id} {node.role.name} term {node.term} commit {node.log.committed} "
             f"applied {member.machine.applied_index} last {node.log.last_index}"
+            f"{'' if self.has_right_alarm(member) else ' with a wrong NOSPACE alarm'}"
         )
 
     # --- members --------------------------------------------------------------------------------
 
-    def add_member(self, member: MemberID) -> None:
-        """Starts a newly proposed member with an empty disk."""
-        if member not in self.members:
-            self.next_id += 1
-            self.members[member] = new = Member(self, member, ())
-            new.start()
+    def add_members(self, configuration: Configuration) -> None:
+        """Gives the members that have been added an empty disk, and starts them a little later."""
+        for member in configuration.members():
+            if member not in self.members:
+                self.members[member] = new = Member(self, member, ())
+                self.restart_later(new, power_lost=False)
 
     def restart_later(self, member: Member, power_lost: bool) -> None:
         delay = self.world.random.randrange(50, 4000) * MS
+        self.world.after(delay, lambda: self.restart(member, power_lost))
 
-        def start() -> None:
-            if not member.up and not member.gone and not member.stale:
-                member.start(power_lost)
-
-        self.world.after(delay, start)
+    def restart(self, member: Member, power_lost: bool) -> None:
+        if not (member.up or member.is_stopping or member.gone or member.stale):
+            member.start(power_lost)
 
     def on_removed(self, member: Member) -> None:
         """Permanently stops a member that was removed from the cluster."""
@@ -307,12 +307,8 @@ class Simulation:
         """
         if member.gone:
             return
-        if how == "detected":
-            self.old_detected += 1
-        elif how == "refused":
-            self.old_refused += 1
-        else:
-            self.old_undetected += 1
+        self.world.count(Effect.OLD_DISK)
+        self.world.faults[f"old disk, {how}"] += 1
         member.gone = True
         member.crash(power=False)
         self.world.log_step(f"member {member.id} has an old disk: {how}")
@@ -320,34 +316,13 @@ class Simulation:
     # --- reporting ------------------------------------------------------------------------------
 
     def report(self) -> Report:
-        done = sorted(o.end for o in self.history if o.end is not None and not o.code)
-        silence = max((b - a for a, b in itertools.pairwise(done)), default=0)
         return Report(
             self.world.seed,
             len(self.members),
             self.world.now,
             len(self.history),
-            len(done),
+            sum(o.end is not None and not o.code for o in self.history),
             self.retries,
-            self.elections,
-            self.snapshots,
-            self.changes,
-            self.crashes,
-            self.watch_events,
-            self.watch_streams,
-            self.watch_compacted,
-            self.leases.expiries,
-            self.sole_reads,
-            self.network.reordered,
-            self.old_detected,
-            self.old_undetected,
-            self.old_refused,
-            self.appliers_lost,
-            self.repaired,
-            sum(isinstance(o.request, UserChange) and o.end is not None for o in self.history),
-            self.flushes,
-            self.stalls,
-            self.bypasses,
             self.world.faults,
-            silence,
+            self.world.effects,
         )

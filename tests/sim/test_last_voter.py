@@ -35,14 +35,14 @@ def run(
         [follower] = (member for member in sim.members.values() if member is not leader)
         leaving, staying = (leader, follower) if leader_leaves else (follower, leader)
         leader.node.propose_configuration(Change(ChangeType.REMOVE, leaving.id))
-        sim.changes += 1
+        sim.faults.count("removal")
         attack(sim, leaving, staying)
         leader.turn()
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sim.faults, "plan", lambda: sim.world.after(4 * SECOND, remove))
         sim.run()
-    assert sim.changes and sim.converged
+    assert sim.world.faults["removal"] and sim.converged
 
 
 def cut_power(member: Member) -> None:

@@ -14,6 +14,7 @@ from kvnode.proto.rpc_pb2 import WatchResponse
 from tests.sim import bugs, proposal_bugs
 from tests.sim.__main__ import is_full_run, summary
 from tests.sim.bugs import BUGS, SEEDS_MAX, Patch, catch
+from tests.sim.effects import Effect
 from tests.sim.simulation import Report, Simulation
 from tests.sim.wakeup_bugs import WAKEUP_BUGS
 from tests.sim.watchers import Watcher
@@ -60,7 +61,7 @@ def test_a_run_frees_its_descriptors_and_memtables() -> None:
     gc.collect()
     before = in_use()
     simulation = Simulation(2, initial_members=1, faulty_us=5 * SECOND)
-    assert simulation.run().flushes > 0
+    assert simulation.run().effects[Effect.FLUSH] > 0
     assert in_use() == before
 
 
@@ -68,7 +69,8 @@ def test_a_run_frees_its_descriptors_and_memtables() -> None:
 @pytest.mark.parametrize("first", range(FAST_SEEDS, FAST_SEEDS + SLOW_SEEDS, PART_SEEDS))
 def test_many_seeds(first: int) -> None:
     reports = run(first, PART_SEEDS)
-    assert any(r.stalls for r in reports) and any(r.bypasses for r in reports)
+    for effect in (Effect.WRITE_STALL, Effect.MEMTABLE_BYPASS):
+        assert any(report.effects[effect] for report in reports)
 
 
 @pytest.mark.from_source

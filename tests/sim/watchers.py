@@ -7,8 +7,8 @@ At the end, `check` compares the events with the model's history. Each matching 
 exactly once, in order and with the right fields, and no revision may be split. No event may be
 missing up to a response's revision, and none at all once the cluster has converged.
 
-`Hub` checks that a compaction cancels no watch that was up to date, unless its gateway has paused
-for long, or its member has lacked space or installed a snapshot.
+`Hub` checks that a compaction neither cancels a watch that was up to date nor drops its prev_kv,
+unless its gateway has paused for long, or its member has lacked space or installed a snapshot.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from kvnode.proto import kv_pb2, rpc_pb2
 from tests.ext.local_calls import LocalCalls
 from tests.oracle.mvcc import Mvcc, in_range
 from tests.oracle.watch import WatchSpec
+from tests.sim.effects import Effect
 from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
@@ -128,11 +129,16 @@ class Hub:
             order.on_read(member, "a new watch", revision, self.sent_at_arrival[handle])
         else:
             order.on_response(member, revision)
-        if response.compact_revision and handle in self.up_to_date:
+        watcher, _ = self.streams[handle]
+        lacks_prev_kv = watcher.spec.prev_kv and any(
+            event.kv.version != 1 and not event.HasField("prev_kv") for event in response.events
+        )
+        if (response.compact_revision or lacks_prev_kv) and handle in self.up_to_date:
             paused_us = member.own_clock() - self.turn_clock_us
             if paused_us < PAUSE_US_MAX and member.history_lost_at < self.turn_at:
+                harm = "drops the prev_kv of" if lacks_prev_kv else "cancels"
                 raise member.sim.violated(
-                    f"a compaction cancels a watch on {member.id} that was up to date "
+                    f"a compaction {harm} a watch on {member.id} that was up to date "
                     f"{paused_us / SECOND:.3f} s before"
                 )
         self.up_to_date.discard(handle)
@@ -202,7 +208,6 @@ class Watcher:
     def reopen(self) -> None:
         """Opens a new stream at a random gateway of a random member."""
         self.stream += 1
-        self.sim.watch_streams += 1
         self.buffered, self.expected = {}, 0
         self.received_at = self.sim.world.now
         self.is_open = False
@@ -287,11 +292,12 @@ class Watcher:
                     f"{response.compact_revision}"
                 )
             seen.compacted = self.next = response.compact_revision
-            self.sim.watch_compacted += 1
+            self.sim.world.count(Effect.COMPACTED_WATCH)
             self.reopen()
             return
         seen.responses.append(response)
-        self.sim.watch_events += len(response.events)
+        if response.events:
+            self.sim.world.count(Effect.WATCH_EVENT)
         if not response.fragment:
             if revision < seen.upto:
                 raise self.sim.violated(f"{self.name} went back from {seen.upto} to {revision}")

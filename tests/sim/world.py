@@ -8,11 +8,17 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from random import Random
+
+from tests.sim.effects import Effect
 
 MS = 1000
 SECOND = 1000 * MS
+
+Steps = Iterator[int]
+"""An activity that takes time. It yields the microseconds to wait before each further step."""
 
 
 class SafetyError(AssertionError):
@@ -36,7 +42,8 @@ class World:
         self.now = 0
         self.steps = 0
         self.wake_ups = 0  # of consensus or an applier, even if its turn was scheduled already
-        self.faults: Counter[str] = Counter()
+        self.faults: Counter[str] = Counter()  # what was injected
+        self.effects: Counter[Effect] = Counter()  # what the members went through
         self.trace: list[str] | None = None
         self._due: list[tuple[int, int, Callable[[], None]]] = []
         self._count = 0
@@ -45,6 +52,11 @@ class World:
         """Calls `call` after `delay` microseconds."""
         self._count = count = self._count + 1
         heapq.heappush(self._due, (self.now + delay if delay > 0 else self.now, count, call))
+
+    def spawn(self, steps: Steps) -> None:
+        """Runs the next of `steps` now, and the others when they are due."""
+        if (delay := next(steps, None)) is not None:
+            self.after(delay, partial(self.spawn, steps))
 
     def run(self, until: int) -> None:
         """Runs all events up to the time `until`."""
@@ -68,6 +80,9 @@ class World:
         if (self._count, self.wake_ups) != before:
             text = f"{process} sleeps although it has work"
             raise SafetyError(f"seed {self.seed} at {self.now / SECOND:.3f} s: {text}")
+
+    def count(self, effect: Effect) -> None:
+        self.effects[effect] += 1
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
@@ -94,41 +109,46 @@ class Network:
         self.slow: dict[object, int] = {}
         self.late: dict[tuple[object, object], int] = {}  # extra delay per link
         self.cut: set[tuple[object, object]] = set()
-        self.sent = self.delivered = self.lost = self.repeated = self.reordered = 0
+        self.resets: Counter[tuple[object, object]] = Counter()
+        """How often each link's connection was reset, which loses the messages in flight."""
+        self.has_gap: set[tuple[object, object]] = set()  # links that have just lost a message
+        self.sent = 0
         self.longest_delay_us = 0
         self.newest: dict[tuple[object, object], int] = {}
 
     def send(self, source: object, target: object, arrive: Callable[[], None]) -> None:
         """Schedules `arrive` to run at the target once, twice or never."""
-        world = self.world
-        if (source, target) in self.cut or (self.loss and world.chance(self.loss)):
-            self.lost += 1
+        world, link = self.world, (source, target)
+        if link in self.cut:
+            return
+        if self.loss and world.chance(self.loss):
+            self.has_gap.add(link)
             return
         self.sent = number = self.sent + 1
-        low, high = self.delay_us
-        for time in range(2 if self.repeat and world.chance(self.repeat) else 1):
-            delay = world.between(low, high)
-            if self.slow:
-                delay += self.slow.get(target, 0)
-            if self.late:
-                delay += self.late.get((source, target), 0)
+        resets = self.resets.get(link)
+        extra_delay = self.slow.get(target, 0) + self.late.get(link, 0)
+
+        def deliver() -> None:
+            if link in self.cut or self.resets.get(link) != resets:
+                return
+            newest = self.newest.get(link, 0)
+            if number > newest:
+                self.newest[link] = number
+            else:
+                is_copy = number == newest
+                world.count(Effect.REPEATED_MESSAGE if is_copy else Effect.REORDERED_MESSAGE)
+            if link in self.has_gap:
+                self.has_gap.remove(link)
+                world.count(Effect.MESSAGE_GAP)
+            if extra_delay:
+                world.count(Effect.DELAYED_MESSAGE)
+            arrive()
+
+        for _ in range(2 if self.repeat and world.chance(self.repeat) else 1):
+            delay = world.between(*self.delay_us) + extra_delay
             if world.chance(self.long_delays):
                 delay += world.between(0, 3 * SECOND if world.chance(0.1) else 50 * MS)
-            self.repeated += time
             self.longest_delay_us = max(self.longest_delay_us, delay)
-
-            def deliver() -> None:
-                if (source, target) in self.cut:
-                    self.lost += 1
-                    return
-                self.delivered += 1
-                pair = (source, target)
-                if self.newest.get(pair, 0) > number:
-                    self.reordered += 1
-                else:
-                    self.newest[pair] = number
-                arrive()
-
             world.after(delay, deliver)
 
     def isolate(self, name: object, others: list[object], inward: bool, outward: bool) -> None:

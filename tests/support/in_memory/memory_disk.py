@@ -136,6 +136,7 @@ class MemDisk:
         self.faults: dict[str, Callable[[int], None]] = {}
         self.calls: dict[str, int] = {}
         self.writers: list[MemWriter] = []
+        self.is_full = False  # no more blocks can be allocated
         self.share = False  # reads return views, for tests that read one large file often
 
     def _call(self, name: str) -> None:
@@ -174,6 +175,9 @@ class MemDisk:
         other.names = copied(self.names)
         other.history = [copied(names) for names in self.history]
         return other
+
+    def contents(self) -> dict[str, bytearray]:
+        return {path: file.data for path, file in self.names.items()}
 
     def _changed(self, before: dict[str, MemFile]) -> None:
         self.history.append(before)
@@ -230,10 +234,12 @@ class MemDisk:
     def allocate(self, handle: int, size: int) -> None:
         self._call("allocate")
         file = self.handles[handle]
+        if self.is_full and size > len(file.data):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         file.data.extend(bytes(max(0, size - len(file.data))))
 
     def can_spare(self, folder: str, size: int) -> bool:
-        return True
+        return not self.is_full
 
     def fill_zeros(self, handle: int, size: int) -> None:
         self._call("fill_zeros")

@@ -1,0 +1,60 @@
+"""Deliberate bugs with leases. `bugs` lists and runs them."""
+
+from __future__ import annotations
+
+import itertools
+
+from pytest import MonkeyPatch as Patch
+
+from kvnode.server.consensus.leases.routing import LeaseRequest, LeaseRequests
+from kvnode.state.lessor import Lessor
+from tests.sim.seeds import aim
+
+
+def keep_alive_renews_too_little(patch: Patch) -> None:
+    """The lessor answers a keep-alive with the full TTL, but counts from a second earlier."""
+    original = Lessor.renew
+
+    def renew(lessor: Lessor, ids: bytes, now: int, count: bool = True) -> tuple[bytes, bool]:
+        return original(lessor, ids, max(now - 1_000_000, 0), count)
+
+    patch.setattr(Lessor, "renew", renew)
+
+
+def every_tenth_keep_alive_gets_no_ttl(patch: Patch) -> None:
+    original, calls = Lessor.renew, itertools.count(1)
+
+    def renew(lessor: Lessor, ids: bytes, now: int, count: bool = True) -> tuple[bytes, bool]:
+        ttls, needs_checkpoint = original(lessor, ids, now, count)
+        return ttls if next(calls) % 10 else bytes(len(ttls)), needs_checkpoint
+
+    patch.setattr(Lessor, "renew", renew)
+
+
+def lease_time_never_pauses(patch: Patch) -> None:
+    patch.setattr(Lessor, "time", lambda lessor, now: now)
+
+
+def lease_time_ignores_a_frozen_gateway(patch: Patch) -> None:
+    original = Lessor.tick
+    patch.setattr(Lessor, "tick", lambda lessor, now, heartbeats=(): original(lessor, now))
+
+
+def keep_alive_without_a_quorum_round(patch: Patch) -> None:
+    """A leader takes its own commit index, without asking whether it still leads."""
+    original = LeaseRequests.add
+
+    def add(requests: LeaseRequests, request: LeaseRequest) -> None:
+        request.round, request.read_index = 0, requests.node.log.committed
+        original(requests, request)
+
+    patch.setattr(LeaseRequests, "add", add)
+
+
+OPTIONS = {
+    keep_alive_renews_too_little: aim(10, "many_leases", initial_members=1),
+    every_tenth_keep_alive_gets_no_ttl: aim(10, "many_leases", initial_members=1),
+    lease_time_never_pauses: aim(15, "freeze", "many_leases", initial_members=1),
+    lease_time_ignores_a_frozen_gateway: aim(15, "pause_gateway", "many_leases", initial_members=1),
+    keep_alive_without_a_quorum_round: aim(15, "delayed_leader", "many_leases"),
+}
