@@ -19,6 +19,8 @@ from kvnode.state.quota import ALARM_NOSPACE, Alarm, is_well_below_quota, reache
 
 log = logging.getLogger("consensus")
 
+FORWARD_AGAIN_SECONDS = 2.0
+
 
 def alarm_batch(kind: Kind, alarm: str, member: int, on: bool) -> bytes:
     """Build the proposal that raises or clears a member's "NOSPACE" or "CORRUPT" alarm."""
@@ -45,6 +47,7 @@ class QuotaMonitor:
     used_bytes: int = 0
     raised: dict[int, bool] = field(default_factory=dict)  # by member: whether the quota did it
     proposed: set[_AlarmChange] = field(default_factory=set)
+    forward_again_at: float = 0.0
 
     def on_report(self, used_bytes: int, alarms: list[Alarm]) -> None:
         """Record the applier's live bytes and the active alarms."""
@@ -78,6 +81,13 @@ class QuotaMonitor:
         new = sorted(wanted - self.proposed)
         self.proposed = wanted
         return [alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member, on) for member, on, _ in new]
+
+    def on_follower_tick(self, now: float) -> None:
+        """Repeat a change that has had no effect. It may have been lost on its way to the leader,
+        and an alarm that is never cleared would refuse all new data until the next election."""
+        if now >= self.forward_again_at:
+            self.forward_again_at = now + FORWARD_AGAIN_SECONDS
+            self.forget()
 
     def forget(self) -> None:
         """Forget refused proposals, so that they are repeated."""
