@@ -29,6 +29,7 @@ class FaultFreeCluster(Simulation):
             pre_vote=True,
             check_quorum=True,
         )
+        self.auto_promote = self.strict_reconfig_check = True
         self.network.delay_us = (50, 200)
         for member in self.members.values():
             member.set_rate(1.0)

@@ -210,3 +210,40 @@ def test_a_copy_that_does_not_fit_waits_for_gc_that_has_not_begun() -> None:
         patch.setattr(space, "fits", lambda _: False)
         applier.defrag.request(Mock())
         assert applier.defrag.phase is DefragPhase.WAITING_FOR_SPACE
+
+
+def test_a_follower_repeats_a_lost_change_of_its_nospace_alarm() -> None:
+    with fault_free_cluster() as sim:
+        sim.write(Put(b"k"))
+        sim.wait(1)
+        follower, alarms = sim.others[0], sim.first.consensus.quota
+        for quota_bytes, raised in [(1, {follower.id: True}), (sim.quota_bytes, {})]:
+            sim.network.cut.add((follower.id, sim.first.id))
+            follower.consensus.quota.quota_bytes = quota_bytes
+            sim.wait(0.2)
+            sim.network.cut.clear()
+            assert alarms.raised != raised
+            sim.wait(3)
+            assert alarms.raised == raised and sim.has_kept_its_leader()
+
+
+def test_a_restarted_follower_ignores_the_result_of_an_earlier_membership_change() -> None:
+    with fault_free_cluster() as sim:
+        follower, codes = sim.others[0], []
+
+        def restart_and_request(op: MemberOp, member: int) -> None:
+            follower.crash(power=False)
+            sim.restart(follower, power_lost=False)
+            sim.until(follower.serving_gateways, 1)
+            follower.gateway.paths.admin.change_member(
+                op, member, None, lambda code, _: codes.append(code), b""
+            )
+            sim.wait(0.05)
+
+        sim.wait(3)
+        sim.first.applier.frozen = True  # the leader answers once it has applied earlier changes
+        restart_and_request(MemberOp.PROMOTE, sim.first.id)
+        restart_and_request(MemberOp.REMOVE, 99)
+        sim.first.applier.thaw()
+        sim.until(lambda: codes, 1)
+        assert codes == [Code.MEMBER_NOT_FOUND]

@@ -77,7 +77,8 @@ class LeaseRequests:
         self.open: list[LeaseRequest] = []
         self.size = 0  # of the open requests, in bytes
         self.by_token: dict[tuple[Peer | int, int], LeaseRequest] = {}  # by (origin, token)
-        self.last_number = 0
+        # The numbers start at random, because the leader may still answer this member's last run.
+        self.last_number = node.config.random.getrandbits(62)
         self.last_leader = 0  # 0 if that was this member
         members.handlers[PeerFrame.LEASE_REQUEST] = self.on_forwarded
         members.handlers[PeerFrame.LEASE_RESPONSE] = self.on_response

@@ -72,7 +72,8 @@ class MemberRequests:
         self.applied = applied
         self.queue: deque[MemberRequest] = deque()
         self.forwarded: dict[int, MemberRequest] = {}  # to the leader, by token
-        self.last_token = 0
+        # The tokens start at random, because the leader may still answer this member's last run.
+        self.last_token = node.config.random.getrandbits(62)
         self.transfer: MemberRequest | None = None  # the leadership transfer in progress
         self.timeout = 2 * context.config.election_timeout / 1000
         self.proposer = MemberChangeProposer(
