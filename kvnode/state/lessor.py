@@ -42,7 +42,7 @@ The caller confirms leadership and sends the responses. The gateway enforces the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -77,6 +77,7 @@ class LeaseProposal(NamedTuple):
     batch: bytes
     ids: list[int]
     expires: bool
+    checkpoints: Sequence[tuple[int, int]] = ()  # (id, remaining seconds)
 
 
 @dataclass
@@ -134,6 +135,16 @@ class Lessor:
     def time(self, now: int) -> int:
         """Converts monotonic time to lease time."""
         return now - self._paused_us
+
+    def _catch_up(self, now: int) -> int:
+        """Excludes a stall that `tick` has not seen yet, and returns the lease time.
+
+        After a stall, input is handled before the next tick. A lease that is granted then would
+        count from the end of the stall, and that tick would add the whole stall to it.
+        """
+        if self._ticked_at is not None and now - self._ticked_at > STALL_US:
+            self.tick(now)
+        return self.time(now)
 
     def tick(self, now: int, heartbeats: Iterable[int] = ()) -> None:
         """Detects pauses. Call it before `take_work`, with the last heartbeat of each gateway that
@@ -199,7 +210,7 @@ class Lessor:
 
     def load(self, txn: ReadTxn, start: bytes, count_max: int, now: int) -> bytes | None:
         """Loads a part of the stored leases. Returns the key to continue at, or None if done."""
-        return self.clock.load(txn, start, count_max, self.time(now))
+        return self.clock.load(txn, start, count_max, self._catch_up(now))
 
     def load_done(self, index: int, now: int) -> None:
         """Marks the table as loaded at applied index `index`, and applies the queued events."""
@@ -216,20 +227,31 @@ class Lessor:
 
     def on_events(self, rows: bytes, now: int) -> None:
         """Applies the lease events in `rows`."""
-        granted, revoked = self.clock.on_events(rows, self.index, self.time(now))
+        granted, revoked = self.clock.on_events(rows, self.index, self._catch_up(now))
         self._batch.revoked += revoked
         if self._batch.is_full:
             self._backlog.charge(granted)
+
+    def expect(self, work: LeaseProposal) -> None:
+        """Marks the leases of an unapplied proposal again, after `on_events`.
+
+        The events are from earlier in the log, and may have overwritten its marks. For example, one
+        clears an older checkpoint, or grants a new lease with an id that this proposal revokes.
+        """
+        if work.expires:
+            self.clock.expect_revokes(work.ids)
+        else:
+            self.clock.expect_checkpoints(work.checkpoints)
 
     # --- requests
 
     def renew(self, ids: bytes, now: int, count: bool = True) -> tuple[bytes, bool]:
         """See LeaseClock.renew."""
-        return self.clock.renew(ids, self.time(now), count)
+        return self.clock.renew(ids, self._catch_up(now), count)
 
     def times(self, ids: bytes, now: int) -> bytes:
         """See LeaseClock.times."""
-        return self.clock.times(ids, self.time(now))
+        return self.clock.times(ids, self._catch_up(now))
 
     def take_clearing_checkpoint(self, ids: bytes) -> LeaseProposal | None:
         """Returns the checkpoint to propose before these keep-alives are answered, if any."""
@@ -288,7 +310,10 @@ class Lessor:
         return due[:count]
 
     def final_checkpoints(self, now: int) -> list[LeaseProposal]:
-        """Returns checkpoints for all leases that have used some time. Called at shutdown."""
+        """Returns checkpoints for all leases that have used some time.
+
+        Call it at shutdown, after a `tick`, and answer no keep-alive afterwards.
+        """
         points = self.clock.all_checkpoints(self.time(now)) if self.loaded else []
         return [
             self._checkpoint_work(points[first : first + FINAL_CHECKPOINTS_MAX])
@@ -298,7 +323,9 @@ class Lessor:
     def _checkpoint_work(self, points: list[tuple[int, int]]) -> LeaseProposal:
         body = encode_checkpoints(points)
         batch = build_batch([{"requests": [(int(Kind.LEASE_CHECKPOINT), body)]}])
-        return LeaseProposal(batch, [lease for lease, _ in points], expires=False)
+        return LeaseProposal(
+            batch, [lease for lease, _ in points], expires=False, checkpoints=points
+        )
 
     def on_applied(self, work: LeaseProposal) -> None:
         """Makes those revokes due again that had no effect."""

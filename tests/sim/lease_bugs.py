@@ -6,6 +6,7 @@ import itertools
 
 from pytest import MonkeyPatch as Patch
 
+from kvnode.server.consensus.leases.expiry import LeaseKeeper
 from kvnode.server.consensus.leases.routing import LeaseRequest, LeaseRequests
 from kvnode.state.lessor import Lessor
 from tests.sim.seeds import aim
@@ -51,10 +52,42 @@ def keep_alive_without_a_quorum_round(patch: Patch) -> None:
     patch.setattr(LeaseRequests, "add", add)
 
 
+# Release 0.6 had the following bugs.
+
+
+def reset_after(patch: Patch, method: str, attribute: str, value: object) -> None:
+    """Undoes what a method of `LeaseKeeper` stores in an attribute."""
+    original = getattr(LeaseKeeper, method)
+
+    def changed(keeper: LeaseKeeper) -> object:
+        result = original(keeper)
+        setattr(keeper, attribute, value)
+        return result
+
+    patch.setattr(LeaseKeeper, method, changed)
+
+
+def lessor_answers_after_its_final_checkpoints(patch: Patch) -> None:
+    reset_after(patch, "stop", "is_stopping", False)
+
+
+def table_reloaded_without_its_own_revokes(patch: Patch) -> None:
+    reset_after(patch, "_drop_table", "dropped_at", (0, 0))
+
+
+def last_voter_answers_before_it_has_caught_up(patch: Patch) -> None:
+    reset_after(patch, "_update_table", "committed_with_configuration", 0)
+
+
 OPTIONS = {
     keep_alive_renews_too_little: aim(10, "many_leases", initial_members=1),
     every_tenth_keep_alive_gets_no_ttl: aim(10, "many_leases", initial_members=1),
     lease_time_never_pauses: aim(15, "freeze", "many_leases", initial_members=1),
     lease_time_ignores_a_frozen_gateway: aim(15, "pause_gateway", "many_leases", initial_members=1),
     keep_alive_without_a_quorum_round: aim(15, "delayed_leader", "many_leases"),
+    lessor_answers_after_its_final_checkpoints: aim(15, "clean_restart", "many_leases"),
+    table_reloaded_without_its_own_revokes: aim(
+        15, "hung_applier", "many_leases", initial_members=1
+    ),
+    last_voter_answers_before_it_has_caught_up: aim(6, "shrink_to_one", initial_members=2),
 }

@@ -330,6 +330,25 @@ cdef class LeaseClock:
                 expired.append(slot.id)
         return expired
 
+    def expect_revokes(self, ids):
+        """Marks these leases as being revoked, because a revoke of their ids has been proposed."""
+        cdef LeaseSlot *slot
+        for id in ids:
+            slot = self.find(id)
+            if slot != NULL and not slot.revoking:
+                slot.revoking = True
+                self.serial += 1
+                slot.serial = self.serial  # disowns its entries in the heaps (invariant 1)
+
+    def expect_checkpoints(self, checkpoints):
+        """Makes keep-alives clear these (id, remaining seconds), which have been proposed."""
+        cdef LeaseSlot *slot
+        for id, left in checkpoints:
+            slot = self.find(id)
+            # A checkpoint of 0 counts only once it is applied (invariant 3).
+            if slot != NULL and left:
+                slot.persisted = left
+
     def retry_revokes(self, ids):
         """Makes revokes due again that were refused or had no effect. Returns their number."""
         cdef LeaseSlot *slot

@@ -101,6 +101,13 @@ def grant_all(node: Node, count: int, ttl: int) -> list[int]:
         return [client.grant(ttl).id for _ in range(count)]
 
 
+def grant_at_once(node: Node, leases: range, ttl: int) -> None:
+    with closing(Binding(node.endpoint)) as binding:
+        binding.hello()
+        binding.request(*((n, Kind.LEASE_GRANT, 0, LeaseGrant(n, ttl).encode()) for n in leases))
+        binding.answer(leases[-1])
+
+
 def listed(node: Node) -> set[int]:
     with Client(node.endpoint, timeout=WAIT_SECONDS_MAX) as client:
         return {found.id for found in client.leases().leases}
@@ -109,10 +116,7 @@ def listed(node: Node) -> set[int]:
 @pytest.mark.slow(seconds=8)
 def test_all_members_list_more_leases_than_fit_into_a_turn(cluster: Cluster) -> None:
     leases = range(1, LIST_STEPS + 1)
-    with closing(Binding(cluster.leader().endpoint)) as binding:
-        binding.hello()
-        binding.request(*((n, Kind.LEASE_GRANT, 0, LeaseGrant(n, 600).encode()) for n in leases))
-        binding.answer(leases[-1])
+    grant_at_once(cluster.leader(), leases, ttl=600)
     with ThreadPoolExecutor() as pool:
         assert all(found == set(leases) for found in pool.map(listed, cluster.nodes))
 
@@ -199,6 +203,56 @@ def test_new_leader_preserves_the_remaining_ttl(cluster: Cluster) -> None:
         print(f"\nTTL {before} of {granted} s; {after} on the new leader {passed:.2f} s later")
         assert before - math.ceil(passed) - 1 <= after <= before + 2
     leader.start()
+
+
+def renew_each_once(node: Node, leases: list[int], stopped: threading.Event) -> dict[int, float]:
+    """Sends a keep-alive every millisecond, until the `leases` are used up or `stopped` is set.
+
+    Returns until when each renewed lease must live. A second keep-alive would hide a lost first.
+    """
+    sent_at: dict[int, float] = {}
+
+    def requests() -> Iterator[bytes]:
+        while leases and not stopped.wait(0.001):
+            lease = leases.pop()
+            sent_at[lease] = time.monotonic()
+            yield rpcpb.LeaseKeepAliveRequest(ID=lease).SerializeToString()
+
+    with grpc.insecure_channel(node.address) as channel:
+        call = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
+        answers = map(rpcpb.LeaseKeepAliveResponse.FromString, call(requests(), WAIT_SECONDS_MAX))
+        return {kept.ID: sent_at[kept.ID] + kept.TTL for kept in answers if kept.TTL}
+
+
+@pytest.mark.slow(seconds=45)
+def test_no_lease_ends_early_in_rolling_restarts(tmp_path: Path) -> None:
+    """A slow machine can only notice an end later, so it can't fail this test."""
+    ttl, restarts, leases_per_restart = 20, 6, 500
+    leases = range(1, restarts * leases_per_restart + 1)
+    promised = dict.fromkeys(leases, time.monotonic() + ttl)
+    with serving(Cluster(tmp_path, 3)) as cluster, ThreadPoolExecutor(1) as pool:
+        grant_at_once(cluster.leader(), leases, ttl)
+        time.sleep(ttl / 4)  # a lost keep-alive costs its lease at least this long
+        renewed: dict[int, float] = {}
+        for restart in range(restarts):
+            leader, stopped = cluster.leader(), threading.Event()
+            follower = next(node for node in cluster.nodes if node is not leader)
+            renewing = pool.submit(renew_each_once, follower, [*leases[restart::restarts]], stopped)
+            leader.stop()
+            stopped.set()
+            renewed |= renewing.result()
+            leader.start()
+        assert renewed
+        promised |= renewed
+
+        def have_all_ended() -> bool:
+            living = listed(cluster.nodes[0])
+            now = time.monotonic()
+            early = {n: end - now for n, end in promised.items() if n not in living and now < end}
+            assert not early, "these leases have ended so many seconds early"
+            return not living
+
+        wait_until(have_all_ended, "all leases expire", WAIT_SECONDS_MAX, pause=0.25)
 
 
 @pytest.mark.slow(seconds=180)  # expiry alone takes 100 s, at 1,000 leases per second

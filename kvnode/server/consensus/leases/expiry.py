@@ -17,13 +17,18 @@ for a moment when several leases are due, to count their keys.
 
 Invariants:
   1. A request is answered from a table that contains every change acknowledged before the request's
-     quorum round started. A sole voter needs no round. The table is complete when the last LEASES
-     frame has the index in the applier's shared counter, because the applier stores that counter
-     before it sends results. The frame may arrive after them, or be lost with its applier.
+     quorum round started. A sole voter needs no round, once it has applied all that a former voter
+     may have acknowledged. The table is complete when the last LEASES frame has the index in the
+     applier's shared counter, because the applier stores that counter before it sends results. The
+     frame may arrive after them, or be lost with its applier.
   2. Keep-alives that have arrived count before any lease expires. `on_tick` renews them first, for
      as long as they wait for their round or for a busy applier.
   3. Lease events arrive in apply order and without gaps from the table's index on. They use one
      link, whose first frame is at or below the index at which the table is read.
+  4. No acknowledged keep-alive is undone by a revoke or a checkpoint that was proposed before it.
+     The table marks the leases of each such proposal until it is applied. A dropped table takes
+     those marks with it, so the next is loaded only after the log up to the drop has been applied.
+     The final checkpoints leave no marks, so a stopping leader has no table after them.
 """
 
 from __future__ import annotations
@@ -97,6 +102,10 @@ class LeaseKeeper:
         self.reported_index: int | None = None  # of the current applier's last LEASES frame
         self.has_no_leases = False  # the applier has reported that there are no leases
         self.table_index = 0  # the applied index at which the table is read
+        self.dropped_at = (0, 0)  # the term and the log's last index when a table was last dropped
+        self.is_stopping = False
+        self.configuration_index = 0  # of the last membership change that this leader has seen
+        self.committed_with_configuration = 0  # the commit index at that moment
         self.next_round = 1
         self.store: LayeredStore | None = None
         self.snapshot: ReadTxn | None = None
@@ -122,6 +131,9 @@ class LeaseKeeper:
             self.table_index = changes.applied_index
         elif self.lessor.loaded:
             self.lessor.on_events(changes.rows, self.loop.clock_us())
+            unapplied = [work for index, work in self.appended if index > changes.applied_index]
+            for work in (*unapplied, *self.proposed.values()):
+                self.lessor.expect(work)
             self._publish_counts()
             if self.lessor.is_behind:
                 self.loop.after(self.lessor.rest_us(self.loop.clock_us()) / 1e6, self.on_tick)
@@ -156,13 +168,19 @@ class LeaseKeeper:
     def _update_table(self) -> None:
         """Drop the table, or load a part of it. If it is loaded afterwards, it is of this term."""
         node = self.node
-        leads = node.role == LEADER and node.term_committed()
+        leads = node.role == LEADER and node.term_committed() and not self.is_stopping
         if self.term and (not leads or node.term != self.term):
             self._drop_table()
         if not leads or self.reported_index is None:
             return
+        if self.configuration_index != node.configuration_index:
+            self.configuration_index = node.configuration_index
+            self.committed_with_configuration = node.log.committed
         if not self.term:
-            if self.counters.get(APPLIED) < node.term_first_index:
+            # An index of an earlier term does not count, because those entries may have been
+            # replaced by fewer. Any that remain precede this term's first entry.
+            _, needed_index = max(self.dropped_at, (node.term, node.term_first_index))
+            if self.counters.get(APPLIED) < needed_index:
                 self.loop.turn_within(POLL_SECONDS)
                 return
             self._start_loading(node.term)
@@ -215,6 +233,7 @@ class LeaseKeeper:
     def _drop_table(self) -> None:
         self._close_database()
         self.lessor.reset()
+        self.dropped_at = self.node.term, self.node.log.last_index
         self.term = 0
         self.has_no_leases = False
         self.listing = None
@@ -228,17 +247,23 @@ class LeaseKeeper:
 
     # --- turns ----------------------------------------------------------------------------------
 
+    def _advance_to(self, now: int) -> bool:
+        """Update the table and its time, before any proposal. Return whether it is loaded."""
+        lessor = self.lessor
+        lessor.tick(now, self.counters.of_gateways(GATEWAY_LIVENESS, self.gateway_count))
+        self._update_table()
+        if lessor.loaded:
+            for request in self.requests.open:
+                if request.kind == Frame.KEEP_ALIVE:
+                    lessor.renew(request.query.ids, now, count=False)
+        return lessor.loaded
+
     def on_tick(self) -> None:
         """Propose the revocations and lease checkpoints that are due."""
         now = self.loop.clock_us()
         lessor = self.lessor
-        lessor.tick(now, self.counters.of_gateways(GATEWAY_LIVENESS, self.gateway_count))
-        self._update_table()
-        if not self.lessor.loaded:
+        if not self._advance_to(now):
             return
-        for request in self.requests.open:
-            if request.kind == Frame.KEEP_ALIVE:
-                lessor.renew(request.query.ids, now, count=False)
         while self.appended:
             index, work = self.appended[0]
             if index > self._known_index():
@@ -269,7 +294,7 @@ class LeaseKeeper:
             return
         applied = self.counters.get(APPLIED)  # read first, because it is stored after LEASES
         complete = (self.reported_index or 0) >= self.counters.get(LEASES)
-        sole = self.node.sole_voter
+        sole = self.node.sole_voter and applied >= self.committed_with_configuration
         new_round = False
         answered: set[LeaseRequest] = set()
         for request in self.requests.open:
@@ -345,9 +370,15 @@ class LeaseKeeper:
         self.counters.set(LEASES_EXPIRED, self.lessor.expired)
 
     def stop(self) -> int:
-        """Propose each lease's remaining time before shutdown. Return the number of batches."""
-        if self.term and self.lessor.loaded:
-            for work in self.lessor.final_checkpoints(self.loop.clock_us()):
+        """Propose each lease's remaining time before shutdown. Return the number of batches.
+
+        Append them at once: the next turn drops the table, and its proposals that still wait. The
+        gateways send the unanswered requests to the next leader.
+        """
+        now = self.loop.clock_us()
+        if self.lessor.loaded and self._advance_to(now):
+            for work in self.lessor.final_checkpoints(now):
                 self._propose(work)
+        self.is_stopping = True
         self._close_database()
         return len(self.proposed)
