@@ -57,7 +57,7 @@ class Faults:
         self.world = sim.world
         self.network = sim.network
         self.ended = False
-        self.old_disks = 0
+        self.has_old_image = False  # a run uses at most one
         # Exit notifications have their own generator, so they don't affect seeds without them.
         self.alarms = Random(sim.world.seed) if sim.world.seed % 3 == 0 else None
         self.maintenance = Maintenance(self)
@@ -308,7 +308,7 @@ class Faults:
     def old_disk(self) -> None:
         """Restarts a follower from an image of its disk that is a few seconds old."""
         leader = self.sim.leader()
-        if leader is None or self.old_disks or not self.can_lose_voter(leader):
+        if leader is None or self.has_old_image or not self.can_lose_voter(leader):
             return
         followers = [
             m for m in self.up() if m is not leader and m.id in leader.node.configuration.voters
@@ -316,7 +316,7 @@ class Faults:
         if not followers:
             return
         member = self.world.random.choice(followers)
-        self.old_disks += 1
+        self.has_old_image = True
         image = (member.disk.crash(False), member.database.clone())
         last, history = member.wal.last_index, member.history
         if self.world.chance(0.6):
@@ -328,6 +328,7 @@ class Faults:
             wait = self.world.between(SECOND, OLD_DISK_US)
 
         def back() -> None:
+            self.has_old_image = False
             leader = self.sim.leader()
             if (
                 self.ended
@@ -342,6 +343,7 @@ class Faults:
             durable = max(member.wal.durable_index, member.wal.state.snapshot_index)
             if durable <= last:
                 return
+            self.has_old_image = True
             member.older = history != member.history
             self.count("older copy" if member.older else "old disk")
             member.crash(power=False)

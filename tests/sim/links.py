@@ -128,7 +128,9 @@ class Net:
             if target.net is not None:
                 target.net.arrive(source, route, head, payload)
 
-        source.sim.network.send(source.id, to, lambda: target.deliver(arrive))
+        # A transfer relies on TCP's order for its speed. Without it, 400 kB take half a minute.
+        in_order = kind == PeerFrame.CHUNK
+        source.sim.network.send(source.id, to, lambda: target.deliver(arrive), in_order)
 
     def arrive(self, source: Member, route: bytes, head: bytes, payload: bytes) -> None:
         """Checks the sender of a frame from another member, then queues or refuses the frame."""

@@ -112,12 +112,18 @@ class Network:
         self.resets: Counter[tuple[object, object]] = Counter()
         """How often each link's connection was reset, which loses the messages in flight."""
         self.has_gap: set[tuple[object, object]] = set()  # links that have just lost a message
+        self.ordered_until: Counter[tuple[object, object]] = Counter()  # see `send`
         self.sent = 0
         self.longest_delay_us = 0
         self.newest: dict[tuple[object, object], int] = {}
 
-    def send(self, source: object, target: object, arrive: Callable[[], None]) -> None:
-        """Schedules `arrive` to run at the target once, twice or never."""
+    def send(
+        self, source: object, target: object, arrive: Callable[[], None], in_order: bool = False
+    ) -> None:
+        """Schedules `arrive` to run at the target once, twice or never.
+
+        Messages that are sent `in_order` overtake each other only while the network is lossy.
+        """
         world, link = self.world, (source, target)
         if link in self.cut:
             return
@@ -148,6 +154,9 @@ class Network:
             delay = world.between(*self.delay_us) + extra_delay
             if world.chance(self.long_delays):
                 delay += world.between(0, 3 * SECOND if world.chance(0.1) else 50 * MS)
+            if in_order and not self.loss:
+                delay = max(delay, self.ordered_until[link] - world.now)
+                self.ordered_until[link] = world.now + delay
             self.longest_delay_us = max(self.longest_delay_us, delay)
             world.after(delay, deliver)
 
