@@ -87,6 +87,10 @@ sim-many: setup ## new seeds, or those from FIRST on, for SECONDS (600)
 sim-bugs: setup ## check that the simulator catches injected bugs
 	@$(PY) -m tests.sim.bugs $(ARGS)
 
+# coverage can't see into compiled modules, so the typed ones run from source.
+sim-coverage: setup ## the branches of Raft, consensus and the gateway that 22 seeds reach
+	@KVNODE_FROM_SOURCE=1 $(PY) -m tests.sim.branches
+
 fuzz: setup ## attack every listener for SECONDS (600)
 	@$(PY) -m tests.fuzz.cluster --seconds $(or $(SECONDS),600) --seed $(or $(SEED),0) $(ARGS)
 
@@ -163,5 +167,5 @@ release: ## build the release tarball in dist/
 
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
-  sim sim-many sim-bugs fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs docs-serve \
-  test-full help bench-first-run bench-instructions lint wheel release data-rewrite clean
+  sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
+  docs-serve test-full help bench-first-run bench-instructions lint wheel release data-rewrite clean

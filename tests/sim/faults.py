@@ -102,6 +102,7 @@ class Faults:
             (workloads.fill_wal, 30, Effect.WAL_WITHOUT_ROOM),
             (workloads.exceed_quota, 50, Effect.NOSPACE_CLEARED),
             (workloads.long_read, 12, Effect.LONG_READ),
+            (workloads.paused_watch, 20, Effect.GC_WAITS_FOR_WATCH),
             (scenarios.isolated_leader, 25, Effect.DEPOSED_LEADER_READ),
             (scenarios.delayed_leader, 25, Effect.DEPOSED_LEADER_READ),
             (scenarios.frozen_leader, 35, Effect.DEPOSED_LEADER_READ),

@@ -35,8 +35,8 @@ def gc_drops_prev_kv(patch: Patch) -> None:
 
 
 OPTIONS = {
-    gc_does_not_wait_for_watches: aim(30, "pause_gateway"),
+    gc_does_not_wait_for_watches: aim(20, "paused_watch"),
     gc_ignores_long_reads: aim(15, "long_read"),
-    gc_waits_for_a_frozen_gateway_for_ever: aim(30, "pause_gateway"),
-    gc_drops_prev_kv: aim(30, "pause_gateway"),
+    gc_waits_for_a_frozen_gateway_for_ever: aim(20, "paused_watch"),
+    gc_drops_prev_kv: aim(20, "paused_watch"),
 }

@@ -89,10 +89,21 @@ class Workloads:
             self.world.spawn(self._read_beside_compactions(member))
 
     def _read_beside_compactions(self, member: Member) -> Steps:
-        reader, *others = self.world.random.sample(self.sim.clients, 4)
         member.has_cold_cache = True
-        reader.plan_burst(member, 0, [PUT_MANY_KEYS, ALL_KEYS])
-        for client in others:
+        self.world.random.choice(self.sim.clients).plan_burst(member, 0, [PUT_MANY_KEYS, ALL_KEYS])
+        yield from self._compact_repeatedly()
+        member.has_cold_cache = False
+
+    def paused_watch(self) -> None:
+        """Pauses a gateway with a watch, for more or less time than garbage collection waits."""
+        gateways = [gateway for member in self.faults.up() for gateway in member.gateways.values()]
+        if watching := [g for g in gateways if g.hub.up_to_date and g.loop.is_running]:
+            self.faults.count("paused watch and compaction")
+            random = self.world.random
+            random.choice(watching).loop.pause_now(random.choice([1, 1, 8]) * SECOND)
+            self.world.spawn(self._compact_repeatedly())
+
+    def _compact_repeatedly(self) -> Steps:
+        for client in self.world.random.sample(self.sim.clients, 3):
             yield 300 * MS
             client.plan_burst(self.sim.pick(), 0, [client.compaction()])
-        member.has_cold_cache = False
