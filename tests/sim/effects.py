@@ -49,6 +49,7 @@ class Effect(Enum):
     NOSPACE_REFUSAL = "a write fails under NOSPACE"
     NOSPACE_CLEARED = "NOSPACE is cleared"
     OLD_DISK = "a member with an old disk is stopped"
+    OLD_COPY_REFUSED = "a member refuses an older copy of another"
     QUARANTINE = "a member enters quarantine"
     REPAIR = "a snapshot ends a quarantine"
     SNAPSHOT = "a lagging member installs a snapshot"

@@ -206,7 +206,7 @@ class CheckedGateway(real.Gateway):
     def check_invariants(self) -> None:
         """Unlike the compiled `check`, this shows in a stack, so profiles can leave it out."""
         self.check()
-        if self.turns.due is None:
+        if self.turns.due is None and self.turns.timer is None:
             self.host.sim.world.check_no_work(f"the gateway of {self.host.id}", self.pump)
 
 

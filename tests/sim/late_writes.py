@@ -40,15 +40,15 @@ class LateWrites:
         """On the member's own clock, by gateway, session and sequence."""
         self.writes: dict[tuple[int, int], Operation] = {}  # by session and sequence
         self.result_at: dict[int, tuple[int, int]] = {}
-        """When each gateway last got results, on its member's clock and in the world's time."""
+        """When a gateway of each member last got results: on its clock, and in the world's time."""
         self.proposed: set[tuple[int, int, int, int]] = set()  # the keys of `read_at`, with a slot
         self.queued_until: Counter[tuple[int, int]] = Counter()  # by session and sequence
 
     def on_results(self, gateway: Gateway) -> None:
-        self.result_at[gateway.incarnation] = gateway.host.own_clock(), self.sim.world.now
+        self.result_at[gateway.host.id] = gateway.host.own_clock(), self.sim.world.now
 
-    def _on_queue_left(self, attempt: tuple[int, int, int]) -> None:
-        clock, time = self.result_at.get(attempt[0], (0, 0))
+    def _on_queue_left(self, member: Member, attempt: tuple[int, int, int]) -> None:
+        clock, time = self.result_at.get(member.id, (0, 0))
         if clock > self.read_at.get(attempt, clock):
             self.read_at[attempt] = clock
             self.queued_until[attempt[1:]] = max(time, self.queued_until[attempt[1:]])
@@ -59,7 +59,7 @@ class LateWrites:
             attempt = gateway.incarnation, group["session"], group["sequence"]
             if (*attempt, group["slot"]) not in self.proposed:  # otherwise it is being resent
                 self.proposed.add((*attempt, group["slot"]))
-                self._on_queue_left(attempt)
+                self._on_queue_left(gateway.host, attempt)
             if stall_end and gateway.host.gateway_count > 1:
                 operation = self.writes.get((group["session"], group["sequence"]))
                 if operation is not None and operation.last_arrival < stall_end:

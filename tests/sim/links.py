@@ -108,21 +108,21 @@ class Net:
         elif kind == PeerFrame.START_ACCEPTED:
             started, source = StartAccepted.decode(payload), member.sim.members[MemberID(to)]
             member.sim.checks.on_frame(member, source, started.incarnation, is_raft=False)
-        self._transmit(MemberID(to), kind, payload)
+        route = b"%d/%d/%d" % (member.id, member.starts, member.sim.network.resets[member.id, to])
+        self._transmit(MemberID(to), kind, payload, route)
         member.point("send")
         return True
 
     def reply(self, frame: ReceivedFrame, kind: int, payload: bytes) -> None:
         self._transmit(MemberID(frame.sender), kind, payload)
 
-    def _transmit(self, to: MemberID, kind: int, payload: bytes) -> None:
+    def _transmit(self, to: MemberID, kind: int, payload: bytes, route: bytes = b"") -> None:
+        """`route` names this member's connection. A reply returns on the other's, and has none."""
         source, target = self.member, self.member.sim.members.get(to)
         if target is None:
             return
         header = PeerHeader(kind, CLUSTER_ID, source.id, to, source.incarnation)
         head = header.encode(self.senders.format)
-        # Each connection has a route of its own.
-        route = b"%d/%d/%d" % (source.id, source.starts, source.sim.network.resets[source.id, to])
 
         def arrive() -> None:
             if target.net is not None:

@@ -487,6 +487,7 @@ class Member:
         if status == EXIT_REMOVED:
             self.sim.on_removed(self)
         elif self.older:
+            self.sim.world.count(Effect.OLD_COPY_REFUSED)
             self.sim.on_stale(self, "refused")
         else:
             raise self.sim.violated(f"{self.id} is mistaken for an older copy")
