@@ -201,7 +201,7 @@ SAFEGUARD_FLAGS = (
 )
 ALLOW_EMPTY_PARTS = switch(
     "allow-empty",
-    "Accept CSV, TSV and JSONL files without rows, and prune their former rows. "
+    "Accept tables and JSONL files without rows, and prune their former rows. "
     "A source without any key also needs --max-deletes",
 )
 WRITE_FLAGS = (

@@ -409,7 +409,7 @@ class Plan:
         max_deletes: the limit on deleted keys: a number, or a percentage such as "25%". By default
             a prune may delete half of up to 20 keys, 10 of up to 50 keys, and a fifth of more keys.
             If the source is a pipe, the default is 0.
-        allow_empty_source: accept CSV, TSV and JSONL files without rows, and prune their former
+        allow_empty_source: accept tables and JSONL files without rows, and prune their former
             rows. A source without any key also needs `max_deletes`, except in a rollback.
         if_revision: write only if the compared keys are as they were at this revision. Pass
             `plan.revision` to write exactly the changes of this plan, or none. The revision must

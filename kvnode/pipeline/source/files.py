@@ -312,13 +312,19 @@ class _FileReader:
             tables.TableReader(self._template, out).read(start, file, format)
         else:
             jsonl.read_jsonl(start, file, out)
-        reason = "it has no rows" if out.record_count == count_before else ""
-        if reason and format != "json":
-            reason += "; if that is intended, add --allow-empty"
-        self._keyless.note_read(path, name, "array" if format == "json" else format, reason)
+        reason = ""
+        if out.record_count == count_before:
+            reason = "it has no rows; if that is intended, add --allow-empty"
+        # An array holds rows as JSONL does, whereas "json" would stand for settings.
+        self._keyless.note_read(path, name, "jsonl" if format == "json" else format, reason)
 
     def _read_text(self, data: bytes, format: str, path: str, name: str) -> None:
         out = self._out
+        if format == "json" and self._template:  # such as an API's error, saved as a part
+            with out.parsing(data):
+                documents.parse(data, format, out)  # a syntax error is the more useful message
+                out.reject_file(0, mistakes.NOT_A_TABLE)
+            return
         if not self._files.format and format in ("yaml", "json"):
             format = detection.by_content(data) or format
         problems_before = len(out.contents.problems)
@@ -326,10 +332,7 @@ class _FileReader:
         with out.parsing(data):
             if self._parse(data, format, name):
                 reason = ""
-        if format == "json" and self._template:  # such as an API's error, saved as a part
-            reason = mistakes.NOT_A_TABLE
-            out.warn(0, reason)
-        elif format == "json" and reason and data.lstrip().startswith(b"["):
+        if format == "json" and reason and data.lstrip().startswith(b"["):
             reason = EMPTY_LIST
         self._keyless.note_read(path, name, format, reason)
         if format in _DUMPS:

@@ -62,7 +62,7 @@ class KeylessFiles:
     def check_prune(self, prefix: bytes, deleted: Iterable[bytes], allow_empty: bool) -> None:
         """Raises PipelineError if a file without keys may have held one of the deleted keys.
 
-        allow_empty: accept the CSV, TSV and JSONL files that were read and have no rows.
+        allow_empty: accept the tables and JSONL files that were read and have no rows.
         """
         files = [file for file in self._files if not self._is_exempt(file, allow_empty)]
         if not files:

@@ -45,7 +45,7 @@
   files: {c/a.csv: "a\nx", c/b.json: '{"c": [{"d": 1}]}'}
   stored: {/p/gone: x, /p/x: x}
   arguments: c --key-template {a} --prefix /p --prune
-  status: 1
+  status: 3
   repair: mv c/b.json c/b.yml
   expected: {/p/x: '{"a":"x"}', /p/b/c: '[{"d":1}]'}
 

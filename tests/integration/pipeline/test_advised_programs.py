@@ -71,7 +71,7 @@ def test_jq(store: StoreUnderTest, text: str, flags: str, new_flags: str, expect
 
 def test_a_part_with_its_rows_inside_a_document(store: StoreUnderTest) -> None:
     write_files("t", {"a.csv": "sku\n1", "b.json": f'{{"tags": [], "items": [\n{ROW}]}}'})
-    printed = store.run(f"diff t {TEMPLATE}", 1)
+    printed = store.refused(f"import t {TEMPLATE}", 3)
     shell(quoted_command(printed) + " t/b.json > new", "mv new t/b.json")
     store.run(f"import t {TEMPLATE}")
     assert store.contents() == {"1": '{"sku":"1"}', "007": ROW}

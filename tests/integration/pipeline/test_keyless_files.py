@@ -47,8 +47,6 @@ def etcdctl(names: list[str]) -> str:
     return json.dumps({"kvs": [{"key": b64encode(name.encode()).decode()} for name in names]})
 
 
-ERROR = '{"error": "rate limit exceeded"}'
-NESTED_ROWS = '{\n"items": [{"sku": "x"}]}'
 SETTINGS = {
     "yaml": Format(
         ".yml", lines("NAME: 1"), ("", "\ufeff# generated\n---\n", "~", "{}", "{}\n...")
@@ -70,7 +68,7 @@ WITH_TEMPLATE = SETTINGS | {
     "array": Format(
         ".json",
         lambda names: json.dumps([{"sku": name} for name in names]),
-        ("[]", "{}", ERROR, NESTED_ROWS),
+        ("[]", "\ufeff [\n]\n"),
     ),
 }
 FORMATS = WITHOUT_TEMPLATE | WITH_TEMPLATE
@@ -162,7 +160,8 @@ class Case:
         return True
 
     def blocks(self, file: File) -> bool:
-        is_empty_part = file.format in ("csv", "tsv", "rows", "records") and not file.suffix
+        is_part = file.format in ("csv", "tsv", "rows", "array", "records")
+        is_empty_part = is_part and not file.suffix
         if file.gave_keys or (is_empty_part and self.allow_empty):
             return False
         return any(self.may_have_held(file, key) for key in self.deleted())
@@ -326,9 +325,10 @@ def test_any_file_beside_records_may_be_a_part(store: StoreUnderTest, name: str)
 @on_one_store
 def test_an_empty_source_needs_both_flags(store: StoreUnderTest) -> None:
     store.put({"/p/a": "1"})
-    write_files(".", {"a.csv": "sku\n", "a.yml": ""})
+    write_files(".", {"a.csv": "sku\n", "a.json": "[]", "a.yml": ""})
     for source in (
         "a.csv --key-template {sku}",
+        "a.json --key-template {sku}",
         f"--source-endpoints {store.url} --source-prefix /q",
     ):
         command = f"import {source} --prefix /p/ --prune"

@@ -163,14 +163,33 @@ def test_the_error_shows_the_option(name: str, text: str) -> None:
 
 
 def test_a_folder() -> None:
-    write_files("c", {"eu/a.csv": "sku\n1", "b.json": '{"port": 80}'})
+    write_files("c", {"eu/a.csv": "sku\n1", "b.yml": "port: 80"})
     assert validate("c").warnings == ["c/eu/a.csv: left out (CSV needs --key-template)"]
-    assert "needs a table" in refusal(Files("c/b.json", key_template="{sku}"))
+    assert "needs a table" in refusal(Files("c/b.yml", key_template="{sku}"))
     Path("c/.kvnode.yml").write_text("key-template: {sku}")
     assert "in quotes" in refusal(Files("c"))
     Path("c/.kvnode.yml").write_text("key-template: '{sku}'")
     assert pairs(read(Files("c"))) == {b"1": b'{"sku":"1"}', b"b/port": b"80"}
-    assert "a JSON document, and not a table" in validate("c/b.json").warnings[0]
+    assert validate("c/b.yml").keys == 1
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"message": "slow down"}',
+        '{\n"items": [{"sku": "x"}]}',
+        '{"kvs": [{"key": "YQ=="}]}',
+        "{}",
+        "null",
+        '"busy"',
+    ],
+)
+def test_a_json_file_that_is_no_table_is_invalid_and_never_skipped(text: str) -> None:
+    write_files("c", {"a.json": '[{"sku": 1}]', "b.json": text})
+    with pytest.raises(SourceError) as caught:
+        read(Files("c", key_template="{sku}"))
+    [problem] = caught.value.problems
+    assert str(problem).startswith("c/b.json: this is a JSON document, and not a table")
 
 
 def test_a_schema_sees_the_fields() -> None:
