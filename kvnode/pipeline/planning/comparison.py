@@ -134,6 +134,13 @@ class Comparison:
                 if stored.key in in_source or is_prunable:
                     yield stored
 
+    def written_records(self) -> Iterator[Record]:
+        """Yields the source's record for each key that would be added or changed."""
+        records = iter(self._records)  # sorted like the changes, so one pass finds them all
+        for change in self.changes:
+            if change.action != "deleted":
+                yield next(record for record in records if record.key == change.key)
+
     def warnings(self) -> list[str]:
         """Names the keys of the source that seem to belong to someone else."""
         return self._warnings.lines()

@@ -103,6 +103,7 @@ def plan(
     exclude: patterns of keys that prune leaves alone, such as "team/**".
     skip_existing: keep the value of each key that exists.
     override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
+        `apply` refuses to write a key if a later layer gave no keys, and may have held it.
     exact, lists, json_depth: how nested data and files become keys, as for `Files`. With `exact`,
         every mapping is nested data, such as the result of `Mirror.nested(exact=True)`.
     skip_invalid: leave out invalid records, and list them in `Plan.skipped`.
@@ -542,6 +543,13 @@ class Plan:
         check_switches(atomic=safeguards.atomic, allow_empty_source=safeguards.allow_empty_source)
         if safeguards.if_revision is not None:
             self._check_since(comparison, safeguards.atomic, safeguards.if_revision)
+        self._contents.keyless_files.check(
+            self.prefix,
+            deleted=(change.key for change in comparison.changes if change.action == "deleted"),
+            written=((record.key, record.file) for record in comparison.written_records()),
+            # For an empty source, the next check names all flags that are missing.
+            allow_empty=safeguards.allow_empty_source or not self._contents.records.item_count,
+        )
         self._check_deletions(comparison, safeguards, deleted_before)
         if safeguards.atomic:
             check_atomic_size(comparison)
@@ -560,15 +568,10 @@ class Plan:
         if self._target.prune:
             existing = deleted_before + comparison.prunable
         if deleted and self._target.prune and not self._review:
-            is_empty = not self._contents.records.item_count
-            allow_empty = safeguards.allow_empty_source
-            keys = (change.key for change in comparison.changes if change.action == "deleted")
-            # For an empty source, the next check names all flags that are missing.
-            self._contents.keyless_files.check_prune(self.prefix, keys, allow_empty or is_empty)
-            if is_empty:
+            if not self._contents.records.item_count:
                 # A nightly job always allows empty parts, so that flag alone confirms nothing.
                 needs_limit = limit is None and not self._is_rollback
-                check_empty_source(deleted, allow_empty, needs_limit)
+                check_empty_source(deleted, safeguards.allow_empty_source, needs_limit)
             elif limit is None:
                 check_default_limit(deleted, existing, self._contents)
         if limit is not None:

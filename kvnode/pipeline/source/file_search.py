@@ -106,20 +106,28 @@ class FileFinder:
         self, folder: str, ignores: Callable[[str], bool], keyless: KeylessFiles, with_tables: bool
     ) -> list[str]:
         """Returns the paths to read. `ignores` gets paths below the folder."""
-        left_out: list[str] = []
-        paths = []
+        first_number = self._out.file + 1
+        ignored_before = len(self.ignored)
+        left_out: dict[str, int] = {}  # the number that each file would have had
+        paths: list[str] = []
         try:
-            paths = list(self._walk(folder, ignores, with_tables, left_out))
+            for path, is_read in self._walk(folder, ignores, with_tables):
+                if is_read:
+                    paths.append(path)
+                else:
+                    left_out[path] = first_number + len(paths)
         except RecursionError:
             self._out.unreadable(folder, "its folders are nested too deeply")
         unexpected = [path for path in left_out if not _NEVER_DATA.fullmatch(path)]
         if left_out and not paths:
             self._report_no_files(folder, unexpected, with_tables)
+        elif not paths and len(self.ignored) == ignored_before:
+            keyless.note_empty_folder(folder, first_number)
         for path in unexpected:
             reason = "left out (hidden)"
             if not os.path.basename(path).startswith("."):
                 reason = f"left out ({_explain_unread(path)})"
-                keyless.note_left_out(path, os.path.relpath(path, folder), reason)
+                keyless.note_left_out(path, os.path.relpath(path, folder), reason, left_out[path])
             self._out.warn_of_path(path, reason)
         listed = set(paths)
         for path in paths:
@@ -148,11 +156,10 @@ class FileFinder:
         folder: str,
         ignores: Callable[[str], bool],
         with_tables: bool,
-        left_out: list[str],
         below: str = "",
         parents: tuple[str, ...] = (),
-    ) -> Iterator[str]:
-        """Yields the files to read, and adds the others to `left_out`.
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields each path with True if it is a file to read, or False if it is left out.
 
         below: the folder's path within the source.
         parents: the real paths of the folders above it.
@@ -176,19 +183,19 @@ class FileFinder:
             # A folder named .env is usually a Python environment.
             hidden = name.startswith(".") and (name != ".env" or is_folder)
             if hidden and not self._takes_all:
-                left_out.append(path)
+                yield path, False
                 continue
             with report_if_unreadable(path, out):
                 mode = os.stat(path).st_mode
                 is_known = detection.is_read_in_folder(name, with_tables)
                 if not (is_folder or self._takes_all or is_known):
-                    left_out.append(path)
+                    yield path, False
                 elif not self._admit_visit(path, os.path.join(real_path, name)):
                     continue
                 elif is_folder:
                     subfolders.append(name)
                 elif stat.S_ISREG(mode):
-                    yield path
+                    yield path, True
                 else:
                     out.unreadable(path, "not a regular file")
         for name in subfolders:
@@ -196,7 +203,6 @@ class FileFinder:
                 os.path.join(folder, name),
                 ignores,
                 with_tables,
-                left_out,
                 below=f"{below}{name}/",
                 parents=(*parents, real_path),
             )

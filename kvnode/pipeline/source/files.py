@@ -48,6 +48,7 @@ PathName = str | os.PathLike[str]
 T = TypeVar("T")
 
 _STDIN = "-"
+_NO_KEYS = "it has no keys"
 _BUFFER_BYTES = 256 << 10
 _TREES = ("yaml", "json", "toml")
 _DUMPS = {"consul": dumps.read_consul, "etcdctl": dumps.read_etcdctl}
@@ -156,7 +157,7 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
     if shape.exact:
         out.mark_exact()
     matchers = {folder: ignore_matcher(patterns) for folder, patterns in ignored.items()}
-    keyless = out.contents.keyless_files = KeylessFiles(shape)
+    keyless = out.contents.keyless_files = KeylessFiles(shape, has_layers=out.override)
     reader = _FileReader(files, shape, keyless, out)
     for path in finder.paths:
         if path == _STDIN:
@@ -276,6 +277,7 @@ class _FileReader:
                 out.add_hint(hint)
         elif data.startswith(detection.UTF16_BOMS):
             out.reject(1, "not UTF-8 text: save the file as UTF-8")
+            self._keyless.note_read(path, name, format, _NO_KEYS, out.file)
         elif is_table or format == "jsonl":
             self._read_rows(data.removeprefix(detection.BOM), file, format, path, name)
         elif format == "csv":
@@ -316,7 +318,9 @@ class _FileReader:
         if out.record_count == count_before:
             reason = "it has no rows; if that is intended, add --allow-empty"
         # An array holds rows as JSONL does, whereas "json" would stand for settings.
-        self._keyless.note_read(path, name, "jsonl" if format == "json" else format, reason)
+        self._keyless.note_read(
+            path, name, "jsonl" if format == "json" else format, reason, out.file
+        )
 
     def _read_text(self, data: bytes, format: str, path: str, name: str) -> None:
         out = self._out
@@ -324,17 +328,18 @@ class _FileReader:
             with out.parsing(data):
                 documents.parse(data, format, out)  # a syntax error is the more useful message
                 out.reject_file(0, mistakes.NOT_A_TABLE)
+            self._keyless.note_read(path, name, format, _NO_KEYS, out.file)
             return
         if not self._files.format and format in ("yaml", "json"):
             format = detection.by_content(data) or format
         problems_before = len(out.contents.problems)
-        reason = "it has no keys"
+        reason = _NO_KEYS
         with out.parsing(data):
             if self._parse(data, format, name):
                 reason = ""
         if format == "json" and reason and data.lstrip().startswith(b"["):
             reason = EMPTY_LIST
-        self._keyless.note_read(path, name, format, reason)
+        self._keyless.note_read(path, name, format, reason, out.file)
         if format in _DUMPS:
             return
         out.mark_settings()
@@ -363,9 +368,10 @@ class _FileReader:
         else:
             roots = documents.parse(data, format, out)
             roots = [root for _, root in self._chosen([(root.line, root) for root in roots])]
-            for root in roots:
-                self._add_document(root, stem.split("/") if stem else [])
-            if not any(isinstance(root.value, tree.Map) and root.value.entries for root in roots):
+            have_entries = [
+                self._add_document(root, stem.split("/") if stem else []) for root in roots
+            ]
+            if not any(have_entries):
                 return False
             if out.override:  # its records come later, when all documents are merged
                 return True
@@ -391,10 +397,11 @@ class _FileReader:
             )
         return [parts[number - 1] for number in dict.fromkeys(numbers)]
 
-    def _add_document(self, root: tree.Entry, names: list[str]) -> None:
+    def _add_document(self, root: tree.Entry, names: list[str]) -> bool:
+        """Returns whether the document is valid and has entries."""
         out = self._out
         if tree.is_null(root.value):
-            return
+            return False
         is_unnamed_list = type(root.value) is tree.List and not names
         if not isinstance(root.value, tree.Map) or is_unnamed_list:
             out.reject(
@@ -409,6 +416,8 @@ class _FileReader:
             out.add_layer(layer)
             if not out.override:  # otherwise later layers may still change it
                 flatten(layer, self._shape, out)
+            return bool(root.value.entries)
+        return False
 
     def _add_whole_file(self, data: bytes, path: str, name: str) -> None:
         out = self._out

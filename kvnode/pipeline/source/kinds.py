@@ -139,7 +139,8 @@ def validate(
         shape=shape_of(exact, lists, json_depth),
         checks_files=True,
     )
-    return Validated(contents.records.item_count, contents.warnings)
+    warnings = contents.warnings + contents.keyless_files.layer_warnings()
+    return Validated(contents.records.item_count, warnings)
 
 
 def _read(source: Source, shape: Shape, exclusions: Exclusions, out: Collector) -> None:

@@ -1,4 +1,4 @@
-"""A prune deletes no key that a file may have held, if that file is there and gave no keys."""
+"""A key that a file without keys may have held is not pruned, nor set by an earlier layer."""
 
 from __future__ import annotations
 
@@ -87,16 +87,17 @@ EXEMPT = {"README.md": "", "LICENSE": "", ".db.yml.swp": "", "eu/_SUCCESS": ""}
 class File:
     """A file of the source, and what has happened to it since the last import."""
 
+    layer: str  # its source folder; files with the same stem share their keys
     stem: str
     format: str
-    is_new: bool
+    stored: str | None  # the value of its keys in the store, or None if the file is new
     has_lost_a_key: bool  # on purpose
     blank: str | None  # has replaced its contents
     suffix: str  # was added to its name, so that it is left out
 
     @property
     def path(self) -> str:
-        return self.stem + FORMATS[self.format].extension
+        return f"{self.layer}/{self.stem}{FORMATS[self.format].extension}{self.suffix}"
 
     @property
     def names(self) -> list[str]:
@@ -111,6 +112,13 @@ class File:
         return self.blank is None and not self.suffix
 
     @property
+    def is_bare(self) -> bool:
+        """Whether it is read as a document that is only {} or []."""
+        if self.format in ("toml", "consul"):
+            return self.blank is not None
+        return self.is_settings and "{" in (self.blank or "")
+
+    @property
     def text(self) -> str:
         names = self.names[:1] if self.has_lost_a_key else self.names
         return FORMATS[self.format].write(names) if self.blank is None else self.blank
@@ -118,12 +126,13 @@ class File:
 
 @dataclass(frozen=True)
 class Case:
-    """An import with --prune."""
+    """An import. Its files are in the order in which they are read."""
 
     files: list[File]
     layout: str
     has_template: bool
     override: bool
+    prune: bool
     allow_empty: bool
 
     @property
@@ -137,10 +146,21 @@ class Case:
         folder = self.folder(file) if file.is_settings and self.has_file_names else ""
         return [folder + name for name in file.names]
 
-    def deleted(self) -> list[str]:
-        old = [file for file in self.files if not file.is_new]
-        intended = [self.keys(file)[1] for file in old if file.gave_keys and file.has_lost_a_key]
-        return intended + [key for file in old if not file.gave_keys for key in self.keys(file)]
+    def given_keys(self, file: File) -> list[str]:
+        return self.keys(file)[: 1 if file.has_lost_a_key else 2] if file.gave_keys else []
+
+    def stored(self) -> dict[str, str]:
+        return {key: file.stored for file in self.files if file.stored for key in self.keys(file)}
+
+    def deleted(self) -> set[str]:
+        given = {key for file in self.files for key in self.given_keys(file)}
+        return self.stored().keys() - given if self.prune else set()
+
+    def origin(self, key: str) -> File:
+        """Returns the file that gave a key's value. A bare {} or [] can be a value too."""
+        givers = [file for file in reversed(self.files) if key in self.given_keys(file)]
+        bare = [file for file in self.files if file.is_bare and self.folder(file) == key + "/"]
+        return (givers + bare)[0]
 
     def may_have_held(self, file: File, key: str) -> bool:
         """The rule, as docs/reference/import.md states it."""
@@ -153,38 +173,50 @@ class Case:
         only_settings = not (self.has_template or has_dump or has_records)
         if not self.has_file_names or file.format == "records":
             return True
+        if f"{key}/".startswith(self.folder(file)):
+            return True
         if file.format == "consul" and only_settings and not file.suffix:
-            return not key.startswith(tuple(self.folder(good) for good in read if good.gave_keys))
-        if only_settings or (file.format in SETTINGS and not file.suffix):
-            return key.startswith(self.folder(file))
-        return True
+            named = [other for other in read if other.gave_keys or self.folder(other) == key + "/"]
+            return not f"{key}/".startswith(tuple(map(self.folder, named)))
+        is_read_as_settings = file.format in SETTINGS and not file.suffix
+        return not (only_settings or is_read_as_settings)
 
-    def blocks(self, file: File) -> bool:
+    def blocks(self, file: File, written: list[str]) -> bool:
         is_part = file.format in ("csv", "tsv", "rows", "array", "records")
         is_empty_part = is_part and not file.suffix
         if file.gave_keys or (is_empty_part and self.allow_empty):
             return False
-        return any(self.may_have_held(file, key) for key in self.deleted())
+        earlier = self.files[: self.files.index(file)] if self.override else []
+        uncovered = {key for key in written if self.origin(key) in earlier}
+        return any(self.may_have_held(file, key) for key in self.deleted() | uncovered)
 
 
 @st.composite
 def cases(draw: st.DrawFn) -> Case:
-    """The first file is intact, and so the source is never empty."""
+    """One file is intact, so the source is never empty. Each folder has a file that is read."""
     has_template = draw(st.booleans())
     layout = draw(st.sampled_from([*LAYOUTS]))
     formats = [*(WITH_TEMPLATE if has_template else WITHOUT_TEMPLATE)]
     files: list[File] = []
-    for stem in draw(st.lists(st.sampled_from(STEMS), min_size=2, unique=True)):
+    override = draw(st.booleans())
+    places = st.tuples(st.sampled_from("cde" if override else "c"), st.sampled_from(STEMS))
+    chosen = draw(st.lists(places, min_size=2, max_size=6, unique=True))
+    for layer, stem in chosen:
         needs_table = has_template and not files
         format = draw(st.sampled_from(formats[len(SETTINGS) :] if needs_table else formats))
         damages: list[tuple[str | None, str]] = [(None, "")]
-        if files:
+        # The model has no lists, and Consul's [] is one that would replace another layer's map.
+        is_shared = sum(other == stem for _, other in chosen) > 1
+        if files and not (format == "consul" and is_shared):
             damages += [(blank, "") for blank in FORMATS[format].blanks]
-        if files and layout != "named files":
+        if layout != "named files" and any(file.layer == layer for file in files):
             damages.append((None, draw(st.sampled_from(SUFFIXES))))
         blank, suffix = draw(st.sampled_from(damages))
-        files.append(File(stem, format, draw(st.booleans()), draw(st.booleans()), blank, suffix))
-    return Case(files, layout, has_template, draw(st.booleans()), draw(st.booleans()))
+        stored = draw(st.sampled_from([None, "1", "old"]))
+        files.append(File(layer, stem, format, stored, draw(st.booleans()), blank, suffix))
+    files.sort(key=lambda file: (file.layer, "/" in file.stem, file.path))
+    prune = not override or draw(st.booleans())
+    return Case(files, layout, has_template, override, prune, draw(st.booleans()))
 
 
 @pytest.fixture(scope="module")
@@ -193,24 +225,28 @@ def client(node: Node) -> Iterator[kvnode.Client]:
         yield client
 
 
-@settings(max_examples=300)
+@settings(max_examples=500)
 @given(cases())
-def test_a_prune_follows_the_model(client: kvnode.Client, case: Case) -> None:
+def test_an_import_follows_the_model(client: kvnode.Client, case: Case) -> None:
     client.delete("/p/", prefix=True)
-    stored = [key for file in case.files if not file.is_new for key in case.keys(file)]
-    client.publish({f"/p/{key}": "1" for key in stored})
-    texts = {f"c/{file.path}{file.suffix}": file.text for file in case.files}
+    client.publish({f"/p/{key}": value for key, value in case.stored().items()})
+    texts = {file.path: file.text for file in case.files}
+    layers = sorted({file.layer for file in case.files})
     source = pipeline.Files(
-        *(texts if case.layout == "named files" else ["c"]),
+        *(texts if case.layout == "named files" else layers),
         key_template="{sku}" if case.has_template else None,
         **LAYOUTS[case.layout],
     )
-    expected = {f"c/{file.path}{file.suffix}" for file in case.files if case.blocks(file)}
     with TemporaryDirectory() as folder, chdir(folder):
-        write_files("c", EXEMPT)
+        write_files(layers[-1], EXEMPT)
         write_files(".", texts)
         try:
-            plan = pipeline.plan(client, source, prefix="/p/", prune=True, override=case.override)
+            plan = pipeline.plan(
+                client, source, prefix="/p/", prune=case.prune, override=case.override
+            )
+            puts = (change for change in plan.changes() if change.action != "deleted")
+            written = [change.key.decode().removeprefix("/p/") for change in puts]
+            expected = {file.path for file in case.files if case.blocks(file, written)}
             result = plan.apply(max_deletes="100%", allow_empty_source=case.allow_empty)
         except pipeline.SourceError as error:  # where keys have no file name, a list is invalid
             assert all("expected a map" in problem.reason for problem in error.problems)
@@ -353,3 +389,65 @@ def test_a_rollback_to_an_empty_prefix_needs_one_flag(store: StoreUnderTest) -> 
     assert "--max-deletes is 0" in store.refused(f"{command} --allow-empty --max-deletes 0")
     store.run(f"{command} --allow-empty")
     assert not store.contents()
+
+
+# --- layers ---------------------------------------------------------------------------------------
+
+
+@on_one_store
+@pytest.mark.parametrize("prune", ["", "--prune"])
+@pytest.mark.parametrize("layers", ["base/db.yml prod/db.yml", "base/.env prod/.env", "base prod"])
+def test_an_empty_layer_uncovers_no_default(store: StoreUnderTest, layers: str, prune: str) -> None:
+    source = f"{layers} --override --prefix /p/ --allow-empty {prune}"
+    write_files("base", {"db.yml": "password: default", ".env": "PASSWORD=default"})
+    write_files("prod", {"db.yml": "password: real", ".env": "PASSWORD=real"})
+    store.run(f"import {source}")
+    assert "Warning" not in store.run(f"validate {layers} --override")
+    write_files("prod", {"db.yml": "", ".env": ""})
+    assert "empty on purpose must be omitted" in store.refused(f"import {source}")
+    assert "it has no keys" in store.refused(f"diff {source} --save plan", 2)
+    assert not Path("plan").exists()
+    assert re.search("prod/.*: this layer is empty", store.run(f"validate {layers} --override"))
+    assert "Warning" not in store.run(f"validate {layers}")
+
+
+@on_one_store
+def test_only_a_later_empty_layer_blocks_and_only_a_change(store: StoreUnderTest) -> None:
+    write_files(".", {"base.yml": "a: 1\nb: 1", "empty.yml": "", "top.env": "b=2"})
+    store.run("import empty.yml base.yml --override")
+    plan = pipeline.plan(store.client, ["base.yml", "empty.yml", "top.env"], override=True)
+    plan.check()
+    store.put({"a": "real"})
+    with pytest.raises(pipeline.PipelineError, match=r"empty\.yml: it has no keys"):
+        plan.apply()
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("a.yml", "a: ["), ("a.yml", "- a"), ("a.env", "a=2".encode("utf-16")), ("a.json", "<html>")],
+)
+def test_a_skipped_layer_is_empty(store: StoreUnderTest, name: str, text: str | bytes) -> None:
+    write_files(".", {"base.csv": "sku\na", name: text})
+    flags = "--key-template {sku} --override --on-error skip"
+    assert f"{name}: it has no keys" in store.refused(f"import base.csv {name} {flags}")
+
+
+@on_one_store
+def test_a_folder_without_files_is_an_empty_layer(store: StoreUnderTest) -> None:
+    store.put({"/p/gone": "1"})
+    write_files(".", {"base/db.yml": "a: 1", "rows/a.csv": "sku\na"})
+    os.mkdir("prod")
+    assert "prod: it has no files" in store.refused("import base prod --override --allow-empty")
+    store.run("import prod base --override --prefix /p/ --prune --max-deletes 1")
+    store.run("import rows prod --override --key-template {sku} --allow-empty")
+
+
+@on_one_store
+def test_the_advice_to_ignore_a_file_spares_the_other_layers(store: StoreUnderTest) -> None:
+    write_files(".", {"base/db.yml": "a: 1", "prod/db.yml": ""})
+    printed = store.refused("import base prod --override")
+    [(option, path)] = re.findall("add `(.*)` to (.*)", printed)
+    write_files(".", {path: option})
+    store.run("import base prod --override")
+    assert store.contents() == {"db/a": "1"}
