@@ -22,6 +22,7 @@ from kvnode.pipeline.formats import binary_files, detection
 from kvnode.pipeline.source.collector import Collector
 from kvnode.pipeline.source.keyless_files import KeylessFiles
 from kvnode.pipeline.source.shape import OPTIONS_FILE
+from kvnode.pipeline.source.swapped_links import SourceLinks
 
 _OWN_STREAM = re.compile(r"/dev/stdin|/(dev|proc/self)/fd/[0-9]+")  # as from a shell's <(...)
 _LICENCE_FILE = r"(([a-z]+-|un)?(licen[cs]e|copying|notice)|licen[cs]es(?=/))"
@@ -81,6 +82,7 @@ class FileFinder:
         self._out = out
         self._visits: Counter[str] = Counter()
         self._roots: set[Path] = set()
+        self.links = SourceLinks()
         self.ignored: list[str] = []  # the paths below their folders that a pattern has left out
         self.paths = [path for path in paths if self.admit_named_path(path)]
         self._roots = {Path(os.path.realpath(path)) for path in self.paths}
@@ -95,6 +97,7 @@ class FileFinder:
         written = Path(os.path.abspath(path))
         if _OWN_STREAM.fullmatch(path):
             return True
+        self.links.record(path)
         if written.is_relative_to(Path.cwd()) and not self._admit_link({Path.cwd()}, path):
             return False
         if not written.is_symlink():
@@ -210,6 +213,7 @@ class FileFinder:
     def _list_folder(self, folder: str, real_path: str, is_top: bool) -> list[str]:
         """Returns the sorted names in a folder, and reports the faults of the folder itself."""
         out = self._out
+        self.links.record_volume(folder)
         names = []
         with report_if_unreadable(folder, out):
             names = sorted(os.listdir(folder))
@@ -230,6 +234,7 @@ class FileFinder:
     def _admit_visit(self, path: str, real_path: str) -> bool:
         """Counts a visit of a path. If links forbid the visit, reports that and returns False."""
         if os.path.islink(path):
+            self.links.record(path)
             real_path = os.path.realpath(path)
             if not self._admit_link(self._roots, path):
                 return False

@@ -180,6 +180,7 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
                 )
             reader.read_file(path, name if files.format == "files" else "")
         out.contents.paths.append(os.path.realpath(path))
+    finder.links.check_unchanged()
     if files.format != "files":
         _flatten_layers(shape, out)
     mistakes.warn_of_unused_ignores(files.shape.ignore, finder.ignored, out)
@@ -199,6 +200,7 @@ def _read_folder_options(
     }
     ignored = {}
     for folder in dict.fromkeys(folders.values()):
+        finder.links.record_volume(folder)
         path = os.path.join(folder, OPTIONS_FILE)
         options = Shape()
         try:
