@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import OptionError, one_line
+from kvnode.pipeline.pattern_limits import with_time_limit
 
 _DECEPTIVE = re.compile(
     r"""
@@ -38,9 +39,23 @@ def printable(data: bytes) -> str:
     return one_line(text)
 
 
-def _compile(patterns: list[list[bytes]]) -> re.Pattern[bytes]:
-    choices = (b".*".join(map(re.escape, parts)) for parts in patterns)
-    return re.compile(b"|".join(choices), re.DOTALL)
+def _matches(parts: list[bytes], key: bytes) -> bool:
+    """Returns whether a key consists of the parts, with any text between them.
+
+    The first occurrence of a part leaves the most room for the others. So unlike a regular
+    expression, this never backtracks.
+    """
+    if len(parts) == 1:
+        return key == parts[0]
+    if not key.startswith(parts[0]):
+        return False
+    start = len(parts[0])
+    for part in parts[1:-1]:
+        found = key.find(part, start)
+        if found < 0:
+            return False
+        start = found + len(part)
+    return key.endswith(parts[-1], start)
 
 
 class KeyPatterns:
@@ -58,7 +73,7 @@ class KeyPatterns:
         self.as_given = [*map(as_bytes, patterns)]
         self.patterns: list[list[bytes]] = []
         """Patterns for whole keys, each as the literal parts between its wildcards."""
-        self._by_pattern: dict[bytes, re.Pattern[bytes]] = {}
+        self._origins: list[bytes] = []  # for each of `patterns`, the given one that it is from
         for pattern in self.as_given:
             if not pattern or re.search(rb"[?\[{]", pattern):
                 raise OptionError(
@@ -73,11 +88,17 @@ class KeyPatterns:
             names = (re.split(rb"\*+", name) for name in self._names(prefix, pattern))
             own = [[prefix + first, *rest] for first, *rest in names]
             self.patterns += own
-            self._by_pattern[pattern] = _compile(own)
-        self._match = _compile(self.patterns).fullmatch
+            self._origins += [pattern] * len(own)
+        self._starts = tuple({parts[0] for parts in self.patterns})  # they rule out most keys
+        self._matching = with_time_limit(self._find_matching, "the patterns of keys")
 
     def __contains__(self, key: bytes) -> bool:
-        return self._match(key) is not None
+        """Errors: PipelineError if the patterns take too long."""
+        return key.startswith(self._starts) and bool(self._matching(key))
+
+    def _find_matching(self, key: bytes) -> list[bytes]:
+        pairs = zip(self._origins, self.patterns, strict=True)
+        return [origin for origin, parts in pairs if _matches(parts, key)]
 
     def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:
         return self._spellings(key_below(prefix, pattern).removeprefix(prefix))
@@ -103,13 +124,13 @@ class Exclusions(KeyPatterns):
 
     def __init__(self, prefix: bytes, patterns: Data | Iterable[Data]) -> None:
         super().__init__(prefix, patterns)
-        self._unused = dict(self._by_pattern)
+        self._unused = dict.fromkeys(self.as_given)
 
     def note_match(self, key: bytes) -> None:
         """Records that the patterns which match this key have a use."""
-        for pattern, regex in [*self._unused.items()]:
-            if regex.fullmatch(key):
-                del self._unused[pattern]
+        if self._unused:
+            for pattern in self._matching(key):
+                self._unused.pop(pattern, None)
 
     def warnings(self) -> list[str]:
         """Names the patterns that have matched no key. A mistyped one protects nothing."""

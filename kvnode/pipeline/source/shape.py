@@ -9,7 +9,6 @@ the same reason.
 from __future__ import annotations
 
 import re
-import time
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
@@ -18,13 +17,9 @@ import msgspec
 from kvnode.base.extras import need
 from kvnode.pipeline.errors import OptionError, PipelineError
 from kvnode.pipeline.formats.key_template import KeyTemplate
+from kvnode.pipeline.pattern_limits import check_size, with_time_limit
 
 OPTIONS_FILE = ".kvnode.yml"
-_WILDCARDS_MAX = 3  # matching takes the length of a path to this power
-_PATTERNS_MAX = 500
-# The CPU time that matching may take. Real patterns need far less.
-_MATCHING_SECONDS = 2.0
-_SECONDS_PER_PATH = 0.005
 
 
 class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=True):
@@ -90,23 +85,9 @@ def ignore_matcher(patterns: tuple[str, ...]) -> Callable[[str], bool]:
     need("import", "pathspec", "ignoring files")
     from pathspec import GitIgnoreSpec
 
-    if len(patterns) > _PATTERNS_MAX:
-        raise OptionError(f"there may be at most {_PATTERNS_MAX} patterns to ignore")
-    if any(len(re.findall(r"\*\*(?![^/])|\*", pattern)) > _WILDCARDS_MAX for pattern in patterns):
-        raise OptionError(f"a pattern to ignore may have at most {_WILDCARDS_MAX} wildcards")
+    check_size(patterns, "ignore")
     try:
         spec = GitIgnoreSpec.from_lines(patterns)
     except (ValueError, re.error) as error:
         raise OptionError(f"invalid pattern to ignore: {error}") from None
-    seconds_left = _MATCHING_SECONDS
-
-    def ignores(path: str) -> bool:
-        nonlocal seconds_left
-        begun = time.thread_time()
-        matches = spec.match_file(path)
-        seconds_left += _SECONDS_PER_PATH - (time.thread_time() - begun)
-        if seconds_left < 0:
-            raise PipelineError("the patterns to ignore take too long; use fewer wildcards")
-        return matches
-
-    return ignores
+    return with_time_limit(spec.match_file, "the patterns to ignore")

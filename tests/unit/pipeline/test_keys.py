@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from fnmatch import fnmatchcase
+from itertools import count
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from kvnode.pipeline import PipelineError
 from kvnode.pipeline.keys import Exclusions, printable
@@ -26,6 +31,23 @@ NAMES = ["team", "team/a", "team/b/c.lock", "team2/a", "c.lock", "abc.lock"]
 def test_patterns(pattern: str, matched: str) -> None:
     exclusions = Exclusions(b"/app/", pattern)
     assert [name for name in NAMES if f"/app/{name}".encode() in exclusions] == matched.split()
+
+
+@given(st.text("ab*", min_size=1, max_size=6), st.text("ab", max_size=6))
+def test_a_wildcard_matches_as_in_a_shell(pattern: str, key: str) -> None:
+    assert (key.encode() in Exclusions(b"", pattern)) == fnmatchcase(key, pattern)
+
+
+def test_a_long_key_causes_no_backtracking() -> None:
+    """A regular expression would need years."""
+    assert b"a" * 1_000_000 not in Exclusions(b"", "*a*a*b")
+
+
+def test_the_time_for_matching_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("time.thread_time", count().__next__)  # each match takes a second
+    exclusions = Exclusions(b"", "*b")
+    with pytest.raises(PipelineError, match="take too long"):
+        assert not any(b"a" in exclusions for _ in range(10))
 
 
 def test_a_pattern_may_repeat_a_prefix_without_a_leading_slash() -> None:
