@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 from kvnode.client.messages import Data, as_bytes
 from kvnode.pipeline.errors import OptionError, one_line
@@ -132,13 +132,21 @@ class Exclusions(KeyPatterns):
             for pattern in self._matching(key):
                 self._unused.pop(pattern, None)
 
-    def warnings(self) -> list[str]:
-        """Names the patterns that have matched no key. A mistyped one protects nothing."""
-        if not self._unused:
-            return []
+    def warnings(self, from_files: Container[bytes] = ()) -> list[str]:
+        """Names the patterns that have matched no key. A mistyped one protects nothing.
+
+        from_files: those of the patterns that a .kvnode.yml has set.
+        """
+        of_flag = [pattern for pattern in self._unused if pattern not in from_files]
+        of_files = [pattern for pattern in self._unused if pattern in from_files]
         return [
-            f"--exclude {printable(b','.join(self._unused))} matches no key that was read; it "
+            f"{option.format(printable(b','.join(unused)))} matches no key that was read; it "
             "takes keys below the prefix, and not files"
+            for option, unused in [
+                ("--exclude {}", of_flag),
+                ("exclude {} in .kvnode.yml", of_files),
+            ]
+            if unused
         ]
 
     def _names(self, prefix: bytes, pattern: bytes) -> list[bytes]:

@@ -100,7 +100,8 @@ def plan(
     prefix: the folder that the keys go to. A missing final slash is added.
     prune: delete the keys under the prefix that the source lacks, except leased keys. `apply`
         refuses to delete a key that a file may have held, if that file gave no keys.
-    exclude: patterns of keys that prune leaves alone, such as "team/**".
+    exclude: patterns of keys that prune leaves alone, such as "team/**". Those in a source
+        directory's .kvnode.yml are added.
     skip_existing: keep the value of each key that exists.
     override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
         `apply` refuses to write a key if a later layer gave no keys, and may have held it.
@@ -124,10 +125,10 @@ def plan(
             "--prune would delete the keys of skipped records, so it cannot be "
             "used with --on-error skip"
         )
-    target = Target(prefix, Exclusions(prefix, exclude), prune, skip_existing)
+    exclusions = Exclusions(prefix, exclude)
     contents = read_source(
         source,
-        target.exclusions,
+        exclusions,
         prefix,
         progress,
         override=override,
@@ -138,6 +139,9 @@ def plan(
     )
     if exact and isinstance(source, Mapping):
         contents = _with_stored_numbers(contents, client, prefix, revision)
+    if prune and contents.exclude:  # without a prune, they could only cause warnings
+        exclusions = Exclusions(prefix, dict.fromkeys(exclusions.as_given + contents.exclude))
+    target = Target(prefix, exclusions, prune, skip_existing)
     return Plan(client, contents, target, revision, progress)
 
 
@@ -488,7 +492,7 @@ class Plan:
         return warnings.lines()
 
     def _exclusion_warnings(self) -> list[str]:
-        unmatched = self._target.exclusions.warnings()
+        unmatched = self._target.exclusions.warnings(from_files=self._contents.exclude)
         if not unmatched or self.source_revision or self._comparison_type is Reversal:
             return unmatched
         if not self._target.prune:  # the prefix's other keys were not read

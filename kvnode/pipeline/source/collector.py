@@ -67,6 +67,8 @@ class SourceContents:
     """The files and folders that were named, with links resolved."""
     piped: bool = False
     """Whether a part came from a pipe, whose writer may have failed unnoticed."""
+    exclude: list[bytes] = field(default_factory=list)
+    """The patterns of the keys that the source's own options protect from a prune."""
     keyless_files: KeylessFiles = field(default_factory=KeylessFiles)
     empty_files: dict[bytes, str] = field(default_factory=dict)
     """With the format `files`: the path of each empty file, by its key."""

@@ -212,6 +212,7 @@ def _read_folder_options(
         except (PipelineError, OSError) as error:
             out.unreadable(path, command_line_text(error))
         ignored[folder] = options.ignore + files.shape.ignore
+        out.contents.exclude += map(str.encode, options.exclude)
     return shape, ignored
 
 

@@ -17,6 +17,7 @@ import msgspec
 from kvnode.base.extras import need
 from kvnode.pipeline.errors import OptionError, PipelineError
 from kvnode.pipeline.formats.key_template import KeyTemplate
+from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.pattern_limits import check_size, with_time_limit
 
 OPTIONS_FILE = ".kvnode.yml"
@@ -33,6 +34,7 @@ class Shape(msgspec.Struct, rename="kebab", forbid_unknown_fields=True, frozen=T
     documents: Literal["all"] | tuple[Annotated[int, msgspec.Meta(ge=1)], ...] | None = None
     key_template: str | None = None
     ignore: tuple[str, ...] = ()
+    exclude: tuple[str, ...] = ()  # as for `plan`; only OPTIONS_FILE sets it
 
     def check(self) -> None:
         """Raises OptionError if the options contradict each other."""
@@ -55,15 +57,17 @@ def make_shape(options: Any) -> Shape:
     if shape.key_template is not None:
         KeyTemplate(shape.key_template)  # checks the syntax
     ignore_matcher(shape.ignore)  # checks the patterns
+    check_size(shape.exclude, "exclude")
+    Exclusions(b"", shape.exclude)  # checks the syntax
     return shape
 
 
 def combine(first: Shape, second: Shape) -> Shape:
-    """Returns the options of both, except those for files to ignore. Errors: PipelineError."""
+    """Returns the options of both, except their patterns. Errors: PipelineError."""
     options = {}
     for field in msgspec.structs.fields(Shape):
         first_value, second_value = getattr(first, field.name), getattr(second, field.name)
-        if field.name != "ignore" and second_value is not None:
+        if field.name not in ("ignore", "exclude") and second_value is not None:
             if first_value not in (None, second_value):
                 raise PipelineError(
                     f"{field.encode_name} is set differently by a flag or another "

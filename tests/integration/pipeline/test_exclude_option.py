@@ -1,0 +1,45 @@
+"""The option `exclude` in .kvnode.yml protects keys from a prune, as the flag does."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.integration.pipeline.store import StoreUnderTest, on_one_store
+from tests.support.files.pipeline_sources import write_files
+
+
+@pytest.mark.parametrize("saves", [False, True])
+def test_the_patterns_of_all_folders_add_to_the_flag(store: StoreUnderTest, saves: bool) -> None:
+    store.put({f"/p/{name}/x": "1" for name in ("manual", "team", "flag", "gone")})
+    write_files("c", {"a.yml": "a: 1", ".kvnode.yml": "exclude: ['manual/**']"})
+    write_files("d", {"b.yml": "b: 1", ".kvnode.yml": "exclude: [team, typo]"})
+    source = "c d/b.yml --prefix /p/ --prune --exclude flag --max-deletes 100%"
+    printed = store.run(f"diff {source} --save plan", 1)
+    assert "exclude typo in .kvnode.yml matches no key" in printed and "--exclude" not in printed
+    store.run("import --plan plan" if saves else f"import {source}")
+    assert [*store.contents()] == ["/p/a/a", "/p/b", "/p/flag/x", "/p/manual/x", "/p/team/x"]
+
+
+@on_one_store
+def test_only_the_flag_gives_a_warning_without_a_prune(store: StoreUnderTest) -> None:
+    write_files("c", {"a.yml": "a: 1", ".kvnode.yml": "exclude: [manual, a]"})
+    assert "no effect without --prune" in store.run("diff c --exclude manual", 1)
+    assert "Warning" not in store.run("validate c") + store.run("import c")
+
+
+@on_one_store
+@pytest.mark.parametrize(
+    ("patterns", "reason"),
+    [
+        (["a"] * 501, "at most 500 patterns to exclude"),
+        (["**/" * 40], "at most 3 wildcards"),
+        (["a?"], "* is its only wildcard"),
+        ("a", "Expected `array`"),
+    ],
+)
+def test_invalid_patterns(store: StoreUnderTest, patterns: object, reason: str) -> None:
+    write_files("c", {"a.yml": "a: 1", ".kvnode.yml": json.dumps({"exclude": patterns})})
+    printed = store.run("validate c", 6)
+    assert "c/.kvnode.yml: " in printed and reason in printed
