@@ -80,6 +80,7 @@ VALID = [
         {"A": r"a\\b\n", "B": r"it's\\", "C": r"a\b", "D": "x='y'"},
     ),
     ("a.json", '[{"key":"d/","flags":0,"value":""},{"key":"d/e/","flags":0,"value":null}]', {}),
+    ("a.env", "A= # comment\nB=#x", {"A": "", "B": "#x"}),
     ("a.properties", b"a=\xe4", {"a": "ä"}),
     (
         "a.json",
