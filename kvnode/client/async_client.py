@@ -298,7 +298,7 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
         ttl: how many seconds a new lease lasts without a renewal.
         id: the ID of an existing lease to keep alive. 0 grants a new lease.
         on_lost: called with the lease when it may have expired (`alive` is False), and again when
-            it certainly has (`lost` is True).
+            it certainly has (`lost` is True). Renewals continue until then.
         """
         from kvnode.client.recipes.lease import AsyncLease
 
@@ -315,6 +315,8 @@ class AsyncClient(KeyOperations, LeaseOperations, ClusterOperations, AuthOperati
         name: the lock's name, as bytes or str. Its keys start with NAME/.
         ttl: the lock is released this many seconds after its holder crashes.
         on_lost: called with the lock when its lease may have expired, or its key was deleted.
+            The lock is then lost for good: stop the work, and release it. Without `on_lost`, the
+            lock is held again if its lease survives an outage.
 
         Errors: TypeError or ValueError for a bad argument.
         """

@@ -112,15 +112,19 @@ class AsyncLease(AsyncResource, LeaseHandle):
         # In a forked child, the lease still belongs to the parent.
         if self._link.inherited:
             return
+        self._stop_renewals()
+        if self._must_revoke and self.id and not self.lost:
+            self._must_revoke = False
+            # The request continues even if the caller is cancelled.
+            await asyncio.wait([self._link.spawn(self._revoke())])
+
+    def _stop_renewals(self) -> None:
+        """Leaves the lease to expire, unless `close` revokes it first. `alive` stays False."""
         if self._timer is not None:
             self._timer.cancel()
         if self._task is not None:
             self._task.cancel()
         self._alive_until = float("-inf")
-        if self._must_revoke and self.id and not self.lost:
-            self._must_revoke = False
-            # The request continues even if the caller is cancelled.
-            await asyncio.wait([self._link.spawn(self._revoke())])
 
     async def _revoke(self) -> None:
         body = protos.LeaseRevokeRequest.encode(ID=self.id)

@@ -11,6 +11,8 @@ Invariants:
   3. The holder watches its key. If someone deletes the key, the lock is lost for good.
   4. A write's condition is false once the write has been executed. Over gRPC, an attempt that was
      resent may still be executed much later, and must not undo a later value.
+  5. `on_lost` is called at most once for an acquisition, which is then lost for good. Its holder
+     stops working, so a renewal after an outage would only keep the others waiting.
 """
 
 from __future__ import annotations
@@ -90,6 +92,7 @@ class AsyncLock(ClientPart, WithoutTruth):
         self._own_key_watcher: asyncio.Task[None] | None = None  # runs while the lock is held
         self._mutex = asyncio.Lock()  # held by the task that holds or is acquiring the lock
         self._held_by_parent = False
+        self._has_reported_loss = False  # of the current acquisition
 
     def _describe(self) -> str:
         return f"{self.name!r}, held={self.held}"
@@ -102,7 +105,7 @@ class AsyncLock(ClientPart, WithoutTruth):
     @property
     def condition(self) -> Condition:
         """A transaction condition that is true while the lock is held. Errors: LockLostError."""
-        if not self.locked():
+        if not self.locked() or self._has_reported_loss:
             raise LockLostError(self.name)
         return create_revision(self.key) == self.revision
 
@@ -174,6 +177,7 @@ class AsyncLock(ClientPart, WithoutTruth):
 
     async def _drop(self) -> None:
         self.revision = 0
+        self._has_reported_loss = False
         if self._own_key_watcher is not None:
             self._own_key_watcher.cancel()
             self._own_key_watcher = None
@@ -279,14 +283,18 @@ class AsyncLock(ClientPart, WithoutTruth):
                     break
                 held_at = current.revision
         assert self._lease is not None
-        if self._on_lost is not None and not self._lease.lost:
-            self._link.loop.call_soon(self._on_lost, self)
-        await self._lease.close()  # `held` is False before the callback runs
+        self._link.loop.call_soon(self._on_lease_lost, self._lease)
+        await self._lease.close()
 
     def _on_lease_lost(self, lease: AsyncLease) -> None:
+        if lease is not self._lease or self._has_reported_loss:
+            return  # the lock was released since this call was scheduled, or the holder knows
         if self._predecessor_watch is not None:
             self._predecessor_watch._end()
         elif self.revision and self._on_lost is not None:
+            self._has_reported_loss = True
+            # A revocation would let the next holder start before this one has stopped its work.
+            lease._stop_renewals()
             self._on_lost(self)
 
     async def _txn(
@@ -364,7 +372,8 @@ class AsyncElection(ClientPart, WithoutTruth):
         """Returns a leadership, which is acquired and released like a lock.
 
         value: what observers see while this program leads, as bytes or str.
-        on_lost: called with the leadership when it may no longer be held.
+        on_lost: called with the leadership when it may no longer be held. It is then lost for
+            good: stop the work and release it, and acquire it again to campaign again.
 
         Errors: TypeError for a bad argument.
         """

@@ -23,6 +23,7 @@ import pytest
 from kvnode.base.codes import Code
 from kvnode.base.errors import LockLostError, RequestError, UnavailableError, UncertainError
 from kvnode.client.client import AsyncClient, Client
+from kvnode.client.recipes.lease import AsyncLease
 from tests.support.clients.clock import Clock
 from tests.support.clients.styles import STYLES, Target, run, targets
 from tests.support.faults.tcp_proxy import TcpProxy
@@ -121,6 +122,54 @@ def test_all_members_are_unreachable_for_ten_minutes(
             assert losses == [False]
 
     with TcpProxy(server.port) as members, caplog.at_level(logging.INFO, "kvnode"):
+        run(case, style, f"{server.scheme}://{members.address}", clock)
+
+
+@pytest.mark.parametrize("style", STYLES)
+def test_a_holder_that_was_told_to_stop_never_gets_the_lock_back(
+    style: str, server: Target, writer: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the client's clock runs fast, so the leases outlive the outage, as in a real one."""
+    clock = Clock()
+    losses: list[bytes] = []
+    renewed: list[int] = []
+    renew = AsyncLease._renew
+
+    async def record_renewal(lease: AsyncLease, timeout: float | None) -> None:
+        renewed.append(lease.id)
+        await renew(lease, timeout)
+
+    def on_lost(lock: Any) -> None:
+        losses.append(lock.name)
+
+    async def case(client: Any) -> None:
+        async with (
+            client.lock("told", ttl=120, on_lost=on_lost) as lock,
+            client.election("leader", ttl=120).lead("me", on_lost) as lead,
+            client.lock("untold", ttl=120) as survivor,
+        ):
+            members.refuses = True
+            clock.run(400)
+            members.cut()
+            await async_wait_until(lambda: len(losses) == 2 and not survivor.held)
+            renewed.clear()
+            await async_wait_until(lambda: len(renewed) >= 3)
+            clock.run(1)
+            members.refuses = False
+            await async_wait_until(lambda: survivor.held)
+            assert set(renewed) == {writer.get(survivor.key).lease}
+            for holder in lock, lead:
+                assert not holder.held and writer.get(holder.key) is not None
+                with pytest.raises(LockLostError):
+                    await client.put("work", "", guard=holder)
+                await holder.release()
+                assert writer.get(holder.key) is None
+                assert await holder.acquire() and holder.held
+                await client.put("work", "", guard=holder)
+        assert sorted(losses) == [b"leader", b"told"]
+
+    monkeypatch.setattr(AsyncLease, "_renew", record_renewal)
+    with TcpProxy(server.port) as members:
         run(case, style, f"{server.scheme}://{members.address}", clock)
 
 
