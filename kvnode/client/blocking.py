@@ -280,14 +280,7 @@ class Election(_Wrapper[AsyncElection], WithoutTruth):
 
     @same_help(AsyncElection.observe)
     def observe(self) -> Iterator[KeyValue | None]:
-        known = object()
-
-        async def step() -> KeyValue | None:
-            nonlocal known
-            known = leader = await self._inner._wait_other_leader(known)
-            return leader
-
-        return _BlockingIterator(self, step)
+        return _BlockingIterator(self, self._inner.observe().__anext__)
 
 
 @public

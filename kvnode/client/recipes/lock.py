@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Literal, Self
+from typing import Any, Literal, NoReturn, Self
 
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import (
@@ -385,12 +385,12 @@ class AsyncElection(ClientPart, WithoutTruth):
         leader, _ = await self._read_leader()
         return leader
 
-    async def observe(self) -> AsyncGenerator[KeyValue | None, None]:
-        """Yields the result of `leader`, now and after each change."""
-        leader = await self.leader()
-        while True:
-            yield leader
-            leader = await self._wait_other_leader(leader)
+    def observe(self) -> AsyncGenerator[KeyValue | None, None]:
+        """Yields the result of `leader`, now and after each change.
+
+        After an error or a cancelled wait, such as a timeout, it can be read again.
+        """
+        return _LeaderChanges(self)
 
     async def _wait_other_leader(self, known: object) -> KeyValue | None:
         prefix = self.name + b"/"
@@ -411,3 +411,23 @@ class AsyncElection(ClientPart, WithoutTruth):
         )
         leader = response.kvs[0] if response.kvs else None
         return leader, response.revision
+
+
+class _LeaderChanges(AsyncGenerator[KeyValue | None, None]):
+    """An election's leaders. A generator function would end for good when a wait is cancelled."""
+
+    def __init__(self, election: AsyncElection) -> None:
+        self._election = election
+        self._known = object()  # differs from every leader, and from None
+        self._closed = False
+
+    async def asend(self, value: None) -> KeyValue | None:
+        if self._closed:
+            raise StopAsyncIteration
+        self._known = leader = await self._election._wait_other_leader(self._known)
+        return leader
+
+    async def athrow(self, error: Any, value: Any = None, traceback: Any = None) -> NoReturn:
+        """Ends the iteration. The inherited `aclose` calls this."""
+        self._closed = True
+        raise value or error

@@ -395,6 +395,21 @@ def test_a_cancelled_task_ends(server: Target) -> None:
     asyncio.run(asyncio.wait_for(case(), 60))
 
 
+def test_an_observer_goes_on_after_a_timeout(server: Target) -> None:
+    async def case(client: Any) -> None:
+        election = client.election("observed")
+        async with contextlib.aclosing(election.observe()) as leaders:
+            assert await anext(leaders) is None
+            for _ in range(2):
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(anext(leaders), 0.01)
+            async with election.lead("me"):
+                assert (await anext(leaders)).value == b"me"
+        assert await anext(leaders, "closed") == "closed"
+
+    run(case, "async", server.url)
+
+
 @pytest.mark.slow(seconds=90)
 @pytest.mark.parametrize("style", STYLES)
 def test_members_of_a_cluster_stop_and_lose_their_leader(style: str, tmp_path: Path) -> None:
