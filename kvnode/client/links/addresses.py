@@ -52,6 +52,11 @@ class Addresses:
         return self.endpoints[0]
 
     @property
+    def address(self) -> Endpoint:
+        """The address of `endpoint` that is in use, or `endpoint` itself until it is resolved."""
+        return self._untried[0] if self._untried else self.endpoint
+
+    @property
     def resolved(self) -> bool:
         """Whether the address of `endpoint` is known."""
         return bool(self._untried)

@@ -17,6 +17,7 @@ from math import inf
 from typing import Any
 
 from kvnode._core.client.forks import current_process
+from kvnode._core.codec.messages import decode_fields
 from kvnode.base.backoff import Backoff
 from kvnode.base.codes import Kind
 from kvnode.base.errors import (
@@ -27,6 +28,7 @@ from kvnode.base.errors import (
     UncertainError,
 )
 from kvnode.base.text.phrases import DNS_TIMEOUT, NO_RESPONSE_FROM, NOTHING_CHANGED
+from kvnode.base.wire import protos
 from kvnode.client.concurrency.futures import wait_next
 from kvnode.client.credentials import TOKEN_REFUSED, Login
 from kvnode.client.endpoints import Endpoint, port_advice
@@ -79,6 +81,12 @@ def conditions_held(applied: AppliedError) -> bool:
 def not_done(what: str, error: UncertainError) -> UnavailableError:
     """Returns the error for a step that has failed, whatever became of the write that it sent."""
     return UnavailableError(f"{what}: {error}".replace(f"; {IN_DOUBT}", ""))
+
+
+def is_serializable(range_request: bytes) -> bool:
+    """Returns whether an encoded RangeRequest can be answered without a leader."""
+    serializable = protos.RangeRequest.numbers["serializable"]
+    return (serializable, True) in decode_fields(range_request, CallerError)
 
 
 class OutageLog:
@@ -168,6 +176,8 @@ class Link:
         self._closed = False
         self._failures = 0
         self._last_error = ""
+        # The members that have reported no leader since there last was one: the texts by address.
+        self._leaderless_members: dict[Endpoint, str] = {}
         self._resume_at = NO_BACKOFF  # when the current backoff ends
         self._outage = OutageLog()
 
@@ -252,6 +262,7 @@ class Link:
     def close(self) -> None:
         """Ends all open calls, streams and background work."""
         self._closed = True
+        self._leaderless_members.clear()  # that is not why the open calls fail
         for task in self.tasks:
             task.cancel()
 
@@ -282,11 +293,24 @@ class Link:
         """Returns the heartbeats for which a member may be silent. A single member gets more."""
         return SILENT_HEARTBEATS * (2 if len(self._addresses) == 1 else 1)
 
+    def _note_no_leader(self, text: str) -> None:
+        """Records that the current member has no leader, in its own words."""
+        self._leaderless_members[self._addresses.address] = (
+            f"{self._addresses.endpoint.url}: {text}"
+        )
+
+    def _note_unreachable(self) -> None:
+        """Forgets what the current member has reported, because connecting to it has failed."""
+        self._leaderless_members.pop(self._addresses.address, None)
+
     def timeout_error(self, in_doubt: bool) -> PeerError:
         """Returns the error for a call that timed out. in_doubt: a write may be executed."""
         urls = sorted(endpoint.url for endpoint in self._addresses.endpoints)
         text = f"{NO_RESPONSE_FROM} {', '.join(urls)} in time; "
         reason = f": {self._last_error}" if self._last_error else ""
+        if self._leaderless_members:
+            # Without a quorum most members are down, so the last error rarely shows the cause.
+            reason = f": {min(self._leaderless_members.values())}"
         if in_doubt:
             return UncertainError(f"{text}{IN_DOUBT}{reason}")
         if advice := port_advice(self._addresses.endpoints):

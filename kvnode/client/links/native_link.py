@@ -35,11 +35,24 @@ from kvnode.base.wire.protocol import VERSION, Limit, Opcode, State
 from kvnode.client.concurrency.futures import NEVER, EarliestTimer
 from kvnode.client.credentials import TOKEN_REFUSED, CredentialCache, Credentials, Login
 from kvnode.client.endpoints import Endpoint
-from kvnode.client.links.link import CLOSED, NO_BACKOFF, RATE_LIMITED_SECONDS, ConnectionLost, Link
+from kvnode.client.links.link import (
+    CLOSED,
+    NO_BACKOFF,
+    RATE_LIMITED_SECONDS,
+    ConnectionLost,
+    Link,
+    is_serializable,
+)
 from kvnode.client.links.native_connection import NativeConnection
 from kvnode.client.links.native_handshake import ClientHandshake
 from kvnode.client.links.native_heartbeat import Heartbeat
-from kvnode.client.links.native_requests import READS, NativeRequest, NativeResponse, OpenRequests
+from kvnode.client.links.native_requests import (
+    READS,
+    WRITES,
+    NativeRequest,
+    NativeResponse,
+    OpenRequests,
+)
 from kvnode.client.links.native_session import NO_SEQUENCE, NO_SESSION
 from kvnode.client.links.native_states import Departure, LinkEvent, LinkState, Phase
 from kvnode.client.links.native_stream import NativeStream
@@ -85,7 +98,6 @@ class NativeLink(Link):
         self._handshake = ClientHandshake(login, name)
         self._heartbeat = Heartbeat(self._requests)
         self._refusals: Counter[str] = Counter()  # MEMBER_SPECIFIC ones, by endpoint
-        self._left_slow_member = False  # since the last HELLO_OK
         self._work_scheduled = False
         self._timer = EarliestTimer(self.loop, self._on_timer)
 
@@ -284,7 +296,6 @@ class NativeLink(Link):
                 self._heartbeat.ping(connection, self._silence_limit())
 
     def _leave_slow_member(self) -> NoReturn:
-        self._left_slow_member = True
         raise ConnectionLost(f"{self._addresses.endpoint.url}: a request was not answered in time")
 
     # --- connections ------------------------------------------------------------------------------
@@ -358,9 +369,10 @@ class NativeLink(Link):
                 f"the protocol, but this client speaks version {VERSION}"
             )
         self._state.on_event(LinkEvent.HELLO_ACCEPTED)
-        if self._left_slow_member and not hello.leader:
-            self._last_error = f"{self._addresses.endpoint.url}: {SEES_NO_LEADER}"
-        self._left_slow_member = False
+        if hello.leader:
+            self._leaderless_members.clear()
+        else:
+            self._note_no_leader(SEES_NO_LEADER)
         self._requests.on_hello_ok(hello)
         self._heartbeat.on_hello_ok(hello)
         self._handshake.on_hello_ok(hello)
@@ -373,7 +385,12 @@ class NativeLink(Link):
         in_handshake = self._state.phase is not Phase.READY
         self._last_error = str(error)
         self._outage.on_failure(self._last_error)
-        self._disconnect(ConnectionLost(str(error), getattr(error, "code", 0)))
+        code = getattr(error, "code", 0)
+        if code == Code.NO_LEADER:
+            self._note_no_leader(SEES_NO_LEADER)
+        elif in_handshake:
+            self._note_unreachable()
+        self._disconnect(ConnectionLost(str(error), code))
         self._addresses.advance()
         self._failures += 1
         rounds, rest = divmod(self._failures, len(self._addresses))
@@ -417,6 +434,8 @@ class NativeLink(Link):
 
     def _on_responses(self, responses: list[NativeResponse]) -> None:
         requests = self._requests
+        if self._leaderless_members and any(map(self._proves_leader, responses)):
+            self._leaderless_members.clear()
         successes = len(responses)
         for request, (number, code, state, body) in requests.complete(responses):
             successes -= 1
@@ -430,6 +449,21 @@ class NativeLink(Link):
         if requests.queue or requests.session.lost or is_leaving:
             self._schedule()
 
+    def _proves_leader(self, response: NativeResponse) -> bool:
+        number, code, _state, _body = response
+        request = self._requests.sent.get(number)
+        if code or request is None:
+            return False
+        if request.kind == Kind.RANGE:
+            return not is_serializable(request.body)
+        return request.kind in WRITES
+
+    def _note_refusal(self, code: int) -> None:
+        """Records the reason, for the error of a request that times out later."""
+        self._last_error = STATUS[Code(code)][1]
+        if code == Code.NO_LEADER:
+            self._note_no_leader(self._last_error)
+
     def _on_stream_response(self, number: int, code: int, state: int, body: bytes) -> None:
         stream = self._streams.get(number)
         if stream is None:  # it was closed, or this answers an abandoned request
@@ -437,6 +471,7 @@ class NativeLink(Link):
         if not state & State.MORE:
             del self._streams[number]
             if code in TRY_ELSEWHERE or code in MEMBER_SPECIFIC:
+                self._note_refusal(code)
                 self._state.on_event(LinkEvent.MEMBER_REFUSED)
         stream.on_response(code, state, body)
 
@@ -454,7 +489,7 @@ class NativeLink(Link):
             self.forget_token()
         elif code == Code.RATE_LIMITED or ((code in RETRYABLE or try_others) and request.repeats):
             self._requests.retry(request, code)
-            self._last_error = STATUS[Code(code)][1]
+            self._note_refusal(code)
             if len(self._addresses) > 1 and (try_others or code in TRY_ELSEWHERE):
                 self._state.on_event(LinkEvent.MEMBER_REFUSED)
             self._back_off(request.attempts)

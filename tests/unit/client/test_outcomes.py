@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Awaitable, Callable
-from contextlib import closing, nullcontext
+from contextlib import nullcontext
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
@@ -20,72 +19,14 @@ from kvnode.base.errors import (
 )
 from kvnode.base.wire.protocol import VERSION, Opcode
 from kvnode.client.conditions import mod_revision
-from kvnode.client.credentials import Credentials, Login
-from kvnode.client.endpoints import parse_endpoints
+from kvnode.client.credentials import Login
 from kvnode.client.links.link import ConnectionLost
-from kvnode.client.links.native_link import NativeLink
 from kvnode.client.links.native_requests import NativeRequest, OpenRequests
 from kvnode.client.operations.single_write import SingleWrite
 from kvnode.client.recipes.lock import AsyncLock
 from kvnode.client.recipes.transaction import AsyncTransaction, Conflict
-from kvnode.net.native import RESPONSE, decode_header, encode_message
-from kvnode.proto.kvnodepb_pb2 import HelloOk
-
-
-class Member:
-    """Replaces the connections of a native link. `sent` has the opcodes of the link's messages."""
-
-    def __init__(self, login: Login) -> None:
-        endpoints = parse_endpoints("tcp://127.0.0.1:1,tcp://127.0.0.1:2")
-        self.link = NativeLink(endpoints, Credentials(), login)
-        self.link.loop.time = lambda: 1.0  # type: ignore[method-assign]
-        self.sent: list[int] = []
-
-    def connect(
-        self,
-        endpoint: object,
-        address: object,
-        keys: object,
-        on_message: Callable[[bytes], None],
-        on_lost: Callable[[ConnectionLost], None],
-    ) -> Mock:
-        self.on_message, self.on_lost = on_message, on_lost
-        return Mock(
-            send=lambda message: self.sent.append(decode_header(message).opcode),
-            last_sent=1.0,
-            last_received=1.0,
-            last_piece=0.0,
-        )
-
-    async def settle(self) -> None:
-        for _ in range(10):
-            await asyncio.sleep(0)
-            self.link._requests.check()
-
-    async def put(self) -> asyncio.Task[bytes]:
-        write = asyncio.create_task(self.link.call(Kind.PUT, b"\n\1k"))
-        await self.settle()
-        return write
-
-    async def respond(self, opcode: Opcode, body: bytes) -> None:
-        self.on_message(encode_message(opcode, body))
-        await self.settle()
-
-    async def accept(self, session: int, version: int = VERSION) -> None:
-        hello = HelloOk(version=version, session=session, window=8, leader=1)
-        await self.respond(Opcode.HELLO_OK, hello.SerializeToString())
-
-
-def play(case: Callable[[Member], Awaitable[None]], login: Login | None = None) -> None:
-    async def main() -> None:
-        member = Member(login or Login())
-        with (
-            patch("kvnode.client.links.native_link.NativeConnection", member.connect),
-            closing(member.link),
-        ):
-            await case(member)
-
-    asyncio.run(main())
+from kvnode.net.native import RESPONSE, encode_message
+from tests.unit.client.native_stub import Member, play
 
 
 @pytest.mark.parametrize("code", [Code.STOPPED, Code.OUTCOME_UNKNOWN])
