@@ -166,14 +166,22 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 			return ErrClosed
 		}
 		var conn *connection
+		previous := err
 		if conn, err = c.connect(ctx); err == nil {
 			err = attempt(conn)
+		} else if ctx.Err() != nil {
+			// Most calls end in the pause between two attempts, which has no address or reason.
+			return errors.Join(ctx.Err(), err, previous)
 		}
 		needsLogin := codeOf(err) == ErrUserEmpty && c.config.User != ""
 		if !codes[codeOf(err)].retry && !needsLogin {
 			return err
 		}
-		if conn != nil && codeOf(err) == ErrRateLimited { // All members have the same limit.
+		if conn == nil {
+			continue
+		}
+		err = fmt.Errorf("%s: %w", conn.socket.tcp.RemoteAddr(), err)
+		if codeOf(err) == ErrRateLimited { // All members have the same limit.
 			select {
 			case <-time.After(rateLimitedPause):
 			case <-ctx.Done():
@@ -181,7 +189,7 @@ func (c *Client) retry(ctx context.Context, attempt func(*connection) error) (er
 			continue
 		}
 		// A caller that gives up says nothing about the member, unless that is silent too.
-		if conn != nil && (ctx.Err() == nil || conn.socket.silent.Load() > 1) {
+		if ctx.Err() == nil || conn.socket.silent.Load() > 1 {
 			conn.retire()
 		}
 	}

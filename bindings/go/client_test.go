@@ -5,6 +5,7 @@ package kvnode_test
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"strings"
 	"sync"
@@ -60,6 +61,8 @@ func TestOtherRequests(t *testing.T) {
 	must(client.Compact(ctx, &pb.CompactionRequest{Revision: revision + 1}))
 	_, err = client.Range(ctx, &pb.RangeRequest{Key: key, Revision: revision})
 	wantError(t, err, kvnode.ErrCompacted)
+	_, err = client.Range(ctx, &pb.RangeRequest{Key: key, Revision: 1 << 60})
+	wantError(t, err, kvnode.ErrFutureRev)
 	_, err = client.Put(ctx, &pb.PutRequest{Key: key, Value: make([]byte, 70<<20)})
 	wantError(t, err, kvnode.ErrRequestTooLarge)
 }
@@ -170,6 +173,23 @@ func TestDeadline(t *testing.T) {
 	defer cancel()
 	_, err := client.Put(ctx, &pb.PutRequest{Key: key})
 	wantError(t, err, context.DeadlineExceeded)
+}
+
+func TestTheErrorNamesTheAddressThatFailed(t *testing.T) {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer listener.Close()
+	client, ctx, key := connect(t, "tcp://"+listener.Addr().String())
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		must(listener.Accept()).Close()
+		// This aims at the pause before the next attempt, but any moment must give the address.
+		time.AfterFunc(10*time.Millisecond, cancel)
+	}()
+	_, err := client.Put(ctx, &pb.PutRequest{Key: key})
+	wantError(t, err, context.Canceled)
+	if !strings.Contains(err.Error(), listener.Addr().String()) {
+		t.Fatal(err)
+	}
 }
 
 func TestALoginWithoutEffectIsRefused(t *testing.T) {

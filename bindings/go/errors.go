@@ -14,9 +14,18 @@ type Code uint32
 // The codes that a caller or this package acts on.
 const (
 	ErrEmptyKey         Code = 1
+	ErrKeyNotFound      Code = 2
+	ErrValueProvided    Code = 3
+	ErrLeaseProvided    Code = 4
+	ErrTooManyOps       Code = 5
+	ErrDuplicateKey     Code = 6
+	ErrInvalidSort      Code = 7
 	ErrCompacted        Code = 8
+	ErrFutureRev        Code = 9
 	ErrNoSpace          Code = 10
 	ErrLeaseNotFound    Code = 11
+	ErrLeaseExist       Code = 12
+	ErrLeaseTTLTooLarge Code = 13
 	ErrRequestTooLarge  Code = 14
 	ErrTooManyRequests  Code = 15
 	ErrTimeout          Code = 16
@@ -77,9 +86,18 @@ var codes = map[Code]struct {
 	ambiguous bool // a write may have been executed
 }{
 	ErrEmptyKey:         {text: "the key is empty"},
+	ErrKeyNotFound:      {text: "the key does not exist"},
+	ErrValueProvided:    {text: "a put with IgnoreValue must have no value"},
+	ErrLeaseProvided:    {text: "a put with IgnoreLease must have no lease"},
+	ErrTooManyOps:       {text: "the transaction has too many operations"},
+	ErrDuplicateKey:     {text: "the request writes a key twice"},
+	ErrInvalidSort:      {text: "the sort option is invalid"},
 	ErrCompacted:        {text: "the revision has been compacted"},
+	ErrFutureRev:        {text: "the revision is in the future"},
 	ErrNoSpace:          {text: "the database is full"},
 	ErrLeaseNotFound:    {text: "the lease does not exist"},
+	ErrLeaseExist:       {text: "the lease already exists"},
+	ErrLeaseTTLTooLarge: {text: "the lease's TTL is too large"},
 	ErrRequestTooLarge:  {text: "the request is too large"},
 	ErrTooManyRequests:  {text: "the member is overloaded"},
 	ErrTimeout:          {text: "the request timed out", retry: true, ambiguous: true},
