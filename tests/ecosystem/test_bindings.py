@@ -13,6 +13,7 @@ import pytest
 import zmq
 
 from kvnode import Client
+from kvnode.base.codes import Code
 from kvnode.base.connections.ports import DEFAULT_ENDPOINT
 from kvnode.cli.main import run
 from tests.ecosystem import programs
@@ -66,6 +67,12 @@ def test_javascript_tests_with_curve(tmp_path: Path, javascript: Path) -> None:
     with Node(tmp_path / "data", *flags) as node:
         server = {"KVNODE_TEST_ENDPOINT": node.endpoint, "KVNODE_TEST_CURVE": json.dumps(curve)}
         programs.build(["node", "--test"], javascript, {**programs.ENV, **server})
+
+
+def test_javascript_names_every_code() -> None:
+    source = (programs.BINDINGS / "javascript" / "src" / "errors.js").read_text()
+    named = dict(re.findall(r"([A-Z_]+): (\d+),", source))
+    assert named == {code.name: str(code.value) for code in Code if code}
 
 
 def example(page: Path, language: str, endpoint: str) -> str:

@@ -50,8 +50,11 @@ export class Client {
     options?: Pick<RangeRequest, 'revision' | 'serializable' | 'limit' | 'keys_only' | 'stamps'>,
   ): Promise<RangeResponse>;
 
-  /** Deletes a key. Returns whether it existed. */
-  delete(key: Data): Promise<boolean>;
+  /**
+   * Deletes a key, or with `prefix` all keys that start with it, at one revision. An empty prefix
+   * selects all keys. Returns whether any key existed.
+   */
+  delete(key: Data, options?: { prefix?: boolean }): Promise<boolean>;
 
   /** Sends a request such as 'TXN', with the fields of its protobuf message. `timeout` is in ms. */
   request<Name extends keyof Requests>(
@@ -105,7 +108,7 @@ export interface Lease {
 /** Returns the `range_end` that selects every key with the prefix. */
 export function prefixEnd(prefix: Data): Buffer;
 
-/** The codes that a caller or this package acts on. docs/reference/protocol.md lists them all. */
+/** The codes of a KvnodeError. docs/reference/protocol.md explains them. */
 export const Code: Readonly<Record<import('./schemas.js').CodeName, number>>;
 
 /**

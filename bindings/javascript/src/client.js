@@ -1,7 +1,9 @@
 // A client for kvnode's native protocol, which docs/reference/protocol.md describes.
 // client.d.ts documents the methods and their options.
 
-import { asBytes, asOptions, asPuts, asString, asTimeout, entriesOf } from './arguments.js';
+import {
+  asBytes, asOptions, asPuts, asString, asTimeout, entriesOf, wrongType,
+} from './arguments.js';
 import { Code, KvnodeError } from './errors.js';
 import { Lease } from './lease.js';
 import { Link } from './link.js';
@@ -13,6 +15,11 @@ export { prefixEnd };
 
 const CLOSE_MS = 2000;
 const CURVE_KEYS = ['curveServerKey', 'curvePublicKey', 'curveSecretKey'];
+
+function prefixRange(prefix) {
+  const key = asBytes('prefix', prefix).length > 0 ? prefix : '\0'; // A request needs a key.
+  return { key, range_end: prefixEnd(prefix) };
+}
 
 export class Client {
   #link;
@@ -63,12 +70,13 @@ export class Client {
 
   async list(prefix, options = {}) {
     const rest = asOptions(options, 'revision', 'serializable', 'limit', 'keys_only', 'stamps');
-    const key = asBytes('prefix', prefix).length > 0 ? prefix : '\0'; // A read needs a key.
-    return this.request('RANGE', { key, range_end: prefixEnd(prefix), ...rest });
+    return this.request('RANGE', { ...prefixRange(prefix), ...rest });
   }
 
   async delete(key, options = {}) {
-    return (await this.request('DELETE_RANGE', { key, ...asOptions(options) })).deleted > 0n;
+    const { prefix = false } = asOptions(options, 'prefix');
+    if (typeof prefix !== 'boolean') throw wrongType('prefix', 'true or false', prefix);
+    return (await this.request('DELETE_RANGE', prefix ? prefixRange(key) : { key })).deleted > 0n;
   }
 
   async request(name, message, timeout = this.#timeout) {

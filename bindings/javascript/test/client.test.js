@@ -35,6 +35,17 @@ testClient('other requests', async (client, key) => {
   await assert.rejects(client.request('RANGE', { key, revision }), { code: Code.COMPACTED });
 });
 
+testClient('delete a prefix', async (client, key) => {
+  await client.putBatch(['', '/a', '/b', '0'].map(name => [key + name, '']));
+  assert.equal(await client.delete(`${key}/`, { prefix: false }), false);
+  assert.equal(await client.delete(`${key}/`, { prefix: true }), true);
+  assert.deepEqual((await client.list(key)).kvs.map(kv => `${kv.key}`), [key, `${key}0`]);
+});
+
+testClient('a future revision', async (client, key) => {
+  await assert.rejects(client.get(key, { revision: 1n << 60n }), { message: /^FUTURE_REV: / });
+});
+
 testClient('publish', async (client, key) => {
   const value = Buffer.alloc(1 << 20, 'v');
   const pairs = Array.from({ length: 20 }, (_, i) => [key + i, value]); // More than a batch may have.
@@ -75,7 +86,7 @@ testClient('wrong arguments', async (client, key) => {
       compare => () => txn(compare)),
     () => client.request('TXN', { failure: [{ request_txn: { compare: [{ key, value: 'v' }] } }] }),
     () => client.get(key, { serializable: 'false' }),
-    () => client.delete(key, { prefix: true }),
+    () => client.delete(key, { prefix: 'false' }),
     () => client.list(['a']),
     () => client.publish([], { deletes: key }),
     () => client.watch(key, { prefix: true }),

@@ -9,6 +9,7 @@ const revision: bigint = await client.put('k', Buffer.from('v'), { lease: lease.
 const kv: KeyValue | undefined = await client.get('k', { serializable: true });
 await client.publish(new Map([['a', '1']]), { deletes: ['b'], revision });
 await client.putBatch([['a', '1']]);
+await client.delete('a/', { prefix: true });
 
 const txn: TxnRequest = {
   compare: [{ key: 'k', target: 'MOD', mod_revision: kv?.mod_revision ?? 0 }],
