@@ -184,8 +184,9 @@ def dev(args: Args) -> int:
     kvnode dev --nodes 5 -- --log-level=debug
 
     Each member is a separate node. A member that exits is not restarted; the command to restart it
-    is printed instead. Running again with the same directory resumes the same cluster and data.
-    KVNODE_* and ETCD_* variables are ignored.
+    is printed instead. If you run that command, you must also stop that member yourself. Running
+    again with the same directory resumes the same cluster and data. KVNODE_* and ETCD_* variables
+    are ignored.
     """
     if args.positional and args.dash != 0:
         raise Fault(

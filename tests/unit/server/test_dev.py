@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import signal
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -15,6 +18,7 @@ from kvnode.cli.main import run as run_command
 from kvnode.config.loader import load_config
 from kvnode.server import dev
 from tests.support.servers.process import free_base_port
+from tests.support.waiting import async_wait_until
 
 
 @pytest.fixture
@@ -104,6 +108,35 @@ def test_ports_in_use(tmp_path: Path, base: int, monkeypatch: pytest.MonkeyPatch
     with pytest.raises(CallerError, match="need ports up to 65543"):
         plan(tmp_path / "g", 2, 65530)
     assert plan(tmp_path / "a").base_port == base
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_restarted_members_count_as_running(
+    tmp_path: Path, base: int, restarts: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def kill_each_member(listeners: ExitStack) -> int:
+        cluster = plan(tmp_path, 3, base)
+        events: dev.Events = asyncio.Queue()
+        reporter = asyncio.create_task(dev._report_events(3, events))
+        for _ in range(3):
+            events.put_nowait(dev.MemberReady())
+        for number in range(3):
+            events.put_nowait(dev.MemberExited(dev.MemberProcess(cluster, number, [], events), -9))
+            await async_wait_until(events.empty)
+            if restarts:
+                address = dev.HOST, base + number * dev.PORT_STEP
+                listeners.enter_context(socket.create_server(address))
+        events.put_nowait(signal.SIGINT)
+        return await reporter
+
+    with ExitStack() as listeners:
+        status = asyncio.run(kill_each_member(listeners))
+    log = capsys.readouterr().err
+    if restarts:
+        assert status == 0 and "quorum" not in log
+        assert log.count("2 of 3 members are left") == log.count("is still running") == 3
+    else:
+        assert status == 1 and "1 of 3 members are left, too few for a quorum" in log
 
 
 def test_output_is_split_into_lines() -> None:
