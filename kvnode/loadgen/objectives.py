@@ -25,14 +25,21 @@ class Objective(NamedTuple):
     sign: str
     bound: float
 
+    @property
+    def percentile(self) -> float | None:
+        """The percentile of the latency that it bounds, from 0 to 100. None for other measures."""
+        if self.measure in ("rate", "errors"):
+            return None
+        return 100 if self.measure == "max" else float(self.measure[1:])
+
     def value(self, figures: Figures) -> tuple[float, str]:
         """Returns the measured value in the unit of `bound`, and as text."""
         if self.measure == "rate":
             return figures.rate, f"{figures.rate:,.0f}/s"
-        if self.measure == "errors":
+        if self.percentile is None:
             percent = 100 * figures.failed / (figures.count + figures.failed or 1)
             return percent, f"{percent:.3g}%"
-        seconds = figures.latency(100 if self.measure == "max" else float(self.measure[1:]))
+        seconds = figures.latency(self.percentile)
         text = f"{seconds * 1000:,.2f} ms" if figures.count else "no success"
         return seconds, text
 

@@ -22,7 +22,7 @@ from kvnode.loadgen.objectives import Objective, misses, parse_objectives
 from kvnode.loadgen.results import ALL, Case, Figures, Measurement, Run, ServerFigures, over_rounds
 from kvnode.loadgen.workload import PROGRESS, WATCH
 
-COLUMNS = ("p50", "p99", "p99.9", "max")
+PERCENTILES_SHOWN = (50, 99, 99.9, 100)
 PRODUCT_COLOURS = {"etcd": "#1f77b4", "kvnode": "#ff7f0e"}
 GAPS_SHOWN = 3
 UNSENT_PART_MAX = 0.01
@@ -93,8 +93,20 @@ def title(run: Run, case: Case) -> str:
     return f"{text}, {describe_clients(level)}" if level else text
 
 
+def _objectives(run: Run) -> list[Objective]:
+    return parse_objectives(run.objectives, [case.workload for case in run.cases])
+
+
+def _latency_columns(run: Run) -> dict[str, float]:
+    """Returns the usual percentiles and those that the objectives name, by their headings."""
+    named = (objective.percentile for objective in _objectives(run))
+    shown = sorted(value for value in (*PERCENTILES_SHOWN, *named) if value is not None)
+    return {"max" if value == 100 else f"p{value:.10g}": value for value in shown}
+
+
 def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
     """Yields the case, the name and the label of each operation that gets a row."""
+    judged = {objective.operation for objective in _objectives(run)} - {ALL}
     for case in run.cases:
         first_rounds = [measurements[0] for measurements in case.measurements.values()]
         names = list(
@@ -102,6 +114,9 @@ def _operations(run: Run) -> Iterator[tuple[Case, str, str]]:
         )
         if case.load:
             yield case, ALL, title(run, case)
+            for name in names:
+                if name in judged:
+                    yield case, name, f"{title(run, case)}: {name}"
             continue
         if len(set(names) - {ALL, WATCH, PROGRESS}) == 1:
             names.remove(ALL)
@@ -118,6 +133,7 @@ def tables(run: Run) -> list[TextTable]:
     key_rates = []
     compared = []
     errors = []
+    latency_columns = _latency_columns(run)
     shows_clients = not _shared_clients(run)
     for case, name, label in _operations(run):
         present = {
@@ -128,7 +144,9 @@ def tables(run: Run) -> list[TextTable]:
         for target, measurements in present.items():
             total = over_rounds(measurements, name)
             clients = _clients_cell(run, case, target, name) if shows_clients else ""
-            figures.append([label, target, clients, *_figure_cells(total)])
+            figures.append(
+                [label, target, clients, *_figure_cells(total, latency_columns.values())]
+            )
             if total.keys > total.count:
                 key_rates.append([label, target, figure(total.key_rate)])
             if name != ALL or case.load:
@@ -149,7 +167,7 @@ def tables(run: Run) -> list[TextTable]:
     all_tables = [
         TextTable(
             "Throughput per second, and latency in ms",
-            ["", "target", "clients", "throughput", *COLUMNS, "errors"],
+            ["", "target", "clients", "throughput", *latency_columns, "errors"],
             figures,
             labels=2,
         ),
@@ -270,8 +288,8 @@ def _server_cells(rounds: Sequence[ServerFigures]) -> list[str]:
     return [figure(mean * 1000), figure(p99 * 1000), f"{cores:.2f}", str(elections)]
 
 
-def _figure_cells(total: Figures) -> list[str]:
-    latencies = [figure(total.latency_ms.get(name, nan)) for name in COLUMNS]
+def _figure_cells(total: Figures, percentiles: Iterable[float]) -> list[str]:
+    latencies = [figure(seconds * 1000) for seconds in total.latencies([*percentiles])]
     return [figure(total.rate), *latencies, f"{total.failed:,}"]
 
 
@@ -341,7 +359,7 @@ def _notes_of(measurements: Sequence[Measurement]) -> Iterator[str]:
 
 def failures(run: Run) -> list[str]:
     """Returns the reasons why the run counts as failed. Errors: ConfigError for bad objectives."""
-    objectives = parse_objectives(run.objectives, [case.workload for case in run.cases])
+    objectives = _objectives(run)
     sentences = [
         f"{target} did not meet the objectives at any load. {capacity.limit}"
         for target, capacity in run.capacities.items()
@@ -466,13 +484,15 @@ def conclusions(run: Run) -> list[Statement]:
             ]
             statements.append(_with_limits(text, carried, capacity.is_lower_bound))
     measurements = _measurements_of(run.cases)
-    if measurements and not failures(run):
-        has_unsent = bool(_many_unsent(run))
-        if run.objectives and not any(case.load for case in run.cases):
-            text = f"The objectives were met: {run.objectives}."
-            statements.append(_with_limits(text, measurements, has_unsent))
-        if run.verified:
-            statements.append(Statement(_describe_checks(measurements), has_unsent))
+    if not measurements:
+        return statements
+    has_unsent = bool(_many_unsent(run))
+    if run.objectives and not failures(run) and not any(case.load for case in run.cases):
+        text = f"The objectives were met: {run.objectives}."
+        statements.append(_with_limits(text, measurements, has_unsent))
+    has_fault = any(measurement.is_wrong or measurement.findings for measurement in measurements)
+    if run.verified and not has_fault:  # a fault is among the `failures`
+        statements.append(Statement(_describe_checks(measurements), has_unsent))
     return statements
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from kvnode._core.loadgen.tally import SAMPLE
+from kvnode._core.loadgen.tally import SAMPLE, WRONG
 from kvnode.base.errors import ConfigError
 from kvnode.loadgen.measurement import Observer
 from kvnode.loadgen.objectives import misses, parse_objectives
@@ -107,6 +107,36 @@ def test_a_load_that_the_quota_cut_short_meets_no_objective() -> None:
     short = measurement([100])
     short.reached_quota = True
     assert "quota" in "".join(failures(run_of(short)))
+
+
+@pytest.mark.parametrize("is_sweep", [False, True])
+def test_verification_has_a_verdict_after_a_missed_objective(is_sweep: bool) -> None:
+    run = run_of(slow := measurement([5000]))
+    run.objectives, slow.checked = "p99<1ms", {"writes": 1}
+    if is_sweep:
+        run.cases[0].load = 1
+        run.capacities["a"] = Capacity(load=0, unit="requests/s", limit="")
+    [verdict] = conclusions(run)
+    assert failures(run) and verdict.text.startswith("Verification found no fault")
+    slow.operations[ALL].errors[WRONG + "a stale read"] = 1
+    assert not conclusions(run)
+
+
+def test_a_sweep_shows_the_latencies_that_its_objectives_name() -> None:
+    step = measurement([100] * 100)
+    step.operations = {
+        ALL: step.operations[ALL],
+        "keep-alive": step.operations[ALL],
+        "grant": measurement([100] * 70 + [200] * 10 + [250] * 20).operations[ALL],
+    }
+    case = Case(read_workload("lease"), {"a": [step]}, load=10)
+    run = Run(targets={"a": ""}, cases=[case], objectives="grant:p75<1s,p100<1s,p99.0<1s,rate>1")
+    _, head, rows, _ = tables(run)[0]
+    assert head[-6:] == ["p50", "p75", "p99", "p99.9", "max", "errors"]
+    assert {row[0]: row[head.index("p75")] for row in rows} == {
+        "lease at 10/s": "0.1",
+        "lease at 10/s: grant": "0.2",
+    }
 
 
 def test_a_run_that_could_not_be_checked_does_not_claim_to_be_correct() -> None:
