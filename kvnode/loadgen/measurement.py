@@ -67,6 +67,9 @@ class Observer:
     def on_start(self, target: str, workload: Workload, preloading: bool) -> None:
         """A measurement starts."""
 
+    def on_leases(self, target: str, action: str, done: int, total: int) -> None:
+        """The "granting" or "revoking" of leases advances. At its start, `done` is 0."""
+
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
         """The recorder has added the outcomes of an interval."""
 

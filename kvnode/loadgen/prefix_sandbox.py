@@ -16,9 +16,11 @@ Invariants:
 from __future__ import annotations
 
 import os
+import secrets
 import time
 import zlib
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import count, islice
@@ -50,6 +52,10 @@ PARENT_PREFIX = "/kvnode-bench/"
 PRELOAD_TXN_OPS = 100
 PRELOAD_TXN_BYTES = MIB // 2
 PRELOAD_CLIENTS = 16
+LEASE_REQUESTS_MAX = 64
+"""This many grants or revocations are in flight, so that they share round trips and fsyncs."""
+LEASE_ID_MAX = 1 << 62
+"""The leases with which runs share the quota have higher IDs."""
 PUT_FRAME_BYTES = 32
 DELETE_KEYS_MAX = 10_000
 """A larger delete would hold up the store's other clients."""
@@ -214,9 +220,7 @@ class PrefixSandbox:
         if needed and sum(needed.values()) > self._quota.fullest().room:
             raise too_large
         for name, shape in workload.keys.items():
-            leases = self._keys[name].leases
-            while len(leases) < shape.leases and not self.observer.stopped:
-                leases.append(self._client.grant(LEASE_SECONDS).id)
+            self._grant_leases(self._keys[name].leases, shape.leases)
             if name in needed and not self.observer.stopped:
                 measurement = self._load_keys(workload, name, needed[name])
                 if measurement.reached_quota:
@@ -224,6 +228,28 @@ class PrefixSandbox:
                 for text in measurement.operations[ALL].errors:
                     raise CallerError(f"loading the keys into {self.target.name} failed: {text}")
         self._shapes = workload.keys
+
+    def _grant_leases(self, leases: list[int], total: int) -> None:
+        """Adds new leases to `leases`, until it has `total` or the run is stopped."""
+        with ThreadPoolExecutor(LEASE_REQUESTS_MAX) as pool:
+            while len(leases) < total and not self.observer.stopped:
+                self.observer.on_leases(self.target.name, "granting", len(leases), total)
+                # The IDs are chosen here, so that a lease whose response is lost is revoked too.
+                batch_size = min(total - len(leases), LEASE_REQUESTS_MAX)
+                batch = [1 + secrets.randbelow(LEASE_ID_MAX) for _ in range(batch_size)]
+                leases += batch
+                list(pool.map(partial(self._client.grant, LEASE_SECONDS), batch))
+
+    def _revoke_leases(self, leases: list[int]) -> None:
+        """Revokes all leases and empties the list, even if the run is stopped."""
+        total = len(leases)
+        with ThreadPoolExecutor(LEASE_REQUESTS_MAX) as pool:
+            while leases:
+                self.observer.on_leases(self.target.name, "revoking", total - len(leases), total)
+                batch = leases[-LEASE_REQUESTS_MAX:]
+                requests = [partial(self._client.revoke, lease) for lease in batch]
+                list(pool.map(_retry_request, requests))
+                del leases[-LEASE_REQUESTS_MAX:]
 
     def with_actual_key_sizes(self, workload: Workload) -> Workload:
         """Returns a workload with the sizes that its keys have here, including the prefix."""
@@ -382,8 +408,7 @@ class PrefixSandbox:
                 if not stays:
                     for prefix in keys.parts(keys.created, DELETE_KEYS_MAX):
                         _retry_request(partial(delete, prefix))
-                while keys.leases:
-                    _retry_request(partial(self._client.revoke, keys.leases.pop()))
+                self._revoke_leases(keys.leases)
             if not self._keep:
                 # Writes that timed out may have arrived.
                 _retry_request(partial(delete, self.prefix))

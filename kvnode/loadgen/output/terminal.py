@@ -71,30 +71,44 @@ class LiveView(Observer):
             self._title += f", {summary.describe_clients(workload.clients)}"
         self.say(self._title)
 
+    def on_leases(self, target: str, action: str, done: int, total: int) -> None:
+        title = f"{target}: {action} {total:,} {'lease' if total == 1 else 'leases'}"
+        if not done:
+            self.say(title)
+        elif self._is_refresh_due():
+            bar = ProgressBar(total=total, completed=done, width=self._chart_width())
+            self._refresh(Text(title, "bold"), bar, Text(f" {done:,} done"))
+
     def on_samples(self, recorder: Recorder, samples: np.ndarray, errors: Errors) -> None:
-        width = max(min(CHART_WIDTH, self._console.width - LABEL_WIDTH), 1)
+        width = self._chart_width()
         points = recorder.series[-width:]
         workload = self._workload
-        if not points or not self._console.is_interactive or time.monotonic() < self._refresh_at:
+        if not points or not self._is_refresh_due():
             return
-        self._refresh_at = time.monotonic() + REFRESH_SECONDS
         done = max(
             points[-1].seconds / (workload.duration or np.inf),
             recorder.count / (workload.total or np.inf),
         )
-        self._live.update(
-            Group(
-                Text(self._title, "bold"),
-                _chart([point.rate for point in points], width, "requests/s", "green"),
-                _chart([(point.p99 or 0) * 1000 for point in points], width, "ms p99", "yellow"),
-                ProgressBar(total=1, completed=done, width=width),
-                Text(
-                    f" {recorder.count:,} done, {recorder.failed:,} errors",
-                    "red" if recorder.failed else "",
-                ),
+        self._refresh(
+            Text(self._title, "bold"),
+            _chart([point.rate for point in points], width, "requests/s", "green"),
+            _chart([(point.p99 or 0) * 1000 for point in points], width, "ms p99", "yellow"),
+            ProgressBar(total=1, completed=done, width=width),
+            Text(
+                f" {recorder.count:,} done, {recorder.failed:,} errors",
+                "red" if recorder.failed else "",
             ),
-            refresh=True,
         )
+
+    def _chart_width(self) -> int:
+        return max(min(CHART_WIDTH, self._console.width - LABEL_WIDTH), 1)
+
+    def _is_refresh_due(self) -> bool:
+        return self._console.is_interactive and time.monotonic() >= self._refresh_at
+
+    def _refresh(self, *parts: Text | ProgressBar) -> None:
+        self._refresh_at = time.monotonic() + REFRESH_SECONDS
+        self._live.update(Group(*parts), refresh=True)
 
 
 def _chart(values: Sequence[float], width: int, unit: str, colour: str) -> Text:
