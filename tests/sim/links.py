@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from kvnode.base.integer_types import MemberID
 from kvnode.net.link import GONE, LinkMessage, Peer
-from kvnode.net.peers.peer_frames import Forwarded, PeerFrame, StartAccepted
+from kvnode.net.peers.peer_frames import Chunk, Forwarded, PeerFrame, StartAccepted
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, decode_header
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.raft.codec import decode_message
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 CLUSTER_ID = 77
 SERVER, NET, INCOMING = 1, 2, 3  # file descriptors; the WAL uses -1
+# Only this much of a snapshot is reordered. Without TCP's order, 400 kB would take half a minute.
+REORDERED_BYTES = 32 << 10
 
 
 class Party(Peer):
@@ -128,8 +130,7 @@ class Net:
             if target.net is not None:
                 target.net.arrive(source, route, head, payload)
 
-        # A transfer relies on TCP's order for its speed. Without it, 400 kB take half a minute.
-        in_order = kind == PeerFrame.CHUNK
+        in_order = kind == PeerFrame.CHUNK and Chunk.decode(payload).offset > REORDERED_BYTES
         source.sim.network.send(source.id, to, lambda: target.deliver(arrive), in_order)
 
     def arrive(self, source: Member, route: bytes, head: bytes, payload: bytes) -> None:
