@@ -297,6 +297,9 @@ class _FileReader:
     def _detect(self, path: str, start: bytes) -> tuple[str | None, bool]:
         """Returns a file's format, if it is known, and whether the file is read as a table."""
         format = self._files.format or detection.by_name(path)
+        is_unknown = format is None and not detection.is_csv(path)
+        if is_unknown and not start.strip() and self._keyless.overrides_settings:
+            return "yaml", False  # as from a failed <(sops -d prod.yml)
         format = format or detection.by_first_line(BytesIO(start).readline())
         if format is None and detection.is_csv(path):  # `export -o a.csv` writes JSONL
             format = "csv"

@@ -62,6 +62,15 @@ class KeylessFiles:
         self._good_settings: dict[str, str] = {}  # the name of each that gave keys, by its path
         self._good_names: set[str] = set()  # of the files in any format that gave keys
 
+    @property
+    def overrides_settings(self) -> bool:
+        """Whether the next file is a layer over settings that gave keys.
+
+        If that layer is empty and its format is unknown, it may have held settings too. It must not
+        count as a table's part, because --allow-empty would then excuse it.
+        """
+        return self._has_layers and bool(self._good_settings)
+
     def note_read(self, path: str, name: str, format: str, reason: str, number: int) -> None:
         """Notes a file that was read. `reason` is "" if it gave keys, and else says why not."""
         self._has_whole_keys |= format not in _SETTINGS
@@ -79,7 +88,7 @@ class KeylessFiles:
 
     def note_empty_folder(self, path: str, position: int) -> None:
         """Notes a source folder without files. It is an empty layer, but never blocks a prune."""
-        formats = {"jsonl"} if self._has_whole_keys else _SETTINGS  # as in the earlier layers
+        formats = _SETTINGS if self.overrides_settings else {"jsonl"}
         self._empty_folders.append(_File(path, "", "it has no files", formats, position))
 
     def layer_warnings(self) -> list[str]:

@@ -451,3 +451,25 @@ def test_the_advice_to_ignore_a_file_spares_the_other_layers(store: StoreUnderTe
     write_files(".", {path: option})
     store.run("import base prod --override")
     assert store.contents() == {"db/a": "1"}
+
+
+@on_one_store
+@pytest.mark.parametrize("layer", ["-", "prod.decrypted", "prod", "a.csv prod", "a.csv blank"])
+def test_an_empty_layer_over_settings_is_not_taken_for_a_part(
+    store: StoreUnderTest, layer: str
+) -> None:
+    write_files(".", {"base.yml": "password: default", "a.csv": "sku\na"})
+    write_files(".", {"prod.decrypted": "", "blank": "\n"})
+    os.mkdir("prod")
+    template = "--key-template {sku}" if "a.csv" in layer else ""
+    printed = store.refused(f"import base.yml {layer} --override --allow-empty {template}")
+    assert "a layer gave no keys" in printed and "--allow-empty" not in printed
+
+
+@on_one_store
+@pytest.mark.parametrize("layers", ["a.jsonl -", "base.yml b.jsonl", "base.yml c.jsonl.gz"])
+def test_an_empty_part_can_be_allowed_as_a_layer(store: StoreUnderTest, layers: str) -> None:
+    write_files(".", {"base.yml": "a: 1", "a.jsonl": '{"key": "a", "value": "1"}'})
+    write_files(".", {"b.jsonl": "", "c.jsonl.gz": gzip.compress(b"")})
+    assert "add --allow-empty" in store.refused(f"import {layers} --override")
+    store.run(f"import {layers} --override --allow-empty")
