@@ -57,7 +57,7 @@ from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
 from kvnode.pipeline.planning.stored_numbers import with_stored_numbers
-from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_size
+from kvnode.pipeline.planning.writer import ChangeWriter, check_atomic_patterns, check_atomic_size
 from kvnode.pipeline.prefix_counts import maybe_count, prefix_hint
 from kvnode.pipeline.private_file import private_file
 from kvnode.pipeline.recorded_past import RecordedPast
@@ -557,6 +557,7 @@ class Plan:
         self._check_deletions(comparison, safeguards, deleted_before)
         if safeguards.atomic:
             check_atomic_size(comparison)
+            check_atomic_patterns(comparison, self._target.exclusions)
 
     def _check_deletions(
         self, comparison: Comparison, safeguards: _Safeguards, deleted_before: int

@@ -69,6 +69,24 @@ def check_atomic_size(comparison: Comparison) -> None:
         )
 
 
+def check_atomic_patterns(comparison: Comparison, exclusions: Exclusions) -> None:
+    """Raises PipelineError if an atomic write would send more patterns than kvnode accepts."""
+    count = len(exclusions.patterns)
+    are_sent = comparison.summary.total and _has_ranges(comparison.guards)
+    if count <= limits.PUBLISH_PATTERNS_MAX or not are_sent:
+        return
+    if isinstance(comparison.store, Client) and not comparison.store.store_identity().is_etcd:
+        raise PipelineError(
+            f"there are {count} patterns to exclude, but an atomic change allows only "
+            f"{limits.PUBLISH_PATTERNS_MAX}. A plain name counts twice, as a key and as a prefix; "
+            f"combine names with wildcards. {_NO_ATOMIC}"
+        )
+
+
+def _has_ranges(guards: Sequence[RangeGuard]) -> bool:
+    return any(guard.range_end for guard in guards)
+
+
 class ChangeWriter:
     """Writes changes, and keeps count of them. Its methods raise ConflictError."""
 
@@ -228,7 +246,6 @@ class ChangeWriter:
         deletes = [change.key for change in changes if change.value is None]
         leases = {change.key: change.lease for change in changes if change.lease}
         if self._can_publish:
-            has_ranges = any(guard.range_end for guard in guards)
             try:
                 return self._client.publish(
                     puts,
@@ -236,7 +253,7 @@ class ChangeWriter:
                     compared_at=compared_at,
                     guards=guards,
                     leases=leases,
-                    excluded=self._exclusions.patterns if has_ranges else (),
+                    excluded=self._exclusions.patterns if _has_ranges(guards) else (),
                     message=self._message,
                 ).last_revision
             except RequestError as error:

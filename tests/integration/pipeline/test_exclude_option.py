@@ -43,3 +43,18 @@ def test_invalid_patterns(store: StoreUnderTest, patterns: object, reason: str) 
     write_files("c", {"a.yml": "a: 1", ".kvnode.yml": json.dumps({"exclude": patterns})})
     printed = store.run("validate c", 6)
     assert "c/.kvnode.yml: " in printed and reason in printed
+
+
+def test_more_patterns_than_an_atomic_import_allows(store: StoreUnderTest) -> None:
+    names = [f"name{number}" for number in range(64)]
+    write_files("c", {"a.yml": "a: 1", ".kvnode.yml": json.dumps({"exclude": names})})
+    store.run("import c --prefix /p/ --prune")
+    source = "c --prefix /p/ --prune --exclude 'more/*'"
+    write_files("c", {"a.yml": "a: 2"})
+    if store.is_etcd:
+        store.run(f"import {source}")
+    else:
+        assert "129 patterns to exclude" in store.refused(f"diff {source}", 2)
+        assert "129 patterns to exclude" in store.refused(f"import {source}")
+        store.run(f"import {source} --no-atomic")
+    assert "1 unchanged" in store.run(f"import {source}")
