@@ -20,6 +20,14 @@ from kvnode.pipeline.errors import Problem, SourceError
 
 _KUBERNETES_LINK = "..data"
 _LINKS_PER_PATH_MAX = 40  # as in Linux, which then reports a loop
+_SWAPPED = (
+    "it was replaced while it was read, as by git-sync or Kubernetes, so its files may belong "
+    "to different versions; try again"
+)
+_MISSING_LINK = (
+    "a file in ..data has no link here, as during an update by Kubernetes; try again. "
+    "If you have removed the link, restore it and ignore the file instead"
+)
 
 
 class _Link(NamedTuple):
@@ -36,10 +44,11 @@ class SourceLinks:
     def __init__(self) -> None:
         self._links: dict[str, _Link] = {}  # by their real locations
         self._names: dict[str, str] = {}  # for each location, the user's path that led there
+        self._working_folder = _logical_working_folder()
 
     def record(self, path: str) -> None:
         """Records the links in a path, and those in their targets. Call it before the first use."""
-        parts = [*reversed(PurePath(path).parts)]
+        parts = [*reversed(PurePath(self._working_folder, path).parts)]
         resolved = ""  # has no links, so .. simply removes its last part
         followed = 0
         while parts and followed < _LINKS_PER_PATH_MAX:
@@ -63,14 +72,23 @@ class SourceLinks:
             self.record(data)
             with suppress(OSError):  # each file that can't be read is reported later
                 if set(os.listdir(data)) - set(os.listdir(folder or os.curdir)):
-                    raise _refusal(folder or os.curdir)
+                    raise _refusal(folder or os.curdir, _MISSING_LINK)
 
     def check_unchanged(self) -> None:
         """Raises SourceError if a link has changed. Any other problem may be a result of that."""
         for location, link in self._links.items():
             if _maybe_link(location) != link:
                 name = self._names[location].removesuffix(_KUBERNETES_LINK)
-                raise _refusal(name or os.curdir)
+                raise _refusal(name or os.curdir, _SWAPPED)
+
+
+def _logical_working_folder() -> str:
+    """Returns the path that a shell's `cd` took, with its links, or "" if that is unknown."""
+    path = os.environ.get("PWD", "")
+    with suppress(OSError):
+        if os.path.samefile(path, os.curdir):  # other programs don't update PWD
+            return path
+    return ""
 
 
 def _maybe_link(path: str) -> _Link | None:
@@ -82,9 +100,5 @@ def _maybe_link(path: str) -> _Link | None:
     return _Link(target, status.st_ino, status.st_mtime_ns)
 
 
-def _refusal(path: str) -> SourceError:
-    reason = (
-        "it was replaced while it was read, as by git-sync or Kubernetes, so its files may belong "
-        "to different versions; try again"
-    )
+def _refusal(path: str, reason: str) -> SourceError:
     return SourceError([Problem(path, line=0, reason=reason, unreadable=True)])

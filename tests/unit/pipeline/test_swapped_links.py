@@ -104,7 +104,7 @@ def test_a_swap_at_each_moment(
                 found = pairs(read(source))
             except SourceError as error:
                 [problem] = error.problems
-                assert "replaced while it was read" in problem.reason
+                assert "Kubernetes" in problem.reason and "try again" in problem.reason
                 assert problem.source.startswith(("current/c", "alias", "etc/map", "c/live"))
                 return True
         list(steps)
@@ -139,3 +139,31 @@ def test_links_that_are_not_read_may_change(
     write_files("c", OLD)
     swap()
     assert validate(Files("c", ignore="ignored.yml"), progress=swap).keys == 2
+
+
+def test_a_swap_after_cd_through_the_link(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The old version is deleted file by file, so what is left of it looks like a valid source."""
+    list_folder = os.listdir
+
+    def swap_and_list(folder: str) -> list[str]:
+        link(f"{tmp_path}/current", "new")
+        Path("b.yml").unlink(missing_ok=True)
+        return list_folder(folder)
+
+    monkeypatch.chdir(tmp_path)
+    next(git_sync())
+    monkeypatch.chdir("current/c")
+    monkeypatch.setenv("PWD", f"{tmp_path}/current/c")
+    monkeypatch.setattr(os, "listdir", swap_and_list)
+    with pytest.raises(SourceError, match="replaced while it was read"):
+        validate(".")
+    monkeypatch.chdir(tmp_path)  # like every program but a shell, this leaves PWD as it is
+    assert validate("new/c").keys == 3
+
+
+def test_a_copied_volume_that_lacks_a_link(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    next(kubelet())
+    os.remove("etc/map/b.yml")
+    with pytest.raises(SourceError, match="restore it and ignore the file"):
+        validate("etc/map")
