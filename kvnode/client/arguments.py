@@ -2,7 +2,7 @@
 
 The annotation of a parameter selects its check in CHECKS. A wrong type raises TypeError, and a bad
 value raises ValueError, before anything is sent. A function with an unknown annotation fails on
-import, so no parameter can go unchecked.
+import, so no parameter can go unchecked. An asynchronous generator becomes a `FiniteStream`.
 
 Type-checking libraries take longer to import than a whole `kvnode get`, and accept a str as a
 sequence of strings.
@@ -14,7 +14,7 @@ import operator
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import lru_cache, partial, wraps
-from inspect import CO_VARARGS, iscoroutinefunction
+from inspect import CO_VARARGS, isasyncgenfunction, iscoroutinefunction
 from os import PathLike, fspath
 from types import FunctionType
 from typing import Any, TypeVar, cast
@@ -29,6 +29,7 @@ from kvnode.client.messages import (
     as_bytes,
     wrong_type,
 )
+from kvnode.client.misuse import FiniteStream
 from kvnode.client.results import GrantResult, LeaseStatus
 from kvnode.client.shared_docstrings import complete_help
 
@@ -270,5 +271,10 @@ def public(target: T) -> T:
     async def call_async(*args: Any, **kwargs: Any) -> Any:
         return await function(*check(args, kwargs), **kwargs)
 
+    def call_stream(*args: Any, **kwargs: Any) -> FiniteStream:
+        return FiniteStream(call(*args, **kwargs))
+
+    if isasyncgenfunction(function):
+        return cast(T, wraps(function)(call_stream))
     wrapper = wraps(function)(call_async if iscoroutinefunction(function) else call)
     return cast(T, wrapper)

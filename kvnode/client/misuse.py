@@ -1,4 +1,4 @@
-"""Raises errors where Python's default truth value or comparison would be misleading.
+"""Raises errors where Python's default truth value, comparison or iteration would be misleading.
 
 By default every object is true, and differs from every value of another type. So `if lock:` would
 pass without the lock, and `client.get("a") == b"1"` would be false whatever the key holds.
@@ -6,7 +6,10 @@ pass without the lock, and `client.get("a") == b"1"` would be false whatever the
 
 from __future__ import annotations
 
-from typing import ClassVar
+from collections.abc import AsyncGenerator
+from typing import Any, ClassVar
+
+from kvnode.base.errors import CallerError
 
 _PLAIN_TYPES = str, bytes, bytearray, memoryview, int, float, list, tuple, dict, set, frozenset
 
@@ -45,3 +48,29 @@ class EndlessIterator:
 
     def __contains__(self, item: object) -> bool:
         raise TypeError("`in` can't search changes that have no end: read them with `for`")
+
+
+class FiniteStream(AsyncGenerator[Any, None]):
+    """Raises CallerError if a generator is read again after an error or a cancelled wait.
+
+    The generator itself would simply end, so half a snapshot would look like a whole one.
+    """
+
+    def __init__(self, parts: AsyncGenerator[Any, None]) -> None:
+        self._parts = parts
+        self._is_interrupted = False
+
+    async def asend(self, value: None) -> Any:
+        if self._is_interrupted:
+            raise CallerError("this stream was interrupted, so it is incomplete: start it again")
+        try:
+            return await anext(self._parts)
+        except BaseException as error:
+            self._is_interrupted = not isinstance(error, StopAsyncIteration)
+            raise
+
+    async def athrow(self, *error: Any) -> Any:
+        return await self._parts.athrow(*error)
+
+    async def aclose(self) -> None:
+        await self._parts.aclose()
