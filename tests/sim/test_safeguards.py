@@ -227,6 +227,16 @@ def test_a_follower_repeats_a_lost_change_of_its_nospace_alarm() -> None:
             assert alarms.raised == raised and sim.has_kept_its_leader()
 
 
+def test_a_follower_whose_applier_hangs_does_not_repeat_its_alarm() -> None:
+    with fault_free_cluster() as sim:
+        sim.wait(3)
+        follower, index = sim.others[0], sim.first.node.log.last_index
+        follower.applier.frozen = True
+        follower.consensus.quota.quota_bytes = 1
+        sim.wait(10)
+        assert sim.first.node.log.last_index == index + 1
+
+
 def test_a_restarted_follower_ignores_the_result_of_an_earlier_membership_change() -> None:
     with fault_free_cluster() as sim:
         follower, codes = sim.others[0], []

@@ -105,7 +105,8 @@ class LeaseKeeper:
         self.dropped_at = (0, 0)  # the term and the log's last index when a table was last dropped
         self.is_stopping = False
         self.configuration_index = 0  # of the last membership change that this leader has seen
-        self.committed_with_configuration = 0  # the commit index at that moment
+        # The commit index then. A removed voter may have applied entries that follow its removal.
+        self.committed_with_configuration = 0
         self.next_round = 1
         self.store: LayeredStore | None = None
         self.snapshot: ReadTxn | None = None
@@ -248,7 +249,10 @@ class LeaseKeeper:
     # --- turns ----------------------------------------------------------------------------------
 
     def _advance_to(self, now: int) -> bool:
-        """Update the table and its time, before any proposal. Return whether it is loaded."""
+        """Update the table and its time, and count the open keep-alives (invariant 2).
+
+        Return whether the table is loaded.
+        """
         lessor = self.lessor
         lessor.tick(now, self.counters.of_gateways(GATEWAY_LIVENESS, self.gateway_count))
         self._update_table()
@@ -372,8 +376,8 @@ class LeaseKeeper:
     def stop(self) -> int:
         """Propose each lease's remaining time before shutdown. Return the number of batches.
 
-        Append them at once: the next turn drops the table, and its proposals that still wait. The
-        gateways send the unanswered requests to the next leader.
+        Append them at once, because the table is dropped before its next use, with the proposals
+        that still wait. The gateways send the unanswered requests to the next leader.
         """
         now = self.loop.clock_us()
         if self.lessor.loaded and self._advance_to(now):

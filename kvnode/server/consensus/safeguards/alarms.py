@@ -38,7 +38,7 @@ class _AlarmChange(NamedTuple):
 
 @dataclass
 class QuotaMonitor:
-    """Proposes each change of NOSPACE once per term, because a new leader may have lost it."""
+    """Proposes each change of NOSPACE, and repeats it if it may be lost, as in a new term."""
 
     quota_bytes: int
     member: int
@@ -47,7 +47,7 @@ class QuotaMonitor:
     used_bytes: int = 0
     raised: dict[int, bool] = field(default_factory=dict)  # by member: whether the quota did it
     proposed: set[_AlarmChange] = field(default_factory=set)
-    forward_again_at: float = 0.0
+    forwarded_at: tuple[float, int] | None = None  # a time and commit index just after `proposed`
 
     def on_report(self, used_bytes: int, alarms: list[Alarm]) -> None:
         """Record the applier's live bytes and the active alarms."""
@@ -80,15 +80,19 @@ class QuotaMonitor:
             return []
         new = sorted(wanted - self.proposed)
         self.proposed = wanted
+        self.forwarded_at = None
         return [alarm_batch(Kind.AUTOMATIC_ALARM, "NOSPACE", member, on) for member, on, _ in new]
 
-    def on_follower_tick(self, now: float) -> None:
-        """Repeat a change that has had no effect. It may have been lost on its way to the leader,
-        and an alarm that is never cleared would refuse all new data until the next election."""
-        if now >= self.forward_again_at:
-            self.forward_again_at = now + FORWARD_AGAIN_SECONDS
+    def on_follower_tick(self, now: float, committed: int, applied: int) -> None:
+        """Repeat a change that has had no effect, unless this member's applier only lags.
+
+        It may have been lost on its way to the leader. An alarm that is not cleared would refuse
+        all new data until the next election.
+        """
+        self.forwarded_at = since, index = self.forwarded_at or (now, committed)
+        if now >= since + FORWARD_AGAIN_SECONDS and applied >= index:
             self.forget()
 
     def forget(self) -> None:
-        """Forget refused proposals, so that they are repeated."""
+        """Forget refused or lost proposals, so that they are repeated."""
         self.proposed = set()
