@@ -1,8 +1,8 @@
 """Checks both sides of garbage collection (GC), which deletes what a compaction has discarded.
 
-- It is not early: a read that has begun is not failed, and `watchers` checks the same for watches.
-- It is not late: once no read needs the records, they go within GC_US_MAX, even beside a frozen
-  gateway. A physical compaction is answered only after that.
+- It is not early: a read that has begun has READ_US_MAX to finish. `watchers` checks the watches.
+- It is not late: after that, the records go within GC_US_MAX, even beside a frozen gateway.
+  A physical compaction is answered only once they are gone.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 POLL_US = 100 * MS  # shorter than any freeze, so that each one is noticed
+READ_US_MAX = 30 * SECOND
 GC_US_MAX = 5 * SECOND  # it waits up to 2 s for watches, and resumes within 1 s after a read
 
 
@@ -31,8 +32,9 @@ class Garbage(NamedTuple):
 
     applier: ApplierProcess
     generation: int
+    reading: int  # the lowest revision of a long read, or 0
     revision: int
-    since: int  # on the member's clock
+    due_at: int  # on the member's clock
 
 
 def check_response(member: Member, operation: Operation, code: int, body: bytes) -> None:
@@ -43,6 +45,7 @@ def check_response(member: Member, operation: Operation, code: int, body: bytes)
     if isinstance(request, Range):
         # All reads ask for the current revision. GC may overtake one to keep room in the quota.
         may_fail = operation.start <= max(member.half_full_at, member.history_lost_at)
+        may_fail |= (sim.world.now - operation.start) * sim.fastest_rate > READ_US_MAX
         if code == Code.COMPACTED and not may_fail:
             raise sim.violated(f"garbage collection fails a long read on {member.id}")
         if not code and revision_of(body) < member.machine.compact_revision:
@@ -66,10 +69,10 @@ def check_progress(sim: Simulation) -> Steps:
         for member, garbage in pending.items():
             if garbage.applier.real.garbage_collection.watches.is_waiting:
                 sim.world.count(Effect.GC_WAITS_FOR_WATCH)
-            if member.own_clock() > garbage.since + GC_US_MAX:
+            if member.own_clock() > garbage.due_at:
                 raise sim.violated(
                     f"garbage collection on {member.id} has not reached revision "
-                    f"{garbage.revision} within {GC_US_MAX // SECOND} s"
+                    f"{garbage.revision} in time"
                 )
 
 
@@ -78,13 +81,14 @@ def _oldest_garbage(member: Member, known: Garbage | None) -> Garbage | None:
     applier = member.link
     if applier is None or not applier.on_time() or member.corrupt:
         return None
-    has_long_read = member.counters.of_gateways(READING, member.gateway_count)
-    if has_long_read or member.lacks_space or member.slow_disk:
+    if member.lacks_space or member.slow_disk:
         return None
     machine = applier.machine
-    is_same = known is not None and known[:2] == (applier, member.generation)
-    if known is not None and is_same and machine.freed_revision < known.revision:
+    reading = min(member.counters.of_gateways(READING, member.gateway_count), default=0)
+    conditions = applier, member.generation, reading
+    if known is not None and known[:3] == conditions and machine.freed_revision < known.revision:
         return known
     if machine.freed_revision < machine.compact_revision:
-        return Garbage(applier, member.generation, machine.compact_revision, member.own_clock())
+        due_at = member.own_clock() + GC_US_MAX + (READ_US_MAX if reading else 0)
+        return Garbage(*conditions, machine.compact_revision, due_at)
     return None

@@ -31,8 +31,8 @@ class MemberRandom(Random):
 class CheckedNode(RaftNode):
     """A Raft node that passes every Ready to the simulator's checks."""
 
-    ticked_at = 0  # on the member's clock
-    paused_us = 0  # how far lease time was behind that clock then
+    ticked_at = 0
+    paused_us = 0  # how far lease time was behind the member's clock then
 
     @property
     def member(self) -> Member:
@@ -49,7 +49,7 @@ class CheckedNode(RaftNode):
         """Counts the effects that last for a while, once for each tick."""
         member, sim = self.member, self.member.sim
         applier, lessor, now = member.link, member.consensus.leases.lessor, member.own_clock()
-        gap_us, self.ticked_at = now - (self.ticked_at or now), now
+        gap_us, self.ticked_at = sim.world.now - (self.ticked_at or sim.world.now), sim.world.now
         paused_before_us, self.paused_us = self.paused_us, now - lessor.time(now)
         if gap_us > sim.heartbeat_ms * MS + SECOND:
             sim.world.count(Effect.CONSENSUS_STALL)
@@ -57,7 +57,9 @@ class CheckedNode(RaftNode):
             sim.world.count(Effect.LEASE_TIME_PAUSE)
         if applier and not applier.on_time() and self.released > applier.machine.applied_index + 1:
             sim.world.count(Effect.APPLY_LAG)
-        if abs(member.rate - 1) > 0.3:
+        if lessor.clock.count >= 16:
+            sim.world.count(Effect.MANY_LEASES)
+        if 0 < 1.3 * gap_us < sim.heartbeat_ms * MS:
             sim.world.count(Effect.CLOCK_DRIFT)
         if sim.network.cut and not self.leader:
             sim.world.count(Effect.LEADER_LOST)

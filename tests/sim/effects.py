@@ -23,7 +23,7 @@ class Effect(Enum):
     GATEWAY_STALL = "a gateway resumes after a long stall"
     GATEWAY_BACKLOG = "frames queue up for a slow gateway"
     APPLY_LAG = "committed entries queue up for a slow or frozen applier"
-    CLOCK_DRIFT = "Raft ticks over 30% too fast or too slowly"
+    CLOCK_DRIFT = "Raft ticks over 30% too fast"
 
     # The network
     LEADER_LOST = "a member has no leader in a partition"
@@ -59,7 +59,7 @@ class Effect(Enum):
 
     # Maintenance
     CLEAN_STOP = "all processes of a member stop cleanly"
-    TRANSFER_AT_STOP = "a stopping leader hands over"
+    TRANSFER_AT_STOP = "a stopping leader steps down in time"
     FAILED_TRANSFER_AT_STOP = "a leader of several voters stops without a successor"
     ROLLING_RESTART = "all members serve again after a rolling restart"
     MEMBER_ADDED = "MemberAdd succeeds"
@@ -87,6 +87,7 @@ class Effect(Enum):
     GC_WAITS_FOR_WATCH = "garbage collection waits for a watch"
 
     # Leases
+    MANY_LEASES = "a leader has 16 leases or more"
     KEEP_ALIVE = "a keep-alive renews a lease"
     LATE_KEEP_ALIVE = "a keep-alive renews a lease in the last quarter of its TTL"
     FAILED_KEEP_ALIVE = "a keep-alive gets a TTL of 0"

@@ -218,6 +218,18 @@ class FaultScenarios:
 
         self.world.after(self.world.between(SECOND, 4 * SECOND), kill)
 
+    def stall_during_grants(self) -> None:
+        """The leader's consensus stalls before it has read its applier's report of some grants."""
+        leader = self.sim.leader()
+        if leader is None or leader.link is None:
+            return
+        self.faults.count("stall during grants")
+        leader.link.frozen = True
+        for client in self.sim.clients:
+            client.plan_burst(leader, 0, [client.new_lease()])
+        self.world.after(300 * MS, partial(leader.loop.block, 3 * SECOND))
+        self.world.after(300 * MS, leader.link.thaw)
+
     def shrink_to_one(self) -> None:
         if not self.is_shrinking:
             self.faults.count("removal of all voters but one")

@@ -294,7 +294,8 @@ class Gateway:
             self.host.lose_gateway(self)
         elif self.host.has_cold_cache and self.paths.reads.queue.long_reads:
             self.host.has_cold_cache = False
-            self.loop.pause_now(self.world.between(MS, 2 * SECOND))
+            hangs = self.world.chance(0.1)  # for longer than garbage collection waits
+            self.loop.pause_now(45 * SECOND if hangs else self.world.between(MS, 2 * SECOND))
 
     def crash(self, point: str, alone: bool) -> bool:
         """Kills this gateway, or its whole member, at a failpoint."""

@@ -23,6 +23,10 @@ def gc_waits_for_a_frozen_gateway_for_ever(patch: Patch) -> None:
     patch.setattr(gc_job, "WATCHING_SECONDS_MAX", math.inf)
 
 
+def gc_waits_for_a_frozen_read_for_ever(patch: Patch) -> None:
+    patch.setattr(gc_job, "READING_SECONDS_MAX", math.inf)
+
+
 def gc_drops_prev_kv(patch: Patch) -> None:
     """GC keeps the next event of an up-to-date watch, but not the version that it replaces."""
     original = WatchTracker.poll
@@ -38,5 +42,6 @@ OPTIONS = {
     gc_does_not_wait_for_watches: aim(20, "paused_watch"),
     gc_ignores_long_reads: aim(15, "long_read"),
     gc_waits_for_a_frozen_gateway_for_ever: aim(20, "paused_watch"),
+    gc_waits_for_a_frozen_read_for_ever: aim(60, "long_read"),
     gc_drops_prev_kv: aim(20, "paused_watch"),
 }

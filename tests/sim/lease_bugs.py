@@ -52,7 +52,15 @@ def keep_alive_without_a_quorum_round(patch: Patch) -> None:
     patch.setattr(LeaseRequests, "add", add)
 
 
+def follower_forwards_no_keep_alives(patch: Patch) -> None:
+    patch.setattr(LeaseRequests, "forward", lambda requests, now: None)
+
+
 # Release 0.6 had the following bugs.
+
+
+def lease_timed_before_a_stall_is_excluded(patch: Patch) -> None:
+    patch.setattr(Lessor, "_catch_up", Lessor.time)
 
 
 def reset_after(patch: Patch, method: str, attribute: str, value: object) -> None:
@@ -85,6 +93,8 @@ OPTIONS = {
     lease_time_never_pauses: aim(15, "freeze", "many_leases", initial_members=1),
     lease_time_ignores_a_frozen_gateway: aim(15, "pause_gateway", "many_leases", initial_members=1),
     keep_alive_without_a_quorum_round: aim(15, "delayed_leader", "many_leases"),
+    follower_forwards_no_keep_alives: aim(5, "many_leases"),
+    lease_timed_before_a_stall_is_excluded: aim(10, "stall_during_grants", initial_members=1),
     lessor_answers_after_its_final_checkpoints: aim(15, "clean_restart", "many_leases"),
     table_reloaded_without_its_own_revokes: aim(
         15, "hung_applier", "many_leases", initial_members=1

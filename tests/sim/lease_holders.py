@@ -99,6 +99,8 @@ class Holder:
                 self.is_alive = False
                 return None
             self.world.count(Effect.LATE_KEEP_ALIVE if is_late else Effect.KEEP_ALIVE)
+            if ttl != self.grant.ttl:
+                self._fail(f"is reported as renewed for {ttl} s")
             confirm()
             return ttl
 

@@ -30,12 +30,14 @@ from tests.sim.world import MS, SECOND
 
 if TYPE_CHECKING:
     from tests.sim.clients import Client
+    from tests.sim.gateway import Gateway
     from tests.sim.member import Member
     from tests.sim.simulation import Simulation
 
 TTLS = (2, 3, 5)
 CONSENSUS_STALL_SECONDS = 0.5  # lease time must pause when consensus has not run for this long
 GATEWAY_STALL_SECONDS = 1.5  # the same for a gateway that has carried keep-alives
+GATEWAY_STALL_SECONDS_MAX = 59  # the lessor may ignore a gateway after this
 LATE_US_MAX = 5 * SECOND
 POLL_US = 100 * MS  # shorter than any freeze, so that each one is noticed
 COMMITTING_US = SECOND  # a stable leader has had a write acknowledged within this time
@@ -79,6 +81,7 @@ class LeaseChecks:
         self.stable_since = 0  # on the leader's clock
         self.read_at: Clocks = {}  # when `lease_times` was last called
         self.paused_us: Counter[int] = Counter()  # by member
+        self.answering: set[int] = set()  # the members that have answered a `probe`
 
     def add_holder(self, client: Client) -> Holder:
         """Returns the holder of a new lease, whose grant the client has yet to send."""
@@ -93,6 +96,20 @@ class LeaseChecks:
         for holder in self.holders.values():
             if holder.is_recent and world.chance(0.5):
                 world.after(world.between(0, period_us), holder.send_keep_alive)
+
+    def probe(self) -> None:
+        """Sends a keep-alive through each member. Holders can't tell a fault from a broken path."""
+        request = pb.LeaseKeepAliveRequest(ID=-1).SerializeToString()
+
+        def read(gateway: Gateway, _: int) -> None:
+            def done(code: int, _: bytes) -> None:
+                if not code:
+                    self.answering.add(gateway.host.id)
+
+            gateway.paths.leases.calls.submit(Kind.LEASE_KEEP_ALIVE, request, done)
+
+        for member in self.sim.members.values():
+            member.accept(self.sim.pick_gateway(), read)
 
     def clocks(self) -> Clocks:
         return {member.id: member.own_clock() for member in self.sim.members.values()}
@@ -225,5 +242,6 @@ def _stalls_at(member: Member) -> int:
         gateway.loop.ran_at + GATEWAY_STALL_SECONDS
         for gateway in member.gateways.values()
         if gateway.paths.leases.sends_heartbeats
+        and gateway.loop.time() - gateway.loop.ran_at < GATEWAY_STALL_SECONDS_MAX
     ]
     return int(min([member.loop.now + CONSENSUS_STALL_SECONDS, *times]) * SECOND)

@@ -15,7 +15,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 from unittest import mock
 
-from kvnode._core.shared.counters import DB_DISK_PRESSURE, WAL_DISK_PRESSURE, SharedCounters
+from kvnode._core.shared.counters import (
+    APPLIED,
+    DB_DISK_PRESSURE,
+    WAL_DISK_PRESSURE,
+    SharedCounters,
+)
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.layered_store import LayeredStore
 from kvnode.base import failpoint
@@ -457,7 +462,8 @@ class Member:
         """Kills only the applier, and later starts a new one on the same database."""
         applier = self.applier
         self.lose(applier)
-        if self.up and any(work.expires for _, work in self.consensus.leases.appended):
+        appended = self.consensus.leases.appended if self.up else ()
+        if any(work.expires and index > self.counters.get(APPLIED) for index, work in appended):
             self.sim.world.count(Effect.EXPIRY_AT_APPLIER_EXIT)
         for gateway in self.gateways.values():
             gateway.applier.on_server_exit()

@@ -213,6 +213,7 @@ class Simulation:
         self.ended = True
         end = world.now + CONVERGE_US
         while world.now < end:
+            self.leases.probe()
             world.run(world.now + SECOND)
             if all(c.current is None for c in self.clients) and self.has_converged():
                 self.converged = True
@@ -252,7 +253,7 @@ class Simulation:
         states = {(m.machine.applied_index, m.machine.state_hash) for m in here if m.up}
         if len(states) != 1 or not all(m.up for m in here) or leader.machine.lease_count():
             return False
-        if not all(map(self.has_right_alarm, here)):
+        if not all(self.has_right_alarm(m) and m.id in self.leases.answering for m in here):
             return False
         table = leader.consensus.membership.applied.table.members
         known = {row.id: row.incarnation for row in table.values()}
@@ -274,6 +275,7 @@ class Simulation:
             f"{member.id} {node.role.name} term {node.term} commit {node.log.committed} "
             f"applied {member.machine.applied_index} last {node.log.last_index}"
             f"{'' if self.has_right_alarm(member) else ' with a wrong NOSPACE alarm'}"
+            f"{'' if member.id in self.leases.answering else ', answers no keep-alive'}"
         )
 
     # --- members --------------------------------------------------------------------------------
