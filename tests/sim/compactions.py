@@ -32,7 +32,7 @@ class Garbage(NamedTuple):
 
     applier: ApplierProcess
     generation: int
-    reading: int  # the lowest revision of a long read, or 0
+    reading: list[int]  # the revisions of the gateways' long reads that need this garbage
     revision: int
     due_at: int  # on the member's clock
 
@@ -84,11 +84,15 @@ def _oldest_garbage(member: Member, known: Garbage | None) -> Garbage | None:
     if member.lacks_space or member.slow_disk:
         return None
     machine = applier.machine
-    reading = min(member.counters.of_gateways(READING, member.gateway_count), default=0)
-    conditions = applier, member.generation, reading
-    if known is not None and known[:3] == conditions and machine.freed_revision < known.revision:
+    revision = machine.compact_revision
+    if known is not None and machine.freed_revision < known.revision <= revision:
+        revision = known.revision
+    if machine.freed_revision >= revision:
+        return None
+    reading = [
+        r for r in member.counters.of_gateways(READING, member.gateway_count) if r < revision
+    ]
+    conditions = applier, member.generation, reading, revision
+    if known is not None and known[:4] == conditions:
         return known
-    if machine.freed_revision < machine.compact_revision:
-        due_at = member.own_clock() + GC_US_MAX + (READ_US_MAX if reading else 0)
-        return Garbage(*conditions, machine.compact_revision, due_at)
-    return None
+    return Garbage(*conditions, member.own_clock() + GC_US_MAX + (READ_US_MAX if reading else 0))

@@ -42,6 +42,14 @@ BUDGET_US = 1000  # about one step
 
 
 @dataclass
+class ReadLimits:
+    """When GC stops waiting for the reads of one revision."""
+
+    until: float
+    room_bytes_min: float
+
+
+@dataclass
 class LongReadTracker:
     """Tracks the long reads on this node that GC has to wait for.
 
@@ -57,9 +65,8 @@ class LongReadTracker:
     room_bytes: Callable[[], int]
     """Returns how much of the quota is left."""
     needs_space: Callable[[], bool]
-    revision: int = 0  # the lowest one at the last poll, or 0 without a read
-    until: float = 0.0  # when GC stops waiting for that read
-    room_bytes_min: float = 0
+    limits: dict[int, ReadLimits] = field(default_factory=dict)
+    """By revision, so that a stuck read on one gateway doesn't use up the time of another's."""
 
     def poll(self) -> int | None:
         """Samples the reads. Returns the lowest revision that GC must keep for them, if any.
@@ -72,23 +79,21 @@ class LongReadTracker:
         `needs_space`. A full store refuses writes, so they would never take half of the room, and
         the store would stay full for the whole hash.
         """
-        hashing = self._lowest_in(HASHING)
-        lowest = min(filter(None, (self._lowest_in(READING), hashing)), default=0)
-        if lowest != self.revision:
-            self.revision = lowest
-            self.until = self.loop.now + READING_SECONDS_MAX
-            self.room_bytes_min = self.room_bytes() // 2
-        elif lowest and self.room_bytes() < self.room_bytes_min:
-            # Ignore this read for good. Otherwise GC would make a little room, and then wait
-            # for the same read again.
-            self.room_bytes_min = math.inf
-            return None
-        if self.loop.now <= self.until:
-            return lowest or None
-        return hashing if hashing and not self.needs_space() else None
-
-    def _lowest_in(self, slot: int) -> int:
-        return min(self.counters.of_gateways(slot, self.gateway_count), default=0)
+        hashing = self.counters.of_gateways(HASHING, self.gateway_count)
+        reading = self.counters.of_gateways(READING, self.gateway_count)
+        known, self.limits = self.limits, {}
+        needed = []
+        for revision in {*hashing, *reading}:
+            room_bytes = self.room_bytes()
+            new = ReadLimits(self.loop.now + READING_SECONDS_MAX, room_bytes // 2)
+            self.limits[revision] = limits = known.get(revision, new)
+            if room_bytes < limits.room_bytes_min:
+                # Ignore this read for good. Otherwise GC would make a little room, and then wait
+                # for the same read again.
+                limits.room_bytes_min = math.inf
+            elif self.loop.now <= limits.until or (revision in hashing and not self.needs_space()):
+                needed.append(revision)
+        return min(needed, default=None)
 
 
 @dataclass

@@ -51,3 +51,13 @@ def test_read_is_ignored_before_it_lets_writes_exceed_the_quota() -> None:
     reads = long_reads({1: 50}, lambda: room[0])
     for room[0], lowest in [(1000, 50), (500, 50), (499, 0), (1000, 0)]:
         assert reads.poll() == (lowest or None)
+
+
+def test_an_ignored_read_does_not_take_the_time_of_another_gateways_read() -> None:
+    reads = long_reads({0: 40})
+    assert reads.poll() == 40
+    reads.loop.now += READING_SECONDS_MAX - 1
+    reads.counters.set(gateway_slot(READING, 1), 60)
+    for lowest in (40, 60, None):
+        assert reads.poll() == lowest
+        reads.loop.now += READING_SECONDS_MAX - 1
