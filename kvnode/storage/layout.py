@@ -33,6 +33,7 @@ from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.files.atomic_file import rename_durably
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flush_position import FLUSHED, FlushPosition, read_flushed
+from kvnode.storage.lmdb_series import refuse_other_series
 from kvnode.storage.snapshot.file_format import generation_name
 
 log = logging.getLogger("storage")
@@ -121,9 +122,14 @@ def require_flushed(folder: Path) -> FlushPosition:
 
 
 def refuse_other_format(root: str) -> None:
-    """Errors: ConfigError or NewerFormatError. Corruption is left for the applier to handle."""
+    """Refuses a database of another storage format or LMDB series, without changing any file.
+
+    Errors: ConfigError or NewerFormatError. Corruption is left for whoever opens the database.
+    """
     with suppress(CorruptionError, OSError):
-        read_flushed(folder_of(Path(root), current_generation(root) or NO_GENERATION))
+        folder = folder_of(Path(root), find_current(Path(root)) or NO_GENERATION)
+        refuse_other_series(folder / DATA)
+        read_flushed(folder)
 
 
 def set_current(root: Path, generation: int) -> None:

@@ -41,6 +41,7 @@ from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FlushPosition, read_flushed, seal
 from kvnode.storage.flusher import Flusher, FlushPolicy, LmdbFlushTarget
 from kvnode.storage.layout import CURRENT, DATA, current_generation, folder_of
+from kvnode.storage.lmdb_series import refuse_other_series
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.reader_tables import ReaderTableLinks, database_link
 
@@ -88,10 +89,12 @@ def open_lmdb(
     """Opens a folder's database and takes ownership of the lock `use`, even if opening fails.
 
     `via` is the link of a running node (storage/reader_tables).
-    Errors: CorruptionError if the database has lost something that was flushed, DiskError.
+    Errors: CorruptionError if the database has lost something that was flushed, DiskError;
+    ConfigError for another series of LMDB.
     """
     with ExitStack() as on_error:
         on_error.callback(use.close)
+        refuse_other_series(folder / DATA)
         flushed = layout.require_flushed(folder)
         _check_length(folder / DATA, flushed)
         # The writer enlarges its map when that is full. A reader can't count on that: LMDB remaps

@@ -34,6 +34,7 @@ from kvnode.config.node_config import AUTO_TLS_FOLDER
 from kvnode.server.process import LOCK_FILE, RUN_FOLDER, NodeLayout
 from kvnode.storage.disk.files import read_numbers, write_checked
 from kvnode.storage.disk.real_disk import RealDisk
+from kvnode.storage.layout import refuse_other_format
 from kvnode.storage.wal import spares
 from kvnode.storage.wal.log import Log
 from kvnode.storage.wal.recover import log_owner
@@ -209,7 +210,9 @@ def open_data_dir(path: str) -> int:
         )
     try:
         check_owners(layout)
+        # These come before any file changes, so that the other build can still start.
         refuse_newer_format(layout)
+        refuse_other_format(layout.state)
         claim_folder(path, "data-dir")
         fd = os.open(layout.lock, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     except OSError as error:

@@ -36,7 +36,7 @@ from typing import NamedTuple
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.shared import metrics
 from kvnode._core.storage.lmdb_store import LmdbStore
-from kvnode.base.errors import CorruptionError, DecodeError, DiskError
+from kvnode.base.errors import ConfigError, CorruptionError, DecodeError, DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.files.atomic_file import fsync_dir, private
 from kvnode.base.limits import MIB
@@ -54,6 +54,7 @@ from kvnode.storage.layout import (
     incoming_folder,
     remove_folder,
 )
+from kvnode.storage.lmdb_series import refuse_other_series
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail, decode_tail
 from kvnode.storage.store import MAP_ONLY_THE_FILE
 from kvnode.storage.verification import previous_bytes
@@ -86,7 +87,7 @@ class FileCompleted(NamedTuple):
 
 
 class FileFailed(NamedTuple):
-    """The file could not be stored or is corrupt, and was removed."""
+    """The file could not be stored, is corrupt or has another format, and was removed."""
 
     name: SnapshotID
     why: str
@@ -97,7 +98,10 @@ IncomingEvent = FileOpened | ChunkWritten | FileCompleted | FileFailed
 
 
 class IncomingFolder:
-    """Stores one file. Use it in one thread. Blocking. Errors: DiskError, OSError."""
+    """Stores one file. Use it in one thread. Blocking.
+
+    Errors: DiskError, OSError; ConfigError for a database of another series of LMDB.
+    """
 
     def __init__(self, root: Path, cluster: int, name: SnapshotID) -> None:
         self.root = root
@@ -161,6 +165,9 @@ class IncomingFolder:
         """Appends the next chunk, and starts a background fsync if one is due."""
         assert offset == self.received and self._fd >= 0
         files.write_at(self._fd, offset, memoryview(data))
+        if offset == 0:
+            # The leader tries again and again, so it must not send gigabytes for each refusal.
+            self._refuse_other_series()
         self.received += len(data)
         unsynced = self.received - self._durable
         due = unsynced >= SYNC_BYTES or time.monotonic() - self._synced_at >= SYNC_SECONDS
@@ -189,6 +196,7 @@ class IncomingFolder:
         self.start_sync().result()
         hit("snapshot-received")
         tail = self._check()
+        self._refuse_other_series()  # another build may have received the first chunk
         os.ftruncate(self._fd, tail.database_bytes)
         os.fsync(self._fd)
         hit("snapshot-checked")
@@ -203,6 +211,9 @@ class IncomingFolder:
         self.complete = True
         metrics.SNAPSHOT_SAVE_TIME.observe(time.monotonic_ns() - self._started)
         hit("snapshot-sealed")
+
+    def _refuse_other_series(self) -> None:
+        refuse_other_series(self.path / DATA, "the leader's database")
 
     def _check(self) -> SnapshotTail:
         """Reads the file back and compares it with its tail."""
@@ -343,7 +354,7 @@ class IncomingThread(Worker[IncomingEvent | _TransferStart]):
             return None
         try:
             return job(folder)
-        except (OSError, DiskError, DecodeError) as error:
+        except (OSError, DiskError, DecodeError, ConfigError) as error:
             self._use(None)
             with suppress(OSError):
                 remove_folder(folder.path)

@@ -27,6 +27,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 | KVNODE_TEST_SCRUB_SLICE_BYTES | the size of the scrubber's steps |
 | KVNODE_TEST_SCRUB_START_SECONDS | how long a start verifies before it serves |
 | KVNODE_TEST_SHARE_TABLES=1 | the test can read the memtables (support/files/live_database) |
+| KVNODE_TEST_SNAPSHOT_START=PATH | this file's bytes replace the start of each sent snapshot |
 | KVNODE_TEST_START_SPEED=N | a start is checked, reported and given up N times sooner |
 """
 
@@ -237,6 +238,19 @@ def share_tables(_: str) -> None:
     applier_io.ApplierIO.__init__ = create  # type: ignore[method-assign]
 
 
+def snapshot_start(path: str) -> None:
+    from kvnode.storage.snapshot.send import OutgoingFile
+
+    keep = OutgoingFile.read
+
+    def read(self: OutgoingFile, offset: int, size: int) -> bytes:
+        with open(path, "rb") as file:
+            start = os.pread(file.fileno(), size, offset)
+        return start + keep(self, offset, size)[len(start) :]
+
+    OutgoingFile.read = read  # type: ignore[method-assign]
+
+
 def start_speed(text: str) -> None:
     from kvnode.server.gateway import readiness
     from kvnode.server.supervisor import service_manager, start_monitor
@@ -272,6 +286,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
         scrub_slice_bytes,
         scrub_start_seconds,
         share_tables,
+        snapshot_start,
         busy_file,
         start_speed,
     )

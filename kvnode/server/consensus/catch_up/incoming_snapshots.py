@@ -29,6 +29,7 @@ from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode.base.failpoint import hit
 from kvnode.base.integer_types import Index
+from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, Install
 from kvnode.net.peers.peer_frames import Chunk, PeerFrame
 from kvnode.raft.configuration import encode_configuration
@@ -108,6 +109,7 @@ class IncomingSnapshots:
         self.accepts_repair = True
         self.claimed: Snapshot | None = None  # what this process has offered to Raft
         self.unsynced_record: _LogRecord | None = None  # set while RECORDING
+        self.repeats = Repeats()  # the leader offers a refused file again every second
         self.meters = TransferMeters(
             loop.clock_us,
             running=metrics.SNAPSHOT_RECEIVING,
@@ -189,7 +191,8 @@ class IncomingSnapshots:
                         self.meters.start(self.receiver.sender)
                     acks = self.receiver.on_opened(name, received, is_complete)
                     fields = {"index": name.index, "bytes": name.size, "here": received}
-                    connection_errors.log.info("receiving a snapshot", extra={"fields": fields})
+                    if self.repeats.should_log(event):
+                        connection_errors.log.info("receiving a snapshot", extra={"fields": fields})
                 case ChunkWritten(name, received):
                     acks = self.receiver.on_written(name, received)
                     if isinstance(following, ChunkWritten) and following.name == name:
@@ -204,7 +207,8 @@ class IncomingSnapshots:
                 case FileFailed(name, why, lacks_space):
                     self.meters.end_all(succeeded=False)
                     acks = self.receiver.on_broken(name)
-                    connection_errors.log.error("a snapshot could not be received: %s", why)
+                    if self.repeats.should_log(why):
+                        connection_errors.log.error("a snapshot could not be received: %s", why)
                     if lacks_space:
                         self.applier.send(Frame.FREE_SPACE, b"")  # for the next attempt
             self.send_acks(acks)
