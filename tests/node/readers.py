@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import ctypes
-import ctypes.util
 
+from kvnode._core.storage import lmdb_store
 from kvnode.server.process import run_folder
 from kvnode.storage.layout import current_generation, folder_of
 from kvnode.storage.reader_tables import database_link
@@ -19,7 +19,8 @@ def pinning(node: Node) -> set[int]:
     state = node.data_dir / "member" / "state"
     folder = folder_of(state, current_generation(state) or 0)
     link = database_link(run_folder(str(node.data_dir.absolute())), folder)
-    lmdb, env, rows = ctypes.CDLL(ctypes.util.find_library("lmdb")), ctypes.c_void_p(), []
+    # This finds the functions in the node's own LMDB, which may not be the system's.
+    lmdb, env, rows = ctypes.CDLL(lmdb_store.__file__), ctypes.c_void_p(), []
     assert lmdb.mdb_env_create(ctypes.byref(env)) == 0
     try:
         assert lmdb.mdb_env_open(env, bytes(link), _NOSUBDIR | _RDONLY, 0o600) == 0

@@ -35,7 +35,7 @@ from tests.releases.stored import (
     replay,
 )
 from tests.releases.written import samples
-from tests.support.files.tarballs import unpack
+from tests.support.files.other_lmdb import OWN, RELEASED, unpack_release
 from tests.support.paths import DATA, ROOT
 
 FROZEN = {
@@ -77,7 +77,7 @@ class Release:
         # Releases 0.1 and 0.2 declared this payload, but had no migration to send it for.
         self.lines = [line for line in self.lines if not line.startswith("Rehearsal = ")]
         self.written.pop("peer payload Rehearsal", None)
-        unpack(folder / "files.tar.xz", files)
+        unpack_release(folder, files)
 
     def check(self, data_dir: Path, *conversations: str) -> None:
         """Starts a node, which must answer as that release did."""
@@ -217,6 +217,7 @@ def test_the_saved_plan_is_published(release: Release) -> None:
     assert {kv.key.decode().removeprefix(PLAN_PREFIX): kv.value for kv in found} == AFTER_PLAN
 
 
+@pytest.mark.skipif(OWN != RELEASED, reason="this build has another series of LMDB")
 def test_the_member_snapshot_is_installed(release: Release) -> None:
     state = release.files / "data/member/state"
     shutil.rmtree(layout.folder_of(state, layout.current_generation(state) or 0))

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,8 @@ from kvnode.storage.store import flushed_index, open_for_write
 from kvnode.storage.wal.recover import scan_log
 from tests.cluster.versions.upgrades import kvnode
 from tests.support.faults.flipped_bits import database_path, flip, read_trees, regions
-from tests.support.files.tarballs import unpack
+from tests.support.faults.lmdb_layout import TREE_NAME_END, entry_pattern
+from tests.support.files.other_lmdb import unpack_release
 from tests.support.paths import DATA, ROOT
 from tests.support.servers.node import CLI
 
@@ -37,7 +39,7 @@ from tests.support.servers.node import CLI
 @pytest.fixture
 def layout(tmp_path: Path) -> Iterator[NodeLayout]:
     """This release's recorded directory, which has every kind of data."""
-    unpack(DATA / __version__.rpartition(".")[0] / "files.tar.xz", tmp_path)
+    unpack_release(DATA / __version__.rpartition(".")[0], tmp_path)
     layout = NodeLayout(str(tmp_path / "data"), "")
     with closing(layout.memtables):
         yield layout
@@ -62,12 +64,12 @@ def test_a_read_never_returns_a_corrupt_entry_or_misses_one(tmp_path: Path, tree
             txn.commit()
         path = tmp_path / "data.mdb"
         for key, value in entries.items():
-            start = path.read_bytes().index(key + value)
-            for bit in range(8 * len(key + value)):
-                flip(path, start + bit // 8, bit % 8)
+            entry = next(entry_pattern(key, value).finditer(path.read_bytes()))
+            for at, bit in product([*range(*entry.span(1)), *range(*entry.span(2))], range(8)):
+                flip(path, at, bit)
                 with store.begin_read() as txn, pytest.raises(CorruptionError, match="is corrupt"):
                     txn.get(tree, key)
-                flip(path, start + bit // 8, bit % 8)
+                flip(path, at, bit)
 
 
 def test_corruption_keeps_its_type_through_the_memtables(layout: NodeLayout) -> None:
@@ -86,8 +88,8 @@ def test_corruption_keeps_its_type_through_the_memtables(layout: NodeLayout) -> 
 
 def test_a_corrupt_count_of_pages_never_reaches_the_quota(layout: NodeLayout) -> None:
     path = database_path(Path(layout.state))
-    for name in re.finditer(b"revs(?=\0{4})", path.read_bytes()):
-        flip(path, name.end() + 19, 0)  # 16 million more leaves
+    for tree in entry_pattern(b"revs" + TREE_NAME_END, bytes(4)).finditer(path.read_bytes()):
+        flip(path, tree.start(2) + 19, 0)  # 16 million more leaves
     with pytest.raises(CorruptionError, match="more pages"):
         open_for_write(layout.state)
 

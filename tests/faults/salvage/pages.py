@@ -6,11 +6,14 @@ import struct
 from collections.abc import Iterator
 
 from tests.support.faults.flipped_bits import PAGE_BYTES
+from tests.support.faults.lmdb_layout import OFFSET_BASE, PAGE_FLAGS_AT, PAGE_HEADER_BYTES, padded
 
-PAGE_HEAD = struct.Struct("<10xHHH")  # flags, the end of the entries' offsets, the first entry
+# flags, the end of the entries' offsets, the first entry
+PAGE_HEAD = struct.Struct(f"<{PAGE_FLAGS_AT}xHHH")
 ENTRY_HEAD = struct.Struct("<IHH")  # the value's size or the child page, flags, the key's size
-META = struct.Struct("<128xQ8xQ")  # the root of the list of trees, the transaction
-COUNT_OFFSET = 12
+# the root of the list of trees, the transaction
+META = struct.Struct(f"<{PAGE_HEADER_BYTES}x112xQ8xQ")
+COUNT_OFFSET = PAGE_FLAGS_AT + 2
 BRANCH, LEAF = 1, 2
 HAS_OWN_PAGES = 1
 ROOT_OFFSET = 40  # in the description of a tree
@@ -19,10 +22,11 @@ ROOT_OFFSET = 40  # in the description of a tree
 def _entries(data: bytes, page: int) -> Iterator[tuple[int, int, bytes, int]]:
     """Yields the size, the flags, the key and the value's offset of each entry."""
     _, end, _ = PAGE_HEAD.unpack_from(data, page)
-    for (offset,) in struct.iter_unpack("<H", data[page + PAGE_HEAD.size : page + end]):
-        size, flags, key_bytes = ENTRY_HEAD.unpack_from(data, page + offset)
-        key = page + offset + ENTRY_HEAD.size
-        yield size, flags, data[key : key + key_bytes], key + key_bytes
+    base = page + OFFSET_BASE
+    for (offset,) in struct.iter_unpack("<H", data[page + PAGE_HEAD.size : base + end]):
+        size, flags, key_bytes = ENTRY_HEAD.unpack_from(data, base + offset)
+        key = base + offset + ENTRY_HEAD.size
+        yield size, flags, data[key : key + key_bytes], key + padded(key_bytes)
 
 
 def _page_named_at(data: bytes, offset: int) -> int:
@@ -33,7 +37,7 @@ def _spans(data: bytes, page: int) -> Iterator[range]:
     if page >= len(data):  # The tree is empty.
         return
     kind, _, first = PAGE_HEAD.unpack_from(data, page)
-    yield range(page + first, page + PAGE_BYTES)
+    yield range(page + OFFSET_BASE + first, page + PAGE_BYTES)
     for size, flags, _, value in _entries(data, page):
         if kind & BRANCH:
             yield from _spans(data, size * PAGE_BYTES)
@@ -47,7 +51,7 @@ def used_spans(data: bytes) -> dict[str, list[range]]:
     metas = [META.unpack_from(data, page) for page in (0, PAGE_BYTES)]
     main = max(metas, key=lambda meta: meta[1])[0] * PAGE_BYTES
     roots = {
-        name.decode(): _page_named_at(data, value + ROOT_OFFSET)
+        name.rstrip(b"\0").decode(): _page_named_at(data, value + ROOT_OFFSET)
         for _, _, name, value in _entries(data, main)
     }
     spans = {name: list(_spans(data, root)) for name, root in roots.items()}

@@ -31,6 +31,7 @@ from kvnode.storage.wal.state import LogState
 from tests.faults.salvage.pages import used_spans
 from tests.fuzz.fuzz_bolt_reader import opened
 from tests.oracle.requests import Alarm, Compact, Group, LeaseGrant, Poison, Publish, Put, Request
+from tests.support.faults.lmdb_layout import entry_pattern
 from tests.support.in_memory.state_machine import LogMaker, encode_entry
 
 MEMBER, CLUSTER, ROOT_NUMBER = 1, 7, 1
@@ -96,12 +97,12 @@ class Sample:
         self.unflushed = b""
         seal(self.store, self.database.parent)
 
-    def find(self, tree: str, text: bytes) -> int:
-        """Returns the offset of `text` in the pages that a tree uses."""
+    def find(self, tree: str, text: bytes, value: bytes = b"") -> int:
+        """Returns the offset of `text` in the pages that a tree uses. With `value`, it is a key."""
         data = self.database.read_bytes()
-        found = max(data.find(text, span.start, span.stop) for span in used_spans(data)[tree])
-        assert found >= 0
-        return found
+        pattern = entry_pattern(text, value)
+        matches = (pattern.search(data, span.start, span.stop) for span in used_spans(data)[tree])
+        return max(match.start() for match in matches if match)
 
     def segments(self) -> list[Path]:
         return sorted(Path(self.layout.wal).glob("*.wal"))

@@ -171,7 +171,7 @@ def test_authentication_stays_on_if_its_state_is_lost(sample: Sample) -> None:
 
 
 def test_a_lost_root_gets_a_new_password(sample: Sample) -> None:
-    flip(sample.database, sample.find("auth", b"uroot\x01"), 0)  # It now looks like a token.
+    flip(sample.database, sample.find("auth", b"uroot", b"\x01"), 0)  # It now looks like a token.
     found, said = salvage(sample, EXIT_DATA_LOST)
     root = auth_pb2.User.FromString(found.buckets[b"authUsers"][b"root"])
     (password,) = re.findall(r"with the password (\w+)", said)

@@ -9,14 +9,15 @@ from collections import defaultdict
 from pathlib import Path
 
 from tests.support.faults.flipped_bits import PAGE_BYTES, flip
+from tests.support.faults.lmdb_layout import OFFSET_BASE, PAGE_FLAGS_AT, PAGE_HEADER_BYTES, padded
 
 BLOCK_BYTES = 4096
 FAULTS = "flip", "zeros", "garbage", "stale", "misdirected", "truncate"
 FREE_LIST = "list of free pages"
 
 # LMDB's layout
-_PAGE_HEADER_BYTES, _NODE_HEADER_BYTES = 16, 8
-_FREE_LIST_AT, _MAIN_TREE_AT, _TRANSACTION_AT = 40, 88, 144  # in a meta page
+_NODE_HEADER_BYTES = 8
+_FREE_LIST_AT, _MAIN_TREE_AT, _TRANSACTION_AT = 24, 72, 128  # after the header of a meta page
 _ROOT_AT = 40  # in the description of a tree
 _NO_PAGE = (1 << 64) - 1
 _BRANCH_PAGE = 1
@@ -34,21 +35,24 @@ def live_regions(data: bytes) -> dict[str, list[range]]:
         if page == _NO_PAGE:
             return
         start = page * PAGE_BYTES
-        page_flags, lower, upper = struct.unpack_from("<HHH", data, start + 10)
-        found[tree] += range(start, start + lower), range(start + upper, start + PAGE_BYTES)
-        for (at,) in struct.iter_unpack("<H", data[start + _PAGE_HEADER_BYTES : start + lower]):
-            size_or_child, flags, key_bytes = struct.unpack_from("<IHH", data, start + at)
-            value_at = start + at + _NODE_HEADER_BYTES + key_bytes
+        page_flags, lower, upper = struct.unpack_from("<HHH", data, start + PAGE_FLAGS_AT)
+        base = start + OFFSET_BASE
+        found[tree] += range(start, base + lower), range(base + upper, start + PAGE_BYTES)
+        for (at,) in struct.iter_unpack("<H", data[start + PAGE_HEADER_BYTES : base + lower]):
+            size_or_child, flags, key_bytes = struct.unpack_from("<IHH", data, base + at)
+            key_at = base + at + _NODE_HEADER_BYTES
+            value_at = key_at + padded(key_bytes)
             if page_flags & _BRANCH_PAGE:
                 visit(tree, size_or_child)
             elif flags & _TREE_NODE:
-                name = data[value_at - key_bytes : value_at].rstrip(b"\0").decode()
+                name = data[key_at : key_at + key_bytes].rstrip(b"\0").decode()
                 visit(name, number_at(value_at + _ROOT_AT))
             elif flags & _OVERFLOW_NODE:
                 first = number_at(value_at) * PAGE_BYTES
-                found[tree].append(range(first, first + _PAGE_HEADER_BYTES + size_or_child))
+                found[tree].append(range(first, first + PAGE_HEADER_BYTES + size_or_child))
 
-    meta = max(0, PAGE_BYTES, key=lambda start: number_at(start + _TRANSACTION_AT))
+    metas = PAGE_HEADER_BYTES, PAGE_BYTES + PAGE_HEADER_BYTES
+    meta = max(metas, key=lambda start: number_at(start + _TRANSACTION_AT))
     found["meta page"].append(range(meta + _MAIN_TREE_AT, meta + _TRANSACTION_AT + 8))
     found[FREE_LIST].append(range(meta + _FREE_LIST_AT, meta + _MAIN_TREE_AT))
     visit(FREE_LIST, number_at(meta + _FREE_LIST_AT + _ROOT_AT))

@@ -12,6 +12,7 @@ import os
 import random
 import resource
 import signal
+import struct
 import sys
 from collections import Counter
 from contextlib import closing
@@ -24,6 +25,13 @@ from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.storage import layout
 from kvnode.storage.scrub import Scrubber, verify
 from kvnode.storage.store import open_database
+from tests.support.faults.lmdb_layout import (
+    OFFSET_BASE,
+    PAGE_FLAGS_AT,
+    PAGE_HEADER_BYTES,
+    TREE_NAME_END,
+    entry_pattern,
+)
 
 PAGE_BYTES = resource.getpagesize()
 ENTRY_HEAD_BYTES, CRC_BYTES = 8, 4
@@ -61,23 +69,25 @@ def regions(state: Path) -> dict[str, list[range]]:
     """Returns the offsets of each tree's entries, and of LMDB's own structures."""
     data = database_path(state).read_bytes()
 
-    def around(text: bytes, after: int) -> list[range]:
-        locations, at = [], -1
-        while (at := data.find(text, at + 1)) >= 0:  # free pages have former copies
-            locations.append(range(at - ENTRY_HEAD_BYTES, min(len(data), at + len(text) + after)))
-        return locations
+    def around(key: bytes, value: bytes, after: int) -> list[range]:
+        return [
+            range(entry.start() - ENTRY_HEAD_BYTES, min(len(data), entry.end() + after))
+            for entry in entry_pattern(key, value).finditer(data)  # free pages have former copies
+        ]
 
     pages = range(0, len(data), PAGE_BYTES)
     found = {
         name.decode(): [
-            span for key, value in entries for span in around(key + (value or b""), CRC_BYTES)
+            span for key, value in entries for span in around(key, value or b"", CRC_BYTES)
         ]
         for name, entries in zip(TREE_NAMES, read_trees(state), strict=True)
     }
     return found | {
-        "meta pages": [range(at, at + 152) for at in pages[:2]],
-        "list of trees": [span for name in TREE_NAMES for span in around(name + bytes(4), 44)],
-        "page headers": [range(at, at + 24) for at in pages],
+        "meta pages": [range(at, at + PAGE_HEADER_BYTES + 136) for at in pages[:2]],
+        "list of trees": [
+            span for name in TREE_NAMES for span in around(name + TREE_NAME_END, bytes(4), 44)
+        ],
+        "page headers": [range(at, at + PAGE_HEADER_BYTES + 8) for at in pages],
         "page ends": [range(at + PAGE_BYTES - 64, at + PAGE_BYTES) for at in pages],
         "anywhere": [range(len(data))],
     }
@@ -91,9 +101,10 @@ def flip(path: Path, offset: int, bit: int) -> None:
 
 def break_page_headers(path: Path) -> None:
     """Turns every page into a branch without entries, on which LMDB aborts or reads wildly."""
+    flags_and_end = struct.pack("<HH", 1, PAGE_HEADER_BYTES - OFFSET_BASE)
     with path.open("r+b") as file:
         for page in range(2 * PAGE_BYTES, path.stat().st_size, PAGE_BYTES):
-            os.pwrite(file.fileno(), b"\x01\0\x10\0", page + 10)  # its flags, and its entries' end
+            os.pwrite(file.fileno(), flags_and_end, page + PAGE_FLAGS_AT)
 
 
 def scrubber_finds(state: Path) -> bool:

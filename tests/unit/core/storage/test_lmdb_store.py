@@ -38,7 +38,7 @@ def child(code: str, *args: str) -> subprocess.Popen[str]:
 
 
 def test_engine_is_the_system_library() -> None:
-    assert engine_version().startswith("LMDB 0.9.")
+    assert engine_version().startswith(("LMDB 0.9.", "LMDB 1.0."))
 
 
 def test_full_map_fails_transactions_until_it_is_grown(tmp_path: Path) -> None:
