@@ -154,7 +154,10 @@ docs-serve: ## show the site on http://127.0.0.1:8000
 ## Release (docs/internals/releasing.md)
 
 # auditwheel bundles LMDB and nghttp2, and checks that the wheel runs with glibc 2.24.
+# lmdb_store is always compiled again, because `pip install .` may have cached it with another LMDB.
 wheel: setup ## build a wheel and a source package in dist/
+	@sh tools/release/check_lmdb.sh
+	@rm -f build/extensions/kvnode/_core/storage/lmdb_store.*
 	@plain=$$(mktemp -d) && trap 'rm -r "$$plain"' EXIT \
 	  && $(PY) -m build --quiet --no-isolation --sdist --wheel -o "$$plain" \
 	  && PATH="$(abspath $(VENV))/bin:$$PATH" auditwheel repair \

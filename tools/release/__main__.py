@@ -160,6 +160,7 @@ def pack(folder: Path, dist: Path) -> Path:
 
 
 def main() -> None:
+    run("sh", "tools/release/check_lmdb.sh")
     for name, advice in NEEDED_PROGRAMS.items():
         if not shutil.which(name):
             sys.exit(f"`make release` needs {advice}")
