@@ -1,6 +1,7 @@
 """Hashes and checks passwords with bcrypt.
 
-A check deliberately costs about 50 ms of CPU, so it runs in a low-priority thread without the GIL.
+A check deliberately costs about 50 ms of CPU, so it runs in a thread without the GIL. That thread
+has the usual priority: at nice 10, a login on a busy host took longer than etcdctl waits.
 Logins wait in `login_queue`. New passwords, which only root can set, don't wait for them.
 
 etcd's Go client logs in for each stream that it opens, so a restart makes all clients log in at
@@ -28,7 +29,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from kvnode._core.shared import metrics
-from kvnode.base.system.priority import lower_thread_priority
 from kvnode.server.gateway.auth.login_queue import LoginAttempt, LoginQueue
 
 BYTES_MAX = 72
@@ -69,7 +69,8 @@ class Proofs:
 class PasswordHasher:
     """`cost` is the base-2 logarithm of the number of rounds for new hashes.
 
-    The node's `gateways` together use up to half of the cores. Threads are started on demand.
+    The node's `gateways` together use up to half of the cores, but each has at least one thread.
+    Threads are started on demand.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, cost: int, gateways: int = 1) -> None:
@@ -81,7 +82,7 @@ class PasswordHasher:
         self.new_passwords: OrderedDict[Callable[[bytes], None], bytes] = OrderedDict()
         """Those that wait to be hashed, by their `done` callbacks."""
         self.free_threads = max(1, len(os.sched_getaffinity(0)) // 2 // gateways)
-        self.threads = ThreadPoolExecutor(self.free_threads, "passwords", lower_thread_priority)
+        self.threads = ThreadPoolExecutor(self.free_threads, "passwords")
         self.free_hashes = self.free_threads  # so a login waits for at most one new hash
 
     def create_hash(self, password: str, done: Callable[[bytes], None]) -> Cancel:

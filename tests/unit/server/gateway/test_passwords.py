@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import runpy
 from collections import deque
 from collections.abc import Callable
@@ -146,3 +147,9 @@ def test_the_gateways_divide_half_of_the_cores(
 ) -> None:
     monkeypatch.setattr("os.sched_getaffinity", lambda pid: range(16))
     assert PasswordHasher(None, 4, gateways).free_threads == threads  # type: ignore[arg-type]
+
+
+@pytest.mark.full
+def test_bcrypt_runs_at_the_priority_of_the_gateway() -> None:
+    with Loop().hasher.threads as threads:
+        assert threads.submit(os.nice, 0).result() == os.nice(0)
