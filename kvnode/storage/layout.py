@@ -31,12 +31,14 @@ from pathlib import Path
 
 from kvnode.base.errors import REPLACE_MEMBER, CorruptionError
 from kvnode.base.files.atomic_file import rename_durably
+from kvnode.base.system.repeats import Repeats
 from kvnode.storage.disk.files import read_checked, remove_durably, write_checked
 from kvnode.storage.flush_position import FLUSHED, FlushPosition, read_flushed
 from kvnode.storage.lmdb_series import refuse_other_series
 from kvnode.storage.snapshot.file_format import generation_name
 
 log = logging.getLogger("storage")
+_repeats = Repeats()
 
 CURRENT = "CURRENT"
 WRITER_LOCK = "writer.lock"
@@ -149,6 +151,10 @@ def remove_folder(folder: Path) -> None:
     # Without this file, a half-deleted folder can't be mistaken for a usable one.
     remove_durably(folder / FLUSHED)
     shutil.rmtree(folder, ignore_errors=True)
+    if folder.exists() and _repeats.should_log(folder):
+        log.warning(
+            f"can't remove {folder}, which is no longer needed: check its files and the disk"
+        )
 
 
 def undo_install(folder: Path, current: int) -> None:

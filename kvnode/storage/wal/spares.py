@@ -19,14 +19,18 @@ Invariants
  3. A spare is prepared ahead only while the disk has ample space. Otherwise it comes from a cut.
 """
 
+import logging
 import re
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
 from kvnode.base.failpoint import hit
+from kvnode.base.system.repeats import Repeats
 from kvnode.storage.wal.disk import BackgroundJob, Disk, NoSpaceError
 from kvnode.storage.wal.state import Segment, parse_name
+
+log = logging.getLogger("storage")
 
 PREFIX = "spare-"
 FRESH = ".fresh"
@@ -40,6 +44,7 @@ class _SpareJob(NamedTuple):
 
     job: BackgroundJob
     yields_spare: bool
+    removes_segment: bool = False
 
 
 class Spares:
@@ -52,6 +57,7 @@ class Spares:
         self._segment_bytes = segment_bytes
         self._keep = keep
         self._next_number = 0
+        self._repeats = Repeats()
         self.fills_zeros = True
         self.ready: deque[Spare] = deque()
         self.jobs: deque[_SpareJob] = deque()
@@ -103,7 +109,7 @@ class Spares:
         for segment in segments:
             path = self._new_path() if self.expected() <= self._keep else ""
             job = self._disk.background(self._recycle, segment, path)
-            self.jobs.append(_SpareJob(job, yields_spare=bool(path)))
+            self.jobs.append(_SpareJob(job, yields_spare=bool(path), removes_segment=True))
 
     def reserve(self, sizes: list[int]) -> None:
         """Ensure that a spare of each size is ready, or raise NoSpaceError.
@@ -137,7 +143,7 @@ class Spares:
 
     def _collect(self, wait: bool) -> None:
         while self.jobs:
-            job = self.jobs[0].job
+            job, _, removes_segment = self.jobs[0]
             if not wait and not job.done():
                 break
             self.jobs.popleft()
@@ -146,6 +152,11 @@ class Spares:
                     self.ready.append(spare)
             except OSError as error:
                 self.error = error
+                if removes_segment and self._repeats.should_log(error.errno):
+                    log.warning(
+                        f"can't remove an old WAL segment in {self._folder}: {error}. The WAL "
+                        "grows until that succeeds: check the file's attributes, and the disk"
+                    )
 
     def expected(self) -> int:
         """Return the number of spares that are ready or on their way."""

@@ -7,6 +7,7 @@ import random
 import shutil
 import stat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -227,6 +228,22 @@ def test_other_storage_formats_are_refused(tmp_path: Path) -> None:
     path.write_bytes(older + crc32c(older).to_bytes(4, "little"))
     with pytest.raises(ConfigError, match="has format 3, this kvnode reads only format 5"):
         open_for_write(tmp_path)
+
+
+@pytest.mark.full
+def test_a_database_that_cannot_be_removed_is_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    open_for_write(tmp_path).close()
+    old = tmp_path / "00000002"
+    old.mkdir()
+    with monkeypatch.context() as patch:
+        patch.setattr("kvnode.base.system.repeats.monotonic_us", lambda: 0)
+        patch.setattr("os.rmdir", Mock(side_effect=PermissionError))
+        for _ in range(2):
+            open_for_write(tmp_path).close()
+    (line,) = caplog.messages
+    assert f"can't remove {old}" in line
 
 
 def test_flushed_file_golden() -> None:

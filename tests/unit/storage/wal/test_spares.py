@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.base import failpoint
+from kvnode.base.system import repeats
 from kvnode.storage.wal.disk import NoSpaceError
 from kvnode.storage.wal.recover import list_segments
 from kvnode.storage.wal.spares import Spares
@@ -210,3 +211,27 @@ def test_a_failed_removal_leaves_no_gap_and_is_repeated_by_the_next_cut(calls: l
     assert [segment.number for segment in list_segments(disk, "/wal")] == [8]
     log.close()
     assert log.spares.error.errno == errno.ENOSPC and not disk.handles
+
+
+def test_a_failed_removal_is_logged_once_a_minute(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lines_after_cut(index: int, minutes: float) -> int:
+        monkeypatch.setattr(repeats, "monotonic_us", lambda: minutes * 60e6)
+        assert log.cut(index)
+        log.spares.retry()
+        return len(caplog.messages)
+
+    disk = MemDisk()
+    log = make(disk)
+    save(log, entries(1, 80))
+    disk.fail("rename", errno.EPERM)
+    disk.fail("unlink", errno.EPERM)
+    assert lines_after_cut(30, minutes=0) == 1
+    assert "can't remove an old WAL segment in /wal" in caplog.text
+    assert "Operation not permitted" in caplog.text
+    assert lines_after_cut(45, minutes=0.9) == 1
+    assert lines_after_cut(60, minutes=1) == 2
+    disk.faults.clear()
+    assert lines_after_cut(80, minutes=2) == 2
+    log.close()
