@@ -91,7 +91,7 @@ FEATURE_GATES = (
     "StopGRPCServiceOnDefrag",
     "TxnModeWriteWithSharedBuffer",
 )
-"""The names that --feature-gates accepts. None of them has an effect."""
+"""The names that etcd 3.7 knows in --feature-gates. None of them has an effect."""
 
 OLD_PREFIX = "experimental-"
 """Older versions of etcd put this before some flag names."""

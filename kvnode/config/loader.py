@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import MIB
 from kvnode.base.system import cgroup, machine_memory
+from kvnode.base.text.booleans import BOOLEANS
 from kvnode.base.text.suggestions import suggest
 from kvnode.config.etcd_flags import (
     FEATURE_GATES,
@@ -168,7 +169,7 @@ def _check_unsupported(source: str, layer: Mapping[str, Any], warnings: list[str
     for name, raw in layer.items():
         origin = _origin(source, name)
         if name == "feature-gates" and raw:
-            _check_gates(origin, raw)
+            _check_gates(origin, raw, warnings)
         if name in INERT and _is_set(raw):
             _, warning = INERT[name]
             warnings.append(f"--{name} ({origin}) {warning}")
@@ -177,13 +178,15 @@ def _check_unsupported(source: str, layer: Mapping[str, Any], warnings: list[str
             raise ConfigError(f"{origin} is not supported: {reason}")
 
 
-def _check_gates(where: str, raw: Any) -> None:
-    """Refuses values of --feature-gates that etcd would refuse."""
-    for part in str(raw).split(","):
-        name, equals, value = part.strip().partition("=")
-        if name not in FEATURE_GATES or value.lower() not in ("true", "false"):
-            hint = suggest(name, FEATURE_GATES, "{}" if equals else "{}=true")
-            raise ConfigError(f'{where}: "{part}" is not NAME=true|false for a known gate{hint}')
+def _check_gates(origin: str, raw: Any, warnings: list[str]) -> None:
+    """Checks the syntax of --feature-gates. It only warns about names, which a newer etcd adds."""
+    for part in filter(None, str(raw).split(",")):
+        name, equals, value = map(str.strip, part.partition("="))
+        hint = suggest(name, FEATURE_GATES, "{}" if equals else "{}=true")
+        if value.lower() not in BOOLEANS:
+            raise ConfigError(f'{origin}: "{part}" is not NAME=true|false{hint}')
+        if name not in FEATURE_GATES:
+            warnings.append(f'unknown feature gate "{name}" ({origin}) is ignored{hint}')
 
 
 def _is_set(raw: Any) -> bool:

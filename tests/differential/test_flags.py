@@ -104,7 +104,7 @@ REFUSED = [
     "quota-backend-bytes=9223372036854775808", "heartbeat-interval=0", "election-timeout=0",
     "election-timeout=50001", "grpc-keepalive-timeout=5", "pre-vote=maybe",
     "auto-compaction-mode=other", "initial-cluster-state=other", "log-format=other",
-    "feature-gates=Other=true", "tls-min-version=TLS1.1", "listen-client-urls=http://127.0.0.1",
+    "feature-gates=AllBeta=on", "tls-min-version=TLS1.1", "listen-client-urls=http://127.0.0.1",
     "listen-client-urls=http://:2379", "listen-client-urls=http://127.0.0.1:1/path",
     "listen-client-urls=tcp://127.0.0.1:1", "advertise-client-urls=http://:2379",
 ]  # fmt: skip

@@ -178,7 +178,6 @@ def test_derived_defaults() -> None:
         (["--auto-join", "--auto-promote=false"], "needs --auto-promote"),
         (["--discovery-token=t"], "must be set together"),
         (["--discovery-srv=a.example", "--initial-cluster=default=http://a:1"], "choose one of"),
-        (["--feature-gates=InitialCorruptChek=true"], "did you mean InitialCorruptCheck"),
         (["--feature-gates=AllBeta"], "did you mean AllBeta=true"),
         (["--feature-gates=AllBeta=yes"], "not NAME=true"),
     ],
@@ -200,6 +199,28 @@ def test_unknown_variables_cause_a_warning() -> None:
         "unknown variable KVNODE_ZZZ is ignored",
     ]
     assert loaded.origin["name"] == "default"
+
+
+@pytest.mark.full
+def test_unknown_feature_gates_cause_a_warning() -> None:
+    gates = "InitialCorruptChek=true,AllBeta=false,Zzz=false"
+    for origin, loaded in (
+        ("flag --feature-gates", load(f"--feature-gates={gates}")),
+        ("variable ETCD_FEATURE_GATES", load(ETCD_FEATURE_GATES=gates)),
+    ):
+        assert loaded.warnings == [
+            f'unknown feature gate "InitialCorruptChek" ({origin}) is ignored; '
+            "did you mean InitialCorruptCheck?",
+            f'unknown feature gate "Zzz" ({origin}) is ignored',
+            f"--feature-gates ({origin}) has no effect in this version",
+        ]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("gates", ["AllBeta=1,AllAlpha=F", "AllBeta = true", "AllBeta=true,"])
+def test_feature_gates_may_be_spelled_as_for_etcd(gates: str) -> None:
+    (warning,) = load(f"--feature-gates={gates}").warnings
+    assert "has no effect" in warning
 
 
 def test_etcd_flags_without_effect() -> None:
