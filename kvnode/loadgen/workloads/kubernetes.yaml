@@ -11,6 +11,11 @@
 # revision and one progress request for each, and no pages. The same happens once a minute for each
 # kind of resource.
 #
+# Kubernetes 1.38 has changed two things, which this recording lacks. Its watches no longer ask for
+# `prev_kv`, so an update's event has one value instead of two. And it answers the GET of a single
+# object from its cache too. In place of `pod-read` and `other-read`, the store then sees a read of
+# the revision, and often a progress request: at most ten a second for each kind of resource.
+#
 # Rare work has its real interval, and first comes after half of it. So a short run leaves it out:
 # use `--duration 10m --compact`, or a shorter --compact-interval.
 #
