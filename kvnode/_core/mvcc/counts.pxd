@@ -41,7 +41,7 @@ ctypedef struct KeyCounter:
     kv_buf removed  # entries that garbage collection (GC) has removed, as changes
     RecordPosition last  # of the last change in `changes`
     int64_t unfolded  # what the changes since the last fold cost a reader; one change costs 1
-    int64_t block_max  # a block with more entries is split
+    int64_t block_max  # in a small index, a block with more entries is split
 
 cdef void counter_init(KeyCounter *counter) noexcept nogil
 cdef void counter_free(KeyCounter *counter) noexcept nogil

@@ -246,7 +246,7 @@ def test_a_small_store_is_checked_sooner() -> None:
 
 
 def test_on_a_slow_disk_the_scrubber_mostly_rests() -> None:
-    worked, rested = time_a_pass(period=0.1, step_seconds=1e-4)
+    worked, rested = time_a_pass(period=0.05, step_seconds=1e-4)
     assert rested == pytest.approx(19 * worked)
 
 

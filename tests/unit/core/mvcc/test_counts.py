@@ -137,7 +137,7 @@ def key(number: int) -> bytes:
 
 @pytest.fixture
 def filled() -> Iterator[Writer]:
-    """4,000 keys in blocks of at most 32, written in random order."""
+    """4,000 keys in blocks of at most 64, written in random order."""
     w = Writer(MemStore(), 32)
     numbers = random.Random(1).sample(range(0, 8000, 2), 4000)
     for first in range(0, 4000, 50):
@@ -211,7 +211,7 @@ def test_updates_change_nothing(filled: Writer) -> None:
 
 
 def test_gc_merges_blocks_and_drops_changes(filled: Writer) -> None:
-    assert all(4 < block.entries <= 32 for block in stored(filled).blocks)
+    assert all(4 < block.entries <= 64 for block in stored(filled).blocks)
     filled.write(*((key(number), None) for number in range(20, 8000, 2)))
     filled.compact(filled.write((key(0), b"changed")))
     filled.free(0, filled.history.compacted)
@@ -219,17 +219,19 @@ def test_gc_merges_blocks_and_drops_changes(filled: Writer) -> None:
     assert len(stored(filled).blocks) <= 2 and stored(filled).changes == []
 
 
+@pytest.mark.full
 def test_larger_blocks_are_split_over_several_folds() -> None:
-    """Version 0.5 wrote blocks of four times the size. One fold must not read them all."""
+    """Version 0.5 wrote larger blocks, even in a small index. One fold must not read them all."""
 
     def large_blocks() -> list[oracle.Block]:
-        return [block for block in stored(w).blocks if block.entries > 8]
+        return [block for block in stored(w).blocks if block.entries > 80]
 
-    w = Writer(MemStore(), 32)
-    w.write(*((key(number), b"v") for number in range(2400)))
+    w = Writer(MemStore(), 170)
+    w.write(*((key(number), b"v") for number in range(12_000)))
+    w.counting.trim(w.txn, [], 0)
     before = large_blocks()
     assert len(before) > 2 * 64
-    w.counting = key_index_probe.CounterProbe(w.txn, 8)
+    w.counting = key_index_probe.CounterProbe(w.txn, 80)
     w.write(*((block.lower + b"+", b"v") for block in before[:-1]))
     assert len(large_blocks()) == len(before) - 64
     check(w)
@@ -238,10 +240,62 @@ def test_larger_blocks_are_split_over_several_folds() -> None:
     postponed = large_blocks()[:-1]
     w.write(
         *((block.lower + b"-", b"v") for block in postponed),
-        *((b"last%d" % number, b"v") for number in range(40)),
+        *((b"last%d" % number, b"v") for number in range(4 * 80)),
     )
+    w.counting.trim(w.txn, [], 0)
     assert len(large_blocks()) == len(postponed) - 64
-    assert stored(w).blocks[-1].entries <= 8
+    assert stored(w).blocks[-1].entries <= 80
+    check(w)
+    w.close()
+
+
+def load_randomly(w: Writer, numbers: range) -> None:
+    shuffled = random.Random(1).sample(numbers, len(numbers))
+    for first in range(0, len(shuffled), 50):
+        w.write(*((key(number), b"v") for number in shuffled[first : first + 50]))
+        w.commit()
+
+
+def largest_block(w: Writer) -> int:
+    return max(block.entries for block in stored(w).blocks)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("keys", "limit"), [(128, 8), (512, 16), (2048, 32), (8000, 32)])
+def test_blocks_grow_with_the_index_up_to_four_times_their_size(keys: int, limit: int) -> None:
+    w = Writer(MemStore(), 8)
+    load_randomly(w, range(keys))
+    assert limit // 2 < largest_block(w) <= limit
+    check(w)
+    w.close()
+
+
+@pytest.mark.full
+def test_a_growing_index_merges_no_blocks() -> None:
+    w = Writer(MemStore(), 8)
+    load_randomly(w, range(100))
+    bounds = {block.lower for block in stored(w).blocks}
+    load_randomly(w, range(100, 1000))
+    w.write(*((bound + b"+", b"v") for bound in bounds))
+    w.counting.trim(w.txn, [], 0)
+    assert bounds <= {block.lower for block in stored(w).blocks}
+    w.close()
+
+
+@pytest.mark.full
+def test_large_blocks_are_split_again_after_the_index_has_shrunk() -> None:
+    w = Writer(MemStore(), 8)
+    load_randomly(w, range(2000))
+    w.write(*((key(number), None) for number in range(100, 2000)))
+    w.compact(w.write((key(0), b"changed")))
+    w.free(0, w.history.compacted)
+    assert largest_block(w) > 16
+    check(w)
+    work_of(w, Request(b"k", b"l", limit=5))
+
+    w.write(*((block.lower + b"+", b"v") for block in stored(w).blocks))
+    w.counting.trim(w.txn, [], w.history.compacted)
+    assert largest_block(w) <= 8
     check(w)
     w.close()
 
