@@ -16,6 +16,7 @@ from bench.comparisons import (
     generator,
     idle,
     live_migration,
+    logins,
     pipelines,
     production,
     protocols,
@@ -148,6 +149,9 @@ FOR_DEVELOPERS = {
         [partial(production.curves, in_flight=(1,))],
     ),
     "single_puts": Group("Production set-up: single puts, against etcd", [production.single_puts]),
+    "logins": Group("Four gateways: a flood of wrong passwords", [logins.beside_a_flood]),
+    "cached_gets": Group("Production set-up: the GETs of Kubernetes", [production.cached_gets]),
+    "mass_delete": Group("One member: large puts after a mass delete", [storage.after_mass_delete]),
     "puts": Group("Without TLS: puts", [requests.puts]),
     "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
     "compaction": Group(

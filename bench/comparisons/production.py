@@ -64,6 +64,23 @@ def quiet_cluster(options: Options) -> Iterator[Row]:
     yield _cpu_row("Puts and reads", reports)
 
 
+def cached_gets(options: Options) -> Iterator[Row]:
+    """Measures the GETs of Kubernetes 1.38, beside as many puts to another prefix.
+
+    The API server reads the store's revision. If its watch cache is older, it sends a progress
+    request, and waits for the watch to reach that revision.
+    """
+    pair = production_cluster(options)
+    reports = run_caller(pair, options.seconds, kinds=["put", "cached_get"], rate=QUIET_RATE)
+    for kind, name in (
+        ("cached_get", "A GET from the watch cache"),
+        ("revision", "Its read"),
+        ("progress", "Its progress request, if it needs one"),
+    ):
+        for percentile in (50, 99):
+            yield _latency_row(name, reports, kind, percentile)
+
+
 def at_a_distance(options: Options, distance: Distance, in_flight: Sequence[int]) -> Iterator[Row]:
     """Measures light load and the throughput curves, on an emulated network."""
     options = replace(options, distance=distance)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import time
 from collections.abc import Iterator
+from dataclasses import replace
+from itertools import islice
 from typing import NamedTuple
 
 from bench.harness.rows import Options, Row
@@ -26,12 +28,16 @@ from bench.harness.servers import (
     unstarted,
     urls_of,
 )
-from kvnode import Client
+from kvnode import Client, delete, put
 from kvnode.base.limits import MIB
+from kvnode.client.conditions import Operation
 from tests.support.servers.etcd import find
 from tests.support.servers.node import CLI
 from tests.support.servers.process import Server
+from tests.support.waiting import wait_until
 
+IDLE_SECONDS = 3.0  # several flush intervals
+IDLE_CPU_MS = 100.0  # an idle server takes less in that time
 RESTORE_FLAGS = "--data-dir", "--name", "--initial-cluster", "--initial-advertise-peer-urls"
 
 
@@ -89,6 +95,53 @@ def compacted_puts(options: Options, part: float, value_size: int) -> Iterator[R
         results,
         "put",
     )
+
+
+def after_mass_delete(options: Options) -> Iterator[Row]:
+    """Deleting every second value leaves single free pages, and a larger value needs adjacent ones.
+
+    The CPU time includes the flush, in which LMDB searches for them.
+    """
+    options = replace(options.scaled(0.3), node_flags=("--flush-interval=1s", *options.node_flags))
+    keys = [f"small/{number:08d}" for number in range(options.keys)]
+    large_puts = options.keys // 10
+
+    def measure(name: str) -> dict[str, float]:
+        def put_cpu_us(prefix: str) -> float:
+            before = _cpu_ms_when_idle(side)
+            _write(client, (put(f"{prefix}/{n}", bytes(9000)) for n in range(large_puts)))
+            return 1000 * (_cpu_ms_when_idle(side) - before) / large_puts
+
+        with running(options, name) as side, side.target.client() as client:
+            _write(client, (put(key, bytes(4000)) for key in keys))
+            costs = {"before the delete": put_cpu_us("before")}
+            _write(client, map(delete, keys[::2]))
+            side.sandbox.free_history()
+            costs["after the delete and a compaction"] = put_cpu_us("deleted")
+            client.defragment(timeout=START_SECONDS)
+            return costs | {"after a defragmentation": put_cpu_us("defragmented")}
+
+    results = alternate(options.rounds, SIDES, measure)
+    for when in results[0][0]:
+        cpu_us = ([costs[when] for costs in own] for own in results)
+        yield Row(f"CPU time for a put of 9 kB, {when}", "µs", *cpu_us, higher=False)
+
+
+def _cpu_ms_when_idle(side: Side) -> float:
+    """Waits for the end of background work, such as the removal of a defragmented file."""
+
+    def is_idle() -> bool:
+        before = side.cpu_ms()
+        time.sleep(IDLE_SECONDS)
+        return abs(side.cpu_ms() - before) < IDLE_CPU_MS  # a thread's exit lowers the sum
+
+    wait_until(is_idle, "an idle server", START_SECONDS)
+    return side.cpu_ms()
+
+
+def _write(client: Client, operations: Iterator[Operation]) -> None:
+    while some := list(islice(operations, 100)):
+        client.txn(then=some)
 
 
 def puts_beside_defragmentation(options: Options) -> Iterator[Row]:

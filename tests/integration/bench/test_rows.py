@@ -320,7 +320,8 @@ def test_a_restored_snapshot_is_read(tmp_path: Path) -> None:
 
 @pytest.mark.slow(seconds=40)
 @pytest.mark.parametrize(
-    ("name", "count"), [("builds", 6), ("bulk", 1), ("single_list", 10), ("publication", 1)]
+    ("name", "count"),
+    [("builds", 6), ("bulk", 1), ("single_list", 10), ("publication", 1), ("cached_gets", 6)],
 )
 def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
     options = Options(10_000, 0.5, 1, tmp_path / "files", other_build=ROOT)
@@ -329,7 +330,15 @@ def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
 
 @pytest.mark.slow(seconds=150)
 @pytest.mark.parametrize(
-    ("name", "count"), [("quota", 10), ("archive", 4), ("rollback", 23), ("background_work", 32)]
+    ("name", "count"),
+    [
+        ("quota", 10),
+        ("archive", 4),
+        ("rollback", 23),
+        ("background_work", 32),
+        ("logins", 3),
+        ("mass_delete", 3),
+    ],
 )
 def test_a_group_has_all_its_rows(tmp_path: Path, name: str, count: int) -> None:
     """The limits are not checked, because most depend on the machine's speed."""
