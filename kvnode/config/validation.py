@@ -40,6 +40,8 @@ def complete(settings: Mapping[str, Any], machine_bytes: int, cores: float = 1) 
         quota_backend_bytes=config.quota_backend_bytes or limits.QUOTA_BYTES_DEFAULT,
     )
     _check_cluster(config)
+    _check_one_scheme_per_port("listen-client-urls", config.listen_client_urls)
+    _check_one_scheme_per_port("listen-client-http-urls", config.listen_client_http_urls)
     _check_security(config)
     _check_late_parsed(config)
 
@@ -104,6 +106,18 @@ def _check_cluster(config: Config) -> None:
         raise ConfigError("--founding-configmap needs --auto-join")
     if config.auto_join and not config.auto_promote:
         raise ConfigError("--auto-join adds members as learners, so it needs --auto-promote")
+
+
+def _check_one_scheme_per_port(flag: str, urls: tuple[str, ...]) -> None:
+    """etcd accepts such URLs. Binding them would fail as if another program had the port."""
+    schemes: dict[str, str] = {}
+    for url in urls:
+        address = ports.parse_url(url, ports.SCHEMES)
+        if address.port and schemes.setdefault(address.netloc, address.scheme) != address.scheme:
+            raise ConfigError(
+                f"--{flag} has {address.netloc} twice. Unlike etcd, kvnode can't serve clients "
+                "with and without TLS on one port: give each URL its own"
+            )
 
 
 def _check_security(config: Config) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 _SHORTEST = 3  # any two shorter words are similar
 _CHARACTERS_PER_TYPO = 5
+_ENDING_SHARE_MIN = 0.2  # of the name: verify is no hint at discovery-insecure-skip-tls-verify
 
 
 def suggest(typed: str, known: Iterable[str], form: str = "{}") -> str:
@@ -35,7 +36,8 @@ def _is_part(typed: str, name: str) -> bool:
     """As in dry for dry-run, value-only for print-value-only, or cert-file for cert."""
     if len(typed) < _SHORTEST or name == f"no-{typed}":
         return False
-    return name.startswith(typed) or name.endswith(f"-{typed}") or typed.startswith(f"{name}-")
+    is_ending = name.endswith(f"-{typed}") and len(typed) >= _ENDING_SHARE_MIN * len(name)
+    return name.startswith(typed) or is_ending or typed.startswith(f"{name}-")
 
 
 def _count_lost(typed: str, name: str) -> int:

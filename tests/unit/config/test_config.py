@@ -192,6 +192,18 @@ def test_the_error_names_an_invalid_variable() -> None:
         load(ETCD_MAX_TXN_OPS="x")
 
 
+def test_the_last_word_of_a_long_flag_does_not_suggest_it() -> None:
+    assert load(ETCD_VERIFY="all").warnings == ["unknown variable ETCD_VERIFY is ignored"]
+
+
+def test_one_port_cannot_serve_with_and_without_tls() -> None:
+    flags = "--auto-tls", "--listen-client-urls"
+    with pytest.raises(ConfigError, match="with and without TLS on one port"):
+        load(*flags, "http://localhost:2379,https://localhost:2379")
+    load(*flags, "http://127.0.0.1:2379,https://127.0.0.2:2379")
+    load(*flags, "http://localhost:0,https://localhost:0")
+
+
 def test_unknown_variables_cause_a_warning() -> None:
     loaded = load(ETCD_NAM="x", KVNODE_ZZZ="1", KVNODE_ENDPOINTS="tcp://h:1", ETCD_NAME="")
     assert loaded.warnings == [
