@@ -263,15 +263,17 @@ def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:
         f"{second.endpoint} is unhealthy: failed to commit proposal: Active Alarm(s): NOSPACE \n"
         "Error: unhealthy cluster\n"
     )
-    done = ctl("endpoint", "health", "--endpoints", f"{first.endpoint},tcp://127.0.0.1:1",
+    done = ctl("endpoint", "health", "--cluster", "-w", "json")
+    assert [row["health"] for row in json.loads(done.out)] == [False, True]
+    done = ctl("endpoint", "health", "--endpoints", "tcp://127.0.0.1:1",
                "--command-timeout", "300ms", "-w", "json")  # fmt: skip
     assert (done.status, done.err) == (
         1,
         "Error: unhealthy cluster\nHint: is the node up? "
         "`kvnode serve` starts one; --endpoints selects another\n",
     )
-    assert [row["health"] for row in json.loads(done.out)] == [True, False]
-    assert "no response from tcp://127.0.0.1:1" in json.loads(done.out)[1]["error"]
+    (row,) = json.loads(done.out)
+    assert not row["health"] and "no response from tcp://127.0.0.1:1" in row["error"]
     first.port.refusals = [Code.PERMISSION_DENIED]
     assert ok(ctl("endpoint", "health")).startswith(first.endpoint.encode())
 
