@@ -304,4 +304,5 @@ class MemberChangeProposer:
             log.debug(f"a membership change has to wait: {error}")
             return None
         self.in_log[index] = request
+        self.loop.turn_within(0)  # a sole voter's open lease requests now need a quorum round
         return Code.OK
