@@ -271,6 +271,25 @@ def test_blocks_grow_with_the_index_up_to_four_times_their_size(keys: int, limit
 
 
 @pytest.mark.full
+def test_the_largest_blocks_are_split_over_several_folds_if_they_fill_up_together() -> None:
+    """A restore leaves equal blocks, and a new key for each tenant makes them grow equally."""
+    w = Writer(MemStore(), 16)
+    w.write(*((key(number), b"v") for number in range(8000)))
+    w.counting.trim(w.txn, [], 0)
+    growing = stored(w).blocks[-151:-1]
+    splits = []
+    for number in range(40):
+        before = len(stored(w).blocks)
+        w.write(*((block.lower + b"+%d" % number, b"v") for block in growing))
+        w.counting.trim(w.txn, [], 0)
+        splits.append(len(stored(w).blocks) - before)
+        assert largest_block(w) <= 4 * 16
+    assert sum(splits) == len(growing) and max(splits) == 64
+    check(w)
+    w.close()
+
+
+@pytest.mark.full
 def test_a_growing_index_merges_no_blocks() -> None:
     w = Writer(MemStore(), 8)
     load_randomly(w, range(100))
