@@ -54,8 +54,18 @@ OLDER = Series("0.9", page_header_bytes=16, data_version=1)
 NEWER = Series("1.0", page_header_bytes=24, data_version=3)
 OWN, OTHER = (OLDER, NEWER) if engine_version().startswith("LMDB 0.") else (NEWER, OLDER)
 
+DATABASE_REMEDY = (
+    f"Use a kvnode that is built with LMDB {OTHER.name}, or move the data with "
+    "`kvnode snapshot save` on such a build and a restore"
+)
+# Changing the build is not enough here, because the other build can't read the member's database.
+SNAPSHOT_REMEDY = (
+    "All members need the same series: replace this member with a new one whose kvnode is built "
+    f"with LMDB {OTHER.name}"
+)
 
-def refuse_other_series(path: Path, what: str = "") -> None:
+
+def refuse_other_series(path: Path, what: str = "", remedy: str = DATABASE_REMEDY) -> None:
     """Raises ConfigError if the other series has written the file. `what` replaces its name there.
 
     Any other file passes, even an unreadable one, because LMDB reports what is wrong with it.
@@ -68,6 +78,5 @@ def refuse_other_series(path: Path, what: str = "") -> None:
     if OTHER.has_written(start):
         raise ConfigError(
             f"{what or path} was written with LMDB {OTHER.name}, but this kvnode uses LMDB "
-            f"{OWN.name}, which can't read it. Use a kvnode that is built with LMDB {OTHER.name}, "
-            f"or move the data with `kvnode snapshot save` on such a build and a restore ({GUIDE})"
+            f"{OWN.name}, which can't read it. {remedy} ({GUIDE})"
         )

@@ -54,7 +54,7 @@ from kvnode.storage.layout import (
     incoming_folder,
     remove_folder,
 )
-from kvnode.storage.lmdb_series import refuse_other_series
+from kvnode.storage.lmdb_series import SNAPSHOT_REMEDY, refuse_other_series
 from kvnode.storage.snapshot.file_format import TAIL_BYTES, SnapshotID, SnapshotTail, decode_tail
 from kvnode.storage.store import MAP_ONLY_THE_FILE
 from kvnode.storage.verification import previous_bytes
@@ -213,7 +213,7 @@ class IncomingFolder:
         hit("snapshot-sealed")
 
     def _refuse_other_series(self) -> None:
-        refuse_other_series(self.path / DATA, "the leader's database")
+        refuse_other_series(self.path / DATA, "the leader's database", SNAPSHOT_REMEDY)
 
     def _check(self) -> SnapshotTail:
         """Reads the file back and compares it with its tail."""

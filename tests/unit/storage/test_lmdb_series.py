@@ -79,6 +79,14 @@ def test_a_snapshot_is_refused_at_its_first_chunk(tmp_path: Path) -> None:
             folder.write(0, empty_database(OTHER))
 
 
+def test_the_advice_for_a_snapshot_is_to_replace_the_member(tmp_path: Path) -> None:
+    """The leader's build alone would refuse the member's own database, and advise the reverse."""
+    with closing(IncomingFolder(tmp_path, 77, SnapshotID(60, 1, 5, size=1 << 20))) as folder:
+        folder.open()
+        with pytest.raises(ConfigError, match=f"replace this member .* built with LMDB {OTHER}"):
+            folder.write(0, empty_database(OTHER))
+
+
 def test_a_snapshot_is_refused_even_if_its_first_chunk_has_passed(tmp_path: Path) -> None:
     database = empty_database(OTHER)
     file = database + SnapshotTail(crc32c(database), 60, 1, 77, 5, len(database)).encode()
