@@ -135,11 +135,21 @@ def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool 
         raise _corrupt("no WAL segment was found", folder)
     try:
         for segment in segments:
-            segment.handle = disk.open(segment.path, write=write)
+            segment.handle = _open_segment(disk, segment, write)
         return _scan_open(disk, segments, known_durable_index)
     except BaseException:
         close_segments(disk, segments)
         raise
+
+
+def _open_segment(disk: Disk, segment: Segment, write: bool) -> int:
+    try:
+        return disk.open(segment.path, write=write)
+    except PermissionError as error:
+        raise DiskError(
+            f"{segment.path} can't be opened ({error.strerror}): check the file's permissions and "
+            "attributes"
+        ) from error
 
 
 def close_segments(disk: Disk, segments: list[Segment]) -> None:

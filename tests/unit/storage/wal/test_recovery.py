@@ -136,7 +136,7 @@ def test_a_scan_may_be_closed_twice() -> None:
 def test_a_segment_that_cannot_be_opened_leaves_no_other_open() -> None:
     disk, _ = two_segments()
     disk.fail("open", errno.EACCES, after=1)
-    with pytest.raises(PermissionError):
+    with pytest.raises(DiskError, match="Permission denied"):
         reopen(disk)
     assert not disk.handles
 
@@ -153,6 +153,16 @@ def test_a_read_error_is_not_reported_as_corruption() -> None:
     with patch.object(disk, "read", read_only_heads), pytest.raises(DiskError) as caught:
         reopen(disk)
     assert caught.type is DiskError and "can't be read (Input/output error)" in str(caught.value)
+
+
+@pytest.mark.full
+def test_a_segment_that_cannot_be_opened_is_a_disk_error() -> None:
+    """An immutable segment can't be removed, so it is still there at the next start."""
+    disk, _ = two_segments()
+    disk.fail("open", errno.EPERM)
+    with pytest.raises(DiskError, match=r"\.wal can't be opened .* attributes") as caught:
+        reopen(disk)
+    assert caught.type is DiskError
 
 
 # Heads
