@@ -3,7 +3,9 @@
 # contain that library. With another series, they couldn't read the databases of earlier releases.
 set -eu
 
-work=$(mktemp -d)
+# Hardened hosts allow no programs in /tmp.
+mkdir -p build
+work=$(mktemp -d build/check_lmdb.XXXXXX)
 trap 'rm -rf "$work"' EXIT
 cat > "$work/version.c" <<END
 #include <lmdb.h>

@@ -43,6 +43,13 @@ def test_a_build_stops_before_it_compiles(tmp_path: Path, command: tuple[str, ..
     )
 
 
+@pytest.mark.full
+def test_the_check_runs_no_program_in_the_temporary_folder(tmp_path: Path) -> None:
+    """Hardened hosts mount it with noexec. That takes root, so here it is missing instead."""
+    done = run_with_lmdb("0.9.24", tmp_path, "env", f"TMPDIR={tmp_path}/missing", "sh", SCRIPT)
+    assert done.returncode == 0, done.stderr
+
+
 def test_the_builds_in_containers_run_the_check() -> None:
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
     assert settings["tool"]["cibuildwheel"]["before-build"] == f"sh {SCRIPT}"
