@@ -156,7 +156,7 @@ class Faults:
         self.network.restore()
         for member in self.sim.members.values():
             member.slow_disk = member.slow_applier = member.disk_full = False
-            member.log_disk_full = member.disk.is_full = False
+            member.log_disk_full = member.disk.is_full = member.has_cold_cache = False
             member.crash_at = None
             member.disk.faults.clear()
             if member.frozen:
