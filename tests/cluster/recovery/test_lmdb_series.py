@@ -25,7 +25,8 @@ def sent_bytes(node: Node) -> float:
     return sum(value for (name, _), value in samples if name.endswith("peer_sent_bytes_total"))
 
 
-def test_a_start_and_the_commands_name_both_series_and_change_nothing(tmp_path: Path) -> None:
+def test_the_lmdb_version_has_changed(tmp_path: Path) -> None:
+    """A start and the commands name both series, and change nothing."""
     with serving(Cluster(tmp_path, 3)) as cluster:
         member = cluster.followers()[0]
         member.kill()
