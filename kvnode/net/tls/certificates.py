@@ -32,13 +32,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvnode.base.connections.certificate_errors import REMEDIES
 from kvnode.base.connections.ciphers import openssl_list
-from kvnode.base.connections.peer_certificate import common_name, is_for
+from kvnode.base.connections.peer_certificate import Certificate, common_name, is_for
 from kvnode.base.connections.ports import SCHEMES, parse_url
 from kvnode.base.connections.tls_options import TlsOptions
 from kvnode.base.errors import ConfigError
 from kvnode.base.files.atomic_file import atomic_file, fsync_parents
 from kvnode.base.files.file_state import file_state
-from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, subject_of
+from kvnode.net.tls.certificate_names import UNREADABLE, issuer_of, names_of, subject_of
 from kvnode.net.tls.contexts import new_context, reason_of, require_certificate
 from kvnode.net.tls.handshake import CertificateError, TlsError, TlsHandshake
 from kvnode.net.tls.issuing import alternative_names, encode_key, new_key
@@ -220,7 +220,6 @@ class Certificates:
     def check_allowed(self, handshake: TlsHandshake) -> None:
         """Raises CertificateError if the other side of a finished handshake is not allowed."""
         certificate = handshake.certificate
-        options = self.options
         if certificate is None:
             return
         for issuer, serials in self.revoked.items():
@@ -228,6 +227,10 @@ class Certificates:
             issued = [cert for cert in handshake.path if issuer_of(cert) == issuer]
             if any(cert.serial_number in serials for cert in (*handshake.sent, *issued)):
                 raise CertificateError("its certificate was revoked")
+        self._check_names(certificate)
+
+    def _check_names(self, certificate: Certificate) -> None:
+        options = self.options
         allowed = f"--{options.prefix or 'client-'}cert-allowed"
         if options.allowed_cn and common_name(certificate) not in options.allowed_cn:
             raise CertificateError(f"its certificate's common name is not in {allowed}-cn")
@@ -248,8 +251,8 @@ class Certificates:
         if error := _try_handshake(context, self._new_context()):
             yield f"clients such as kvnode and curl will refuse --cert-file {path}: {error}"
 
-    def ambiguous_authorities(self) -> Iterator[str]:
-        """Yields a warning if OpenSSL may select the wrong CA for others' certificates."""
+    def warnings(self) -> Iterator[str]:
+        """Yields what may cause refusals, depending on the certificates and flags of others."""
         path = self.options.trusted_ca_file
         names = [subject_of(authority) for authority in set(certificates_in(path))]
         if len(set(names)) < len(names):
@@ -288,6 +291,25 @@ class PeerCertificates(Certificates):
             path = options.client_cert_file or options.cert_file
             yield f"members will refuse connections with --peer-{kind}cert-file {path}: {error}"
 
+    def warnings(self) -> Iterator[str]:
+        """Adds a warning if this member's own certificate has no name that its flags allow.
+
+        Other members check the names after the handshake, and just close the connection. So without
+        this warning, the refused member would only log that it can't reach them.
+        """
+        yield from super().warnings()
+        for flag, path in (
+            ("--peer-cert-file", self.options.cert_file),
+            ("--peer-client-cert-file", self.options.client_cert_file),
+        ):
+            try:
+                if path:
+                    self._check_names(names_of(certificates_in(path)[0]))
+            except CertificateError as error:
+                yield f"members with the same flags will refuse {flag} {path}: {error}"
+            except UNREADABLE:
+                pass  # `problems` reports it
+
 
 def _try_handshake(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> str:
     """Runs a handshake in memory. Returns why it fails and the remedy, or ""."""
@@ -322,7 +344,7 @@ def load_used(clients: TlsOptions, members: TlsOptions) -> Iterator[Certificates
 def check(clients: TlsOptions, members: TlsOptions) -> None:
     """Logs each certificate that others would refuse. Errors: those of `load_used`."""
     for certificates in load_used(clients, members):
-        for problem in (*certificates.problems(), *certificates.ambiguous_authorities()):
+        for problem in (*certificates.problems(), *certificates.warnings()):
             log.warning(problem)
 
 

@@ -304,6 +304,26 @@ def test_an_unusable_certificate_is_reported(
     assert all(text in caplog.messages[0] for text in (*texts, f"--{prefix}cert-file {own.cert}"))
 
 
+@pytest.mark.parametrize(
+    ("flag", "reason"),
+    [
+        ("--peer-cert-allowed-cn=other", "common name is not in --peer-cert-allowed-cn"),
+        ("--peer-cert-allowed-hostname=n7.example", "no host in --peer-cert-allowed-hostname"),
+        ("--peer-cert-allowed-cn=other,member", None),
+        ("--peer-cert-allowed-hostname=localhost", None),
+    ],
+)
+def test_a_member_whose_own_name_is_not_allowed_says_so(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, flag: str, reason: str | None
+) -> None:
+    """The others close its connections after the handshake, so no TLS alert tells it why."""
+    ca = Authority(tmp_path)
+    own = ca.member()
+    config = load("--listen-peer-urls=https://127.0.0.1:2", *ca.peer_flags(own), flag).config
+    check(config.client_tls, config.peer_tls)
+    assert [reason in message for message in about(own, caplog)] == [True] * bool(reason)
+
+
 def test_an_expired_ca_is_reported(chains: Chains, caplog: pytest.LogCaptureFixture) -> None:
     start(own := chains.bad["the only CA has expired"], chains.trusted, "")
     (message,) = about(own, caplog)
