@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 import signal
 import subprocess
 import time
@@ -159,3 +160,19 @@ def test_verify_accepts_a_trimmed_wal(tmp_path: Path) -> None:
         [*CLI, "wal", "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env
     )
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow(seconds=20)
+def test_a_database_from_before_the_wal_is_refused(tmp_path: Path) -> None:
+    """Someone puts back an old copy of the database, and the WAL lacks the entries after it."""
+    node = Node(tmp_path / "data", "--wal-segment-bytes", "64KiB", "--flush-interval", "50ms")
+    state = node.data_dir / "member" / "state"
+    with node:
+        first_segment = min((node.data_dir / "member" / "wal").glob("0*"))
+    shutil.copytree(state, tmp_path / "copy")
+    with node, Client(node.endpoint) as client:
+        wait_until(lambda: client.put(b"large", b"v" * 60_000) and not first_segment.exists())
+    shutil.rmtree(state)
+    shutil.copytree(tmp_path / "copy", state)
+    with pytest.raises(RuntimeError, match=r"the WAL begins at index \d+, but the store ends at"):
+        node.start()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.base.errors import CallerError, ConfigError, DiskError
+from kvnode.base.errors import CallerError, ConfigError, DiskError, RequestError
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from kvnode.server.bootstrap.data_directory import UNFINISHED, open_data_dir
@@ -188,6 +188,19 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
         put(node)
         assert run(["snapshot", "save", str(saved), f"--endpoints={node.address}"]) == 0
     return saved
+
+
+@pytest.mark.slow(seconds=10)
+def test_etcdutl_restores_with_a_bumped_revision(snapshot: Path, tmp_path: Path) -> None:
+    """Kubernetes' guide asks for these flags, so that no watcher keeps a stale cache."""
+    words = ["snapshot", "restore", snapshot, f"--data-dir={tmp_path}"]
+    flags = "--bump-revision=1000", "--mark-compacted"
+    subprocess.run([find("etcdutl"), *words, *flags], check=True, capture_output=True)
+    with Node(tmp_path, "--auto-migrate") as node, Client(node.endpoint, timeout=60) as client:
+        restored = client.get("key")
+        assert client.put("next", "value").revision == restored.mod_revision + 1001
+        with pytest.raises(RequestError, match="has been compacted"):
+            client.get("key", revision=restored.mod_revision)
 
 
 def restore_as_talos(snapshot: Path, data: Path, others: str = "") -> dict[Path, bytes]:

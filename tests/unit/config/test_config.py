@@ -142,6 +142,7 @@ def test_derived_defaults() -> None:
         (["--listen-client-urls=localhost:2379"], "must begin with http://"),
         (["--listen-client-urls=https://localhost:2379"], "set --cert-file and --key-file"),
         (["--listen-client-urls=https://h:1", "--cert-file=/x"], "set --cert-file and --key-file"),
+        (["--listen-metrics-urls=https://localhost:2381"], "set --cert-file and --key-file"),
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "is below"),
         (["--tls-min-version=TLS1.0"], "must be TLS1.2 or TLS1.3"),
         (["--cipher-suites=RC4"], "not a supported cipher suite"),
