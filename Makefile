@@ -57,6 +57,9 @@ test-clients: setup ## etcdctl, etcd's clients in five languages, pandas and Pol
 test-deploy: setup ## the release tarball, and the files in deploy/
 	@$(PY) -m pytest -m deploy -rs $(ARGS)
 
+test-upstream: setup ## the tests that etcd and Kubernetes have written; needs root
+	@$(PY) -m tests.upstream $(ARGS)
+
 test-fresh: setup ## `make run` and `make test` on a bare Debian; needs root
 	@$(PY) -m tests.deploy.fresh $(if $(PYTHON_DIR),--python-dir "$(PYTHON_DIR)") \
 	  $(if $(KEEP),--keep "$(KEEP)") $(if $(FULL),--full) -- $(ARGS)
@@ -171,4 +174,5 @@ release: ## build the release tarball in dist/
 .PHONY: setup run check test explore test-slow test-clients test-deploy test-fresh test-arm64 \
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
-  docs-serve test-full help bench-first-run bench-instructions lint wheel release data-rewrite clean
+  docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
+  data-rewrite clean

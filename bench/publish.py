@@ -95,8 +95,8 @@ def publish(results: Path, root: Path) -> None:
     all_tables.parent.mkdir(parents=True, exist_ok=True)
     all_tables.write_text(tables(list(rows.values())))
     rows |= _peak_memory(rows.values())
-    _replace_sections(root / "docs/reference/benchmarks.md", page_sections(rows))
-    _replace_sections(root / "README.md", readme_sections(rows))
+    replace_sections(root / "docs/reference/benchmarks.md", page_sections(rows))
+    replace_sections(root / "README.md", readme_sections(rows))
     (root / "docs/images/benchmark.svg").write_text(
         chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)
     )
@@ -118,7 +118,7 @@ def publish(results: Path, root: Path) -> None:
         )
 
 
-def _replace_sections(page: Path, sections: Mapping[str, str]) -> None:
+def replace_sections(page: Path, sections: Mapping[str, str]) -> None:
     """Puts each text between the markers with its name. Other marked sections stay as they are."""
 
     def section(found: re.Match[str]) -> str:

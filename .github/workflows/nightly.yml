@@ -44,6 +44,22 @@ jobs:
         if: ${{ !cancelled() }}
         run: sudo env "PATH=$PATH" KVNODE_REQUIRE_ETCD=1 make explore
 
+  upstream:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+      # sudo also drops GOTOOLCHAIN=local, so Go downloads the version that Kubernetes needs.
+      - run: sudo env "PATH=$PATH" make test-upstream
+      - uses: actions/upload-artifact@v4
+        if: ${{ failure() }}
+        with:
+          name: upstream-logs
+          path: build/upstream/kvnode/*/*.log
+
   deploy:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
