@@ -12,8 +12,9 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from urllib.request import urlopen
 
 from tests.support.servers.process import Server
 from tests.support.servers.programs import CACHE, program
@@ -22,6 +23,8 @@ from tests.support.waiting import wait_until
 ROOT = Path(__file__).resolve().parents[2]
 STORE = CACHE / "containers"
 SUITE = "trixie"
+ARCHIVED_SUITES = ("bullseye",)
+ARCHIVE = "https://archive.debian.org/debian"
 BASE = f"localhost/debian:{SUITE}"
 IMAGE = "localhost/kvnode"
 SECONDS_MAX = 120
@@ -115,11 +118,24 @@ def bare_system(suite: str = SUITE) -> Path:
         debootstrap = program("debootstrap")
         with tempfile.TemporaryDirectory(dir=CACHE) as folder:
             root = Path(folder, "root")
-            run(debootstrap, "--variant=minbase", suite, root, seconds=BUILD_SECONDS_MAX)
+            words = debootstrap, "--variant=minbase", suite, root, *_mirror_of(suite)
+            run(*words, seconds=BUILD_SECONDS_MAX)
             shutil.rmtree(root / "var/cache/apt")
             run("cp", "--parents", "-rt", root, "/etc/hosts", *filter(os.path.exists, HOST_FILES))
             root.rename(cached)
     return cached
+
+
+def _mirror_of(suite: str) -> list[str]:
+    """Returns debootstrap's argument for the mirror of a release, or none for its default.
+
+    The ordinary mirrors drop a release some time after its support has ended. So such a release
+    comes from the archive, unless this machine can't reach that.
+    """
+    if suite in ARCHIVED_SUITES:
+        with suppress(OSError), urlopen(f"{ARCHIVE}/dists/{suite}/Release", timeout=SECONDS_MAX):
+            return [ARCHIVE]
+    return []
 
 
 def _make_base() -> None:
