@@ -40,16 +40,17 @@ def child_cgroup(parent: Path) -> Iterator[Cgroup]:
 
 @contextmanager
 def memory_cgroup(limit_bytes: int) -> Iterator[Cgroup]:
-    """Creates a cgroup without swap below this process's own, whose limits therefore still hold.
+    """Creates a cgroup without swap, as near to this process's own as possible.
 
-    Errors: OSError if that is not allowed, or the new cgroup has no memory controller.
+    With cgroup v1, it is a child of that cgroup, whose limits therefore still hold. With v2, a
+    cgroup that has processes can't pass the controller on, so it is a child of an ancestor.
+
+    Errors: OSError if that is not allowed, or there is no memory controller.
     """
-    own = next(
-        (folder for folder in cgroup.folders("memory") if (folder / "cgroup.procs").exists()), None
-    )
-    if own is None:
-        raise FileNotFoundError("no cgroup is mounted")
-    with child_cgroup(own) as group:
+    parent = next(filter(_children_have_memory_limits, cgroup.folders("memory")), None)
+    if parent is None:
+        raise FileNotFoundError("no cgroup can limit memory")
+    with child_cgroup(parent) as group:
         limit, swap = "memory.max", "memory.swap.max"
         if not (group.folder / limit).exists():  # cgroup v1
             limit, swap = "memory.limit_in_bytes", "memory.swappiness"
@@ -57,3 +58,10 @@ def memory_cgroup(limit_bytes: int) -> Iterator[Cgroup]:
         if (group.folder / swap).exists():
             (group.folder / swap).write_text("0")
         yield group
+
+
+def _children_have_memory_limits(folder: Path) -> bool:
+    controllers = folder / "cgroup.subtree_control"
+    if controllers.exists():
+        return "memory" in controllers.read_text().split()
+    return (folder / "memory.limit_in_bytes").exists()  # cgroup v1
