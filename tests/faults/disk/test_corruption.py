@@ -7,7 +7,6 @@ import random
 import shutil
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -19,6 +18,7 @@ from tests.support.clients.outcomes import call_all
 from tests.support.faults.corruption import crash_applier, disarm
 from tests.support.files.live_database import SHARED, wait_flushed
 from tests.support.servers.node import CLI, Node
+from tests.support.servers.node_storage import first_in_log
 from tests.support.waiting import wait_until
 
 SCRUB_SECONDS = 2.0
@@ -150,9 +150,12 @@ def test_verify_accepts_a_trimmed_wal(tmp_path: Path) -> None:
     node.start()
     load(node)
     with Client(node.endpoint) as client:
-        for _ in range(5):
+
+        def put_and_check() -> bool:
             client.put(b"large", b"v" * 60_000)
-            time.sleep(0.06)
+            return first_in_log(node) > 1
+
+        wait_until(put_and_check, "the oldest segment is deleted", pause=0.06)
     node.stop()
     report = node.fsck()
     assert "entries 1 to" not in report, report

@@ -20,6 +20,7 @@ from tests.support.servers.authority import SERVER, Authority, Certificate, clie
 from tests.support.servers.etcd import Etcd, etcdctl_or_kvnode, require, server_kinds
 from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
+from tests.support.waiting import wait_until
 
 
 class Pki(NamedTuple):
@@ -210,11 +211,15 @@ def test_python_client_connects_with_a_certificate(
             with pytest.raises(RequestError) as caught:
                 call()
             assert caught.value.code is code
-    with (
-        Client(endpoint, timeout=0.3, credentials=Credentials(ca)) as untrusted,
-        pytest.raises(UnavailableError, match="certificate required"),
-    ):
-        untrusted.get("k")
+    with Client(endpoint, timeout=0.3, credentials=Credentials(ca)) as untrusted:
+
+        def names_the_reason() -> bool:
+            with pytest.raises(UnavailableError) as caught:
+                untrusted.get("k")
+            return "certificate required" in str(caught.value)
+
+        # On a busy machine, a call may time out before the first handshake has failed.
+        wait_until(names_the_reason, "the error says that a certificate is required")
 
 
 @pytest.mark.slow(seconds=20)

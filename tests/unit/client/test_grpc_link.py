@@ -46,6 +46,12 @@ def stub() -> Iterator[Callable[[Answer], GrpcStub]]:
         server.close()
 
 
+@pytest.fixture
+def fresh_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a fresh connection, a request is sent without a probe, before its deadline can pass."""
+    monkeypatch.setattr(grpc_channel, "FRESH_SECONDS", SECONDS_MAX)
+
+
 def script(*replies: Reply) -> Answer:
     """Returns a handler that sends these replies in order, and empty responses after that."""
     left = list(replies)
@@ -149,10 +155,9 @@ def test_silence(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyP
     thawed.set()
 
 
-def test_deadline(stub: Callable[[Answer], GrpcStub], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("fresh_connections")
+def test_deadline(stub: Callable[[Answer], GrpcStub]) -> None:
     """The error distinguishes a write that may have been executed from one that was never sent."""
-    # On a fresh connection, a request is sent before its deadline can pass.
-    monkeypatch.setattr(grpc_channel, "FRESH_SECONDS", SECONDS_MAX)
     server = stub(script(b"", None, None))
     with Client(server.endpoint, timeout=0.05) as client:
         client.get("k", timeout=SECONDS_MAX)
@@ -181,6 +186,7 @@ def test_a_short_deadline_after_a_long_one(stub: Callable[[Answer], GrpcStub]) -
             client.get("k", timeout=0.01)
 
 
+@pytest.mark.usefixtures("fresh_connections")
 def test_a_member_is_left_after_one_missed_renewal(stub: Callable[[Answer], GrpcStub]) -> None:
     first, second = stub(script(b"", None)), stub(script())
     with Client([first.endpoint, second.endpoint]) as client:
@@ -282,6 +288,7 @@ def test_an_unexplained_failure_is_not_a_refusal(
         client.put("k")
 
 
+@pytest.mark.usefixtures("fresh_connections")
 @pytest.mark.parametrize("second", [None, (7, "etcdserver: permission denied")])
 def test_a_repeated_write_stays_in_doubt(stub: Callable[[Answer], GrpcStub], second: Reply) -> None:
     server = stub(script(b"", "close", second))

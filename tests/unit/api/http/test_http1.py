@@ -576,9 +576,11 @@ def test_a_client_message_on_a_stream_has_a_cap() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         site.handlers[WATCH] = lambda call, request: None
         body = b'{"create_request":{"key":"' + b"A" * 100_000
-        got = await served.ask("POST", "/v3/watch", body, grpc_timeout="100m")
-        assert got[0] == 504
-        assert site.calls[0].got == [] and site.calls[0].half_closed
+        asking = asyncio.create_task(served.ask("POST", "/v3/watch", body))
+        await async_wait_until(lambda: site.calls and site.calls[0].half_closed)
+        assert site.calls[0].got == []
+        site.calls[0].end(14, "etcdserver: no leader")
+        assert (await asking)[0] == 503
 
     serve(case)
 
