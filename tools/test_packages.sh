@@ -3,9 +3,12 @@
 # disk failures, reports, encrypted backups and third-party client stubs. Without permission to
 # install, it lists the missing packages, and the tests that need them are skipped.
 set -eu
+# Ubuntu's package of Chromium only installs a snap, which needs snapd and has a /tmp of its own.
+browser=chromium:chromium
+! grep -qsx ID=ubuntu /etc/os-release || browser=
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
-    mkfs.ext4:e2fsprogs chromium:chromium nginx:nginx age:age zstd:zstd curl:curl git:git \
+    mkfs.ext4:e2fsprogs $browser nginx:nginx age:age zstd:zstd curl:curl git:git \
     node:nodejs rsync:rsync openssl:openssl ssh-keygen:openssh-client /usr/sbin/locale-gen:locales; do
   command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
