@@ -1,4 +1,4 @@
-"""Writes saved rows into docs/reference/benchmarks.md, and the README's figures and pictures.
+"""Writes saved rows into docs/reference/benchmarks.md, and the README's table and chart.
 
 Rows of full-size runs are first added to docs/reference/benchmarks.json. So a group that was not
 measured again keeps its figures and its conditions. The documents show a selection, and
@@ -23,9 +23,9 @@ from bench.harness.rows import FULL_KEYS, HEAD, ROOT, Row, read_rows, results_pa
 from bench.large_stores.outcomes import MEMORY
 from bench.large_stores.outcomes import TITLES as STORE_TITLES
 from bench.network.figures import TITLES as FAULT_TITLES
-from bench.sections import cpu_key, page_sections, readme_sections
+from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import TITLES as STORM_TITLES
-from bench.summary import COMPARED_STORE, FAILOVERS, PEAK_MEMORY, QUIET_WRITES, THROUGHPUT, Key
+from bench.summary import COMPARED_STORE, PEAK_MEMORY, README_CLUSTERS, THROUGHPUT, Key
 
 PANELS = {
     title: [("zones", point_name(kind, clients) + ending) for clients in IN_FLIGHT]
@@ -37,10 +37,8 @@ PANELS = {
     )
 }
 """The rows of each panel in the README's picture."""
-README_ROWS = set(
-    chain(QUIET_WRITES, FAILOVERS, *PANELS.values(), THROUGHPUT, map(cpu_key, THROUGHPUT))
-)
-"""The rows that the README needs from `make bench`."""
+README_ROWS = set(chain(README_CLUSTERS, *PANELS.values(), THROUGHPUT, map(cpu_key, THROUGHPUT)))
+"""The rows that the README needs from `make bench`, with the others of their throughput curves."""
 README_PYTHON = "Debian's Python"
 """The container image has this build."""
 TITLES = {name: group.title for name, group in PUBLISHED.items()}
@@ -96,7 +94,7 @@ def publish(results: Path, root: Path) -> None:
     all_tables.write_text(tables(list(rows.values())))
     rows |= _peak_memory(rows.values())
     replace_sections(root / "docs/reference/benchmarks.md", page_sections(rows))
-    replace_sections(root / "README.md", readme_sections(rows))
+    replace_sections(root / "README.md", {"figures": readme_table(rows)})
     (root / "docs/images/benchmark.svg").write_text(
         chart({title: [rows[key] for key in keys] for title, keys in PANELS.items()}, IN_FLIGHT)
     )

@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
-from bench import summary
-from bench.comparisons import cores, single_list
-from bench.comparisons.protocols import BATCHES
-from bench.comparisons.requests import IN_FLIGHT, point_name
 from bench.harness.rows import CPU_SUFFIX, Row
-from bench.summary import PAGE_TABLES, Key, Table
+from bench.summary import PAGE_TABLES, README_TABLE, Key, Table
 from kvnode.loadgen.output.summary import figure, ratios, spread
 
 Rows = Mapping[Key, Row]
@@ -36,78 +32,15 @@ def _page_table(rows: Rows, table: Table, runs: Sequence[str]) -> str:
     return _markdown(["measure", *table.sides, "ratio", "ahead", *cpu_head, "run"], lines)
 
 
-def readme_sections(rows: Rows) -> dict[str, str]:
-    """Returns the generated parts of the README, by the name in their markers."""
-    tables = [_ratio_table(rows), short_table(rows, summary.README_TABLE)]
-    if summary.CORES.keys() <= rows.keys():
-        tables.insert(1, _cores_table(rows))
-    if summary.SINGLE_LIST.keys() <= rows.keys():
-        tables.insert(1, _single_list_table(rows))
-    sections = {"figures": "\n\n".join(tables)}
-    if {summary.FEEDER, summary.IMPORT} <= rows.keys():
-        etcd, kvnode = _medians(rows[summary.FEEDER])
-        _, imported = _medians(rows[summary.IMPORT])
-        sections["import"] = (
-            f"The same Go program loads kvnode at {kvnode}, and etcd at {etcd}. "
-            f"`kvnode import --no-atomic`, which also parses and diffs, reaches {imported}."
-        )
-    if summary.PROTOCOLS.keys() <= rows.keys():
-        names = point_name("put", 1), point_name("put", 1000), BATCHES
-        single, many, batches = (f"{rows['protocols', name].ratio:.2f}" for name in names)
-        sections["protocols"] = (
-            f"With encryption, ZeroMQ has {single} times the throughput of kvnode's gRPC for "
-            f"single puts, {many} with 1,000 in flight, and {batches} for batches of 100."
-        )
-    return sections
-
-
-def _ratios_with_cpu(row: Row, cpu: Row) -> str:
-    return f"{row.ratio:.2f} (CPU {cpu.ratio:.2f}) {row.note}".rstrip()
-
-
-def _ratio_table(rows: Rows) -> str:
-    def cell(key: Key) -> str:
-        return _ratios_with_cpu(rows[key], rows[cpu_key(key)])
-
-    lines = (
-        [f"{place}: {kind}s", *(cell((group, point_name(kind, count))) for count in IN_FLIGHT)]
-        for group, place in summary.PLACES.items()
-        for kind in ("put", "read")
-    )
-    return _markdown(["requests in flight", *(f"{count:,}" for count in IN_FLIGHT)], lines)
-
-
-def _single_list_table(rows: Rows) -> str:
-    names = [listing.name for listing in single_list.AS_KUBERNETES]
-    cells = [
-        _ratios_with_cpu(
-            rows["single_list", name], rows["single_list", name + single_list.CPU_SUFFIX]
-        )
-        for name in names
-    ]
-    return _markdown(names, [cells])
-
-
-def _cores_table(rows: Rows) -> str:
-    def cell(name: str) -> str:
-        row = rows["cores", name]
-        return f"{row.ratio:.2f}" + (" (**etcd** ahead)" if row.ratio < 1 else "")
-
-    lines = (
-        [gateways, *(cell(load.row_name(gateways)) for load in cores.LOADS)]
-        for gateways in cores.GATEWAYS.values()
-    )
-    return _markdown(["eight emulated cores", *(load.name for load in cores.LOADS)], lines)
-
-
-def short_table(rows: Rows, table: Table) -> str:
-    """Returns a table with only the medians, and the side that is ahead."""
-    lines = (
-        [label, *_medians(rows[key]), _verdict(rows[key], table.sides)]
-        for key, label in table.labels.items()
-        if key in rows
-    )
-    return _markdown(["measure", *table.sides, "ahead"], lines)
+def readme_table(rows: Rows) -> str:
+    """Returns the medians of both sides. That of the side which has won every round is bold."""
+    lines = []
+    for key, label in README_TABLE.labels.items():
+        if row := rows.get(key):
+            winner = _winner(row)
+            medians = enumerate(_medians(row))
+            lines.append([label, *(f"**{m}**" if side == winner else m for side, m in medians)])
+    return _markdown(["median; the better one is bold", *README_TABLE.sides], lines)
 
 
 def cpu_key(throughput: Key) -> Key:
@@ -139,13 +72,27 @@ def _verdict(row: Row, sides: tuple[str, str]) -> str:
 
 
 def _ahead(row: Row, sides: tuple[str, str]) -> str:
-    """Names a side only if it has won every round. Otherwise the difference may be chance."""
-    if not row.kvnode or len(row.baseline) != len(row.kvnode):
+    if not _has_paired_rounds(row):
         return "-"
+    winner = _winner(row)
+    return "varies by round" if winner is None else (f"**{sides[0]}**", sides[1])[winner]
+
+
+def _has_paired_rounds(row: Row) -> bool:
+    return bool(row.kvnode) and len(row.baseline) == len(row.kvnode)
+
+
+def _winner(row: Row) -> int | None:
+    """Returns 0 if the baseline has won every round, and 1 if kvnode has.
+
+    Otherwise the difference may be chance, and it returns None.
+    """
+    if not _has_paired_rounds(row):
+        return None
     leads = [
         own - other if row.higher else other - own
         for other, own in zip(row.baseline, row.kvnode, strict=True)
     ]
     if min(leads) > 0:
-        return sides[1]
-    return f"**{sides[0]}**" if max(leads) < 0 else "varies by round"
+        return 1
+    return 0 if max(leads) < 0 else None

@@ -35,10 +35,6 @@ THROUGHPUT = {
     for kind in ("put", "read")
     for count in IN_FLIGHT
 }
-QUIET_WRITES = {
-    ("zones", "Put: p50"): "Three zones: put latency at light load, p50",
-    ("quiet", "Put: p50"): "Loopback: put latency at light load, p50",
-}
 LATENCY = {
     (group, f"{kind}: {percentile}"): f"{place}: {kind.lower()}, {percentile}"
     for group, place in (("zones", "Three zones"), ("quiet", "Loopback"))
@@ -97,7 +93,7 @@ _SIZE = f"{STORES[COMPARED_STORE].keys / 1e6:g} million keys"
 LARGE_STORE = {
     (COMPARED_STORE, "`cold_start`: time"): f"{_SIZE}: first read after a reboot",
     PEAK_MEMORY: f"{_SIZE}: peak memory, without the page cache",
-    (COMPARED_STORE, "`fill`: disk traffic"): f"{_SIZE}: disk I/O to load them",
+    (COMPARED_STORE, "`fill`: disk traffic"): f"{_SIZE}: disk I/O to load them in random order",
 }
 LARGE_STORES = LARGE_STORE | {
     (COMPARED_STORE, "`lists`: rate"): f"{_SIZE}: 40 concurrent lists after a reboot",
@@ -116,7 +112,31 @@ RESOURCES = {
     },
 }
 
-README_TABLE = Table(QUIET_WRITES | FAILOVERS | LARGE_STORE)
+README_CLUSTERS = {
+    ("zones", point_name("put", 1000)): "Puts, 1,000 in flight, three zones",
+    ("zones", point_name("read", 1000)): "Linearizable reads, 1,000 in flight, three zones",
+    ("production", point_name("put", 1)): "Puts, one at a time, loopback",
+    ("quiet", "Put: p50"): "Put latency at light load, loopback",
+    ("failover", KILLED): "Failover after kill -9 of the leader",
+    ("failover", FROZEN): "Failover after the leader hangs (either can win)",
+}
+"""The rows of the README's table that a plain `make bench` measures on three members."""
+README_TABLE = Table(
+    README_CLUSTERS
+    | {
+        ("idle", "Memory of a member"): "Memory of an idle member",
+        FEEDER: "Bulk load by the same Go program",
+        ("single_list", "RangeStream, 5 kB values"): "One list of 5 kB values, as in Kubernetes",
+        ("cores", "Lists of 5 kB values, 4 gateways"): (
+            f"{cores.CONNECTIONS} lists of 5 kB values, 8 emulated cores, 4 gateways"
+        ),
+        ("cores", "Events to 1,000 watches, 1 gateway"): (
+            "Events to 1,000 watches, 8 emulated cores, 1 gateway"
+        ),
+    }
+    | LARGE_STORE
+)
+"""The README's text refers to these rows by their position."""
 PAGE_TABLES = {
     "throughput": Table(THROUGHPUT, shows_cpu=True),
     "latency": Table(LATENCY),

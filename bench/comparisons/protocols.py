@@ -19,13 +19,12 @@ from bench.harness.servers import WARM_UP_PART, Metered, Pair, alternate, rate_r
 from kvnode.client.credentials import Credentials
 from kvnode.loadgen.results import ALL
 
-BATCHES = "Transactions of 100 puts, 50 in flight"
 LOADS = {
     point_name("read", 1): ({"kind": "range"}, 1),
     point_name("read", 1000): ({"kind": "range"}, 1000),
     point_name("put", 1): ({"kind": "put"}, 1),
     point_name("put", 1000): ({"kind": "put"}, 1000),
-    BATCHES: ({"kind": "batch", "txn_ops": 100}, 50),
+    "Transactions of 100 puts, 50 in flight": ({"kind": "batch", "txn_ops": 100}, 50),
 }
 """The operation of each row, and the number of requests in flight."""
 

@@ -23,21 +23,10 @@ from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
 from bench.large_stores import outcomes
 from bench.publish import README_PYTHON, README_ROWS, publish
-from bench.sections import cpu_key, short_table
+from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import storm_rows
 from bench.storm.trial import Outcome
-from bench.summary import (
-    CORES,
-    FAILOVERS,
-    FEEDER,
-    IMPORT,
-    PAGE_TABLES,
-    PEAK_MEMORY,
-    PROTOCOLS,
-    README_TABLE,
-    SINGLE_LIST,
-    Table,
-)
+from bench.summary import FAILOVERS, FEEDER, PAGE_TABLES, PEAK_MEMORY, PROTOCOLS, README_TABLE
 from tests.support.servers.etcd import require
 from tests.support.waiting import wait_until
 
@@ -112,8 +101,8 @@ def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
     publish_rows(measured(README_ROWS, 77), root)
     publish_rows(measured(FAILOVERS, 88), root)
     readme = (root / "README.md").read_text()
-    assert "after kill -9 of the leader | 1 /s | 88 /s |" in readme
-    assert "put latency at light load, p50 | 1 /s | 77 /s |" in readme
+    assert "after kill -9 of the leader | 1 /s | **88 /s** |" in readme
+    assert "Put latency at light load, loopback | 1 /s | **77 /s** |" in readme
     assert "| 1 /s | 77 /s | 77 |" in (root / "docs/reference/benchmarks.md").read_text()
 
 
@@ -121,26 +110,22 @@ def test_the_readme_draws_the_zones_and_lists_loopback_too(root: Path) -> None:
     zones = {(group, name) for group, name in README_ROWS if group == "zones"}
     publish_rows(measured(zones, 77) + measured(README_ROWS - zones, 88), root)
     readme = (root / "README.md").read_text()
-    assert "| Three zones: puts | 77.00 (CPU 77.00) |" in readme
-    assert "| Loopback: puts | 88.00 (CPU 88.00) |" in readme
+    assert "| Puts, 1,000 in flight, three zones | 1 /s | **77 /s** |" in readme
+    assert "| Puts, one at a time, loopback | 1 /s | **88 /s** |" in readme
     assert (root / "docs/images/benchmark.svg").read_text().count(">77<") == 16
 
 
-def test_the_readme_says_where_etcd_is_ahead_on_emulated_cores(root: Path) -> None:
-    rows = measured(CORES, 2)
-    rows[0].baseline = [8]
-    publish_rows(measured(README_ROWS, 1) + rows, root)
-    readme = (root / "README.md").read_text()
-    assert "| 1 gateway | 0.25 (**etcd** ahead) | 2.00 |" in readme
-    assert "| 4 gateways | 2.00 | 2.00 |" in readme
-    assert "| 8 gateways | 2.00 | 2.00 |" in readme
-
-
-def test_the_readme_has_the_throughput_and_the_cpu_time_of_a_single_list(root: Path) -> None:
-    cpu = [key for key in SINGLE_LIST if "CPU" in key[1]]
-    rates = measured(SINGLE_LIST.keys() - cpu, 3)
-    publish_rows(measured(README_ROWS, 1) + rates + measured(cpu, 5), root)
-    assert (root / "README.md").read_text().count("3.00 (CPU 5.00)") == 4
+@pytest.mark.parametrize(
+    ("row", "end"),
+    [
+        (Row("x", "s", [1, 3], [2, 4]), "| 2 s | **3 s** |"),
+        (Row("x", "s", [1, 3], [2, 4], higher=False), "| **2 s** | 3 s |"),
+        (Row("x", "s", [1, 7], [2, 4]), "| 4 s | 3 s |"),
+        (Row("x", "s", [], [2, 4]), "| - | 3 s |"),
+    ],
+)
+def test_the_readme_marks_the_side_that_has_won_every_round(row: Row, end: str) -> None:
+    assert readme_table({QUIET_PUT: row}).endswith(end)
 
 
 def test_four_times_the_value_is_four_times_the_height() -> None:
@@ -185,32 +170,31 @@ def test_the_readme_shows_the_peak_memory_of_each_side(root: Path) -> None:
     etcd, kvnode = side(lists=7, load=9, defrag=8), side(lists=1, load=2, defrag=3)
     store = outcomes.published_rows("beside_etcd", etcd, kvnode)
     publish_rows([*measured(README_ROWS, 1), *store], root)
-    assert "page cache | 9 MB | 3 MB | kvnode (one round) |" in (root / "README.md").read_text()
+    assert "page cache | 9 MB | **3 MB** |" in (root / "README.md").read_text()
 
 
 def test_later_rows_are_published_with_their_own_run_and_cpu_time(root: Path) -> None:
     publish_rows(measured(README_ROWS, 1), root)
-    rates = measured([*PROTOCOLS, FEEDER, IMPORT], 5, "another machine")
+    rates = measured([*PROTOCOLS, FEEDER], 5, "another machine")
     publish_rows(rates + measured(map(cpu_key, PROTOCOLS), 7), root)
     page = (root / "docs/reference/benchmarks.md").read_text()
     assert "| 1 /s | 5 /s | 5 | ZeroMQ (one round) | 1 /s, 7 /s | 2 |" in page
     assert f"1. {README_PYTHON}\n2. another machine\n" in page
-    readme = (root / "README.md").read_text()
-    assert all(text in readme for text in ("ZeroMQ has 5.00 times", "reaches 5 /s"))
+    assert "Go program | 1 /s | **5 /s** |" in (root / "README.md").read_text()
 
 
 @pytest.mark.parametrize(
     ("row", "end"),
     [
-        (Row("x", "/s", [1, 3], [2, 4]), "| 2 /s | 3 /s | kvnode |"),
+        (Row("x", "/s", [1, 3], [2, 4]), "| 2 /s | 3 /s | 1.67 [1.33-2] | kvnode |"),
         (Row("x", "s", [1, 3], [2, 4], higher=False), "| **etcd** |"),
         (Row("x", "/s", [1, 5], [2, 4]), "| varies by round |"),
-        (Row("x", "s", [], [2, 2], note="baseline: killed"), "| - | 2 s | - (etcd: killed) |"),
-        (Row("x", "/s", [1, 1, 1], [2, 2]), "| 1 /s | 2 /s | - |"),
+        (Row("x", "s", [], [2, 2], note="baseline: killed"), "| - | 2 s | - | - (etcd: killed) |"),
+        (Row("x", "/s", [1, 1, 1], [2, 2]), "| 1 /s | 2 /s | - | - |"),
     ],
 )
 def test_the_summary_says_who_is_ahead(row: Row, end: str) -> None:
-    assert short_table({("g", "x"): row}, Table({("g", "x"): "X"})).endswith(end)
+    assert page_sections({QUIET_PUT: row})["latency"].endswith(f"{end} 1 |")
 
 
 def test_storms_are_published_with_their_errors(root: Path) -> None:
