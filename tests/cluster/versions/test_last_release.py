@@ -105,7 +105,9 @@ class Upgrade:
         with ExitStack() as stack:
             roots = [stack.enter_context(self.cluster.root_client(n)) for n in self.cluster.nodes]
             for root in roots:
-                assert root.time_to_live(root.grant(3600).id).granted_ttl == 3600
+                lease = root.grant(3600).id
+                assert root.time_to_live(lease).granted_ttl == 3600
+                assert root.keep_alive(lease).ttl == 3600
                 root.role_grant_permission("app", "READ", "g")
                 root.role_grant_permission("app", "READWRITE", "g", prefix=True)
                 assert root.store_identity().store_id == self.store_id
@@ -287,6 +289,9 @@ def test_each_version_continues_the_wal_of_the_other_after_kill_9(
 
 # --- key counts -----------------------------------------------------------------------------------
 
+LARGE_BLOCKS = {"KVNODE_TEST_BLOCK_ENTRIES": "1920"}
+"""Gives this version the blocks of an index with millions of entries. Version 0.6 ignores it."""
+
 
 def churn(client: Client, keys: set[bytes], rng: random.Random) -> None:
     """Creates enough keys for a fold in both versions, deletes a run of them, and compacts."""
@@ -320,14 +325,15 @@ def largest_block(node: Node) -> int:
 
 
 def test_each_version_continues_the_blocks_of_the_other(tmp_path: Path, old: Build) -> None:
-    """Version 0.5 has blocks of up to 2,048 index entries. Neither version converts a database."""
+    """Version 0.6 always splits a block at 512 entries. Neither version converts a database."""
     node, keys, rng = Node(tmp_path), set[bytes](), random.Random(1)
+    node.env |= LARGE_BLOCKS
     for build in [old, NEW] * 2:
         with build.adopt(node), Client(node.endpoint, timeout=60) as client:
             check_pages(node, keys)
             churn(client, keys, rng)
             check_pages(node, keys)
-        assert (largest_block(node) > BLOCK_ENTRIES_MAX) == (build is old)
+        assert (largest_block(node) > BLOCK_ENTRIES_MAX) == (build is NEW)
         for checker in old, NEW:
             checker.output(f"kvnode verify {node.data_dir}")
 
@@ -338,6 +344,8 @@ def test_members_with_different_blocks_agree_and_exchange_snapshots(
     cluster, keys, rng = short_log_cluster(tmp_path), set[bytes](), random.Random(2)
     a, b, c = cluster.nodes
     old.adopt(a)
+    for node in b, c:
+        node.env |= LARGE_BLOCKS
     with serving(cluster):
         for leader, lagging in (a, b), (c, a):
             with Client(cluster.leader().endpoint, timeout=60) as client:
@@ -353,7 +361,7 @@ def test_members_with_different_blocks_agree_and_exchange_snapshots(
             cluster.settle()  # compares the state hashes
             for node in cluster.nodes:
                 check_pages(node, keys)
-        assert largest_block(a) > BLOCK_ENTRIES_MAX >= largest_block(c)
+        assert largest_block(c) > BLOCK_ENTRIES_MAX >= largest_block(a)
     for checker, node in itertools.product((old, NEW), cluster.nodes):
         checker.output(f"kvnode verify {node.data_dir}")
 

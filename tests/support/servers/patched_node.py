@@ -7,6 +7,7 @@ long. The node's processes are forked from this one, so they inherit the patches
 |---|---|
 | KVNODE_TEST_APPLY_BUG=OLD:NEW | the first entry with OLD in it is applied with NEW instead |
 | KVNODE_TEST_ARCHIVE_HOUR_MS | the period whose files the archiver merges |
+| KVNODE_TEST_BLOCK_ENTRIES | how many index entries share one key count, even in a small index |
 | KVNODE_TEST_BUSY_FILE=PATH | the applier computes within one turn while this file exists |
 | KVNODE_TEST_CONNECTION_BUG=TEXT | HTTP/1.1 input or a login name with TEXT in it raises |
 | KVNODE_TEST_DEFERRALS_MAX | how often a gateway leaves a connection to a slow one |
@@ -73,6 +74,12 @@ def archive_hour_ms(text: str) -> None:
     from kvnode.backup.files import merged_files
 
     archiver.HOUR_MS = merged_files.HOUR_MS = int(text)  # type: ignore[attr-defined]
+
+
+def block_entries(text: str) -> None:
+    from kvnode.server.applier import applier_io
+
+    applier_io.Machine = partial(applier_io.Machine, block_max=int(text))  # type: ignore[misc,assignment]
 
 
 def busy_file(path: str) -> None:
@@ -267,6 +274,7 @@ CHANGES: dict[str, Callable[[str], None]] = {
     for change in (
         apply_bug,
         archive_hour_ms,
+        block_entries,
         connection_bug,
         deferrals_max,
         early_cut,
