@@ -128,7 +128,7 @@ README_TABLE = Table(
         FEEDER: "Bulk load by the same Go program",
         ("single_list", "RangeStream, 5 kB values"): "One list of 5 kB values, as in Kubernetes",
         ("cores", "Lists of 5 kB values, 4 gateways"): (
-            f"{cores.CONNECTIONS} lists of 5 kB values, 8 emulated cores, 4 gateways"
+            f"{cores.CONNECTIONS} concurrent lists of 5 kB values, 8 emulated cores, 4 gateways"
         ),
         ("cores", "Events to 1,000 watches, 1 gateway"): (
             "Events to 1,000 watches, 8 emulated cores, 1 gateway"
