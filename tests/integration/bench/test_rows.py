@@ -190,7 +190,7 @@ def test_later_rows_are_published_with_their_own_run_and_cpu_time(root: Path) ->
         (Row("x", "s", [1, 3], [2, 4], higher=False), "| **etcd** |"),
         (Row("x", "/s", [1, 5], [2, 4]), "| varies by round |"),
         (Row("x", "s", [], [2, 2], note="baseline: killed"), "| - | 2 s | - | - (etcd: killed) |"),
-        (Row("x", "/s", [1, 1, 1], [2, 2]), "| 1 /s | 2 /s | - | - |"),
+        (Row("x", "/s", [1, 1, 1], [2, 2]), "| 1 /s | 2 /s | 2 [2-2] | - |"),
     ],
 )
 def test_the_summary_says_who_is_ahead(row: Row, end: str) -> None:
