@@ -106,7 +106,7 @@ def publish(results: Path, root: Path) -> None:
                 "--no-sandbox",
                 "--disable-gpu",
                 "--hide-scrollbars",
-                "--window-size=1300,820",
+                "--window-size=1300,845",
                 f"--screenshot={root / 'docs/images/report.png'}",
                 report.as_uri(),
             ],
