@@ -26,15 +26,10 @@ cdef class Admission:
     cdef public object newest
     cdef public object on_change
 
-    # Bases all further decisions on the reader's snapshot.
     cpdef int use_snapshot(self, RangeReader reader) except -1
     cdef int follow_epoch(self) except -1
-    # Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd).
     cpdef Code admit(self, uint32_t user, int need) except CODE_RAISED
     cdef Code admit_credentials(self, uint32_t user, int need) except CODE_RAISED
-    # The same for the keys of a read, a request or a lease, in the current snapshot.
-    # `admit_lease` does one step of work, and returns as `grants_lease` does. `admit_request`
-    # admits a revoke that one step can't decide, because the applier checks every write again.
     cdef Code admit_read(
         self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end
     ) noexcept
@@ -44,7 +39,6 @@ cdef class Admission:
     cdef Status admit_lease(
         self, RangeReader reader, uint32_t user, int64_t lease, bint write, Code *code
     ) noexcept
-    # Returns the user of a token or, if that is empty, of a certificate's common name.
     cdef uint32_t identify(self, bytes token, bytes name) noexcept
     cdef uint32_t user_of_name(self, bytes name) noexcept
     cdef uint32_t resolve(self, bytes token, bytes name) noexcept

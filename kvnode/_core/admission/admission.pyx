@@ -116,6 +116,7 @@ cdef class Admission:
         return self.grants.epoch
 
     cpdef int use_snapshot(self, RangeReader reader) except -1:
+        """Bases all further decisions on the reader's snapshot."""
         assert reader is not None
         if reader.heads.revision < self.revision:  # the database was replaced
             grants_forget_leases(&self.grants)
@@ -145,6 +146,7 @@ cdef class Admission:
         return 0
 
     cpdef Code admit(self, uint32_t user, int need) except CODE_RAISED:
+        """Returns CODE_OK, or the code that refuses a request which requires `need` (codes.pxd)."""
         cdef RangeReader reader
         if need in (NEED_KEYS, NEED_WATCH, NEED_TOKEN):
             return self.admit_credentials(user, need)
@@ -175,11 +177,16 @@ cdef class Admission:
     cdef Code admit_read(
         self, RangeReader reader, uint32_t user, kv_slice key, kv_slice end
     ) noexcept:
+        """Returns CODE_OK, or the code that refuses to read these keys in the current snapshot."""
         return grants_keys(&self.grants, reader.txn, user, key, end, write=False)
 
     cdef Code admit_request(
         self, RangeReader reader, uint32_t user, int kind, kv_slice body
     ) noexcept:
+        """Returns CODE_OK, or the code that refuses the request's keys in the current snapshot.
+
+        It admits a revoke that one step can't decide, because the applier checks every write again.
+        """
         cdef Code code
         cdef Status rc = grants_request(&self.grants, reader.txn, user, kind, body, &code)
         return CODE_OK if rc == STATUS_PAUSED and kind == KIND_LEASE_REVOKE else code
@@ -187,9 +194,14 @@ cdef class Admission:
     cdef Status admit_lease(
         self, RangeReader reader, uint32_t user, int64_t lease, bint write, Code *code
     ) noexcept:
+        """Checks the keys of a lease in the current snapshot.
+
+        It does one step of work, and returns as `grants_lease` does.
+        """
         return grants_lease(&self.grants, reader.txn, user, lease, write, code)
 
     cdef uint32_t identify(self, bytes token, bytes name) noexcept:
+        """Returns the user of a token or, if that is empty, of a certificate's common name."""
         if self.user_of is None or not (token or name):
             return USER_NOBODY
         self.follow_epoch()

@@ -129,7 +129,6 @@ cdef inline bytes author_of_account(Account *account):
     return account.author.data()[:account.author.size()]
 
 
-# Returns (user, author, address, name), which name a request's client in the server log.
 cdef tuple client_of(Account *account, uint32_t user)
 
 
@@ -163,11 +162,12 @@ cdef class MemoryAccounts:
     cdef int64_t ceiling  # for unsent responses; it rises above their pool if they stall
     cdef int stalled_ticks  # since a large response was admitted
 
-    # Calls `measure` unless it has just run. Call it after reading from a client.
     cpdef int maybe_measure(self) except -1
     cdef int admit_next(self) except -1
     cdef void set_overloaded(self, bint overloaded) noexcept
-    # Called by AccountHolder.
+
+    # --- called by AccountHolder ----------------------------------------------------------------
+
     cdef Account *add_holder(self, AccountHolder holder) except NULL
     cdef int remove_holder(self, AccountHolder holder) except -1
     cdef int count_connection(self, AccountHolder holder, int sign) except -1
@@ -223,46 +223,30 @@ cdef class MemoryAccounts:
     cdef inline int64_t equal_share(self) noexcept nogil:
         return self.messages_max // (self.clients + 1)
 
-    # The verdicts. WAIT: memory is tight. REFUSE: it is full.
     cdef Verdict for_gateway(self) noexcept nogil
-    # On reading any request, while those in execution take n bytes.
     cdef Verdict for_execution(self, int64_t n) noexcept nogil
-    # On a client's next request. WAIT: slow the client down.
     cdef Verdict for_request(self, const Account *account) noexcept nogil
-    # On a client's next output of this kind: GO or WAIT.
     cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil
-    # On starting a client's next read. REFUSE: too many of its requests wait already.
     cdef Verdict for_read(self, const Account *account) noexcept nogil
-    # Whether there is memory for the client's writes to wait for the write window.
     cdef bint may_hold_writes(self, const Account *account) noexcept nogil
-    # Whether the gateway is full, and n bytes exceed an equal share of it.
     cdef bint above_share(self, int64_t n) noexcept nogil
-    # The bytes of large requests above which a client may reserve no more. Negative: not even one.
     cdef int64_t upload_room(self, const Account *account) noexcept nogil
-    # The number of unary calls that a connection may have open.
     cdef int64_t slots(self) noexcept nogil
-    # The bytes that each stream of a client may queue. After 0, `take_starved` says when to retry.
     cdef int64_t stream_room(self, Account *account, Output output) noexcept nogil
     cdef bint take_starved(self, bint is_timer) noexcept nogil
-    # Whether the client has had its share of this turn, so that its reads wait for the next.
     cdef bint used_turn_budget(self, const Account *account) noexcept nogil
 
-    # Returns whether a response of this size, or its next part, may be queued now.
     cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil
     cdef void move_ceiling(self) noexcept nogil
 
-    # Queues a request in its account. The caller fills in the other fields of the result.
     cdef WaitingRequest *add_waiting(
         self, const RequestHandle *ref, Queue queue, int kind, const uint8_t *p, size_t n
     ) except NULL
     cdef void pop_waiting(self, Account *account, int queue) noexcept nogil
-    # Starts a turn, and moves the backlogged accounts to `taken`. Pass each of them to `put_back`.
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil
     cdef int put_back(self, Account *account) except -1
 
-    # Whether the client's unread output leaves room for the response to another write.
     cdef bint may_start_write(self, const Account *account, bint returns_values) noexcept nogil
-    # Counts a write, and reserves room for its response. `end_write` must follow.
     cdef void start_write(self, RequestHandle *ref, bint returns_values) noexcept nogil
     cdef void end_write(self, const RequestHandle *ref, size_t response) noexcept nogil
 

@@ -62,6 +62,7 @@ cdef WaitingRequest EMPTY
 
 
 cdef tuple client_of(Account *account, uint32_t user):
+    """Returns (user, author, address, name), which name a request's client in the server log."""
     address = account.address.data()[:account.address.size()]
     return user, author_of_account(account), address, <bytes> account.client.name
 
@@ -207,6 +208,7 @@ cdef class MemoryAccounts:
         self.overloaded = overloaded
 
     cpdef int maybe_measure(self) except -1:
+        """Calls `measure` unless it has just run. Call it after reading from a client."""
         cdef uint64_t pause_ns = MEASURE_NS
         if self.for_gateway() == GO and self.held_bytes() <= self.limits.busy:
             # Far from the limit, measuring less often is enough. Clients can fill about one byte
@@ -218,19 +220,23 @@ cdef class MemoryAccounts:
         return 0
 
     cdef Verdict for_gateway(self) noexcept nogil:
+        """Returns the verdict on the whole gateway. WAIT: memory is tight. REFUSE: it is full."""
         if self.exhausted or self.held_bytes() > self.pools.full:
             return REFUSE
         return WAIT if self.overloaded or self.held_bytes() > self.pools.tight else GO
 
     cdef Verdict for_execution(self, int64_t n) noexcept nogil:
+        """Returns the verdict on reading any request, while those in execution take n bytes."""
         if n > self.limits.executing_max:
             return REFUSE
         return WAIT if n > self.limits.executing else GO
 
     cdef bint above_share(self, int64_t n) noexcept nogil:
+        """Whether the gateway is full, and n bytes exceed an equal share of it."""
         return self.for_gateway() == REFUSE and n > self.equal_share()
 
     cdef Verdict for_request(self, const Account *account) noexcept nogil:
+        """Returns the verdict on a client's next request. WAIT: slow the client down."""
         cdef int64_t held = max(account.in_bytes, unread_bytes(account, SMALL))
         if account.number == NODE_ACCOUNT:
             return GO
@@ -243,6 +249,7 @@ cdef class MemoryAccounts:
         return WAIT if held > self.limits.client_busy else GO
 
     cdef Verdict for_output(self, const Account *account, Output output) noexcept nogil:
+        """Returns the verdict on a client's next output of this kind: GO or WAIT."""
         cdef int64_t unread = unread_bytes(account, output)
         if account.number == NODE_ACCOUNT:
             return GO
@@ -253,6 +260,10 @@ cdef class MemoryAccounts:
         return WAIT if unread >= self.unread_max[<int> output] or self.above_share(unread) else GO
 
     cdef Verdict for_read(self, const Account *account) noexcept nogil:
+        """Returns the verdict on starting a client's next read.
+
+        REFUSE means that too many of its requests wait already.
+        """
         # The size of the response is not known yet. A gRPC read may start as a small one, because
         # `admit_response` can still make it wait. A native read can't wait once its response is in
         # the connection's byte stream, so it counts as large from the start.
@@ -265,30 +276,42 @@ cdef class MemoryAccounts:
         return REFUSE if account.in_bytes > self.limits.native_waiting else WAIT
 
     cdef bint may_hold_writes(self, const Account *account) noexcept nogil:
-        # `write_scheduler` asks this before it *holds* a write, which then waits for the write
-        # window. A held write is charged to its client, whose next calls would be refused at the
-        # limit. A proposed write counts as in execution, where too many first pause the reading of
-        # sockets. A native client (`is_ordered`) needs no such relief. It stops sending at its
-        # *credit*, the bytes of unanswered requests that its protocol allows.
+        """Whether there is memory to *hold* the client's writes until the write window has room.
+
+        A held write is charged to its client, whose next calls would be refused at the limit. A
+        proposed write counts as in execution, where too many first pause the reading of sockets. A
+        native client (`is_ordered`) needs no such relief. It stops sending at its *credit*, the
+        bytes of unanswered requests that its protocol allows.
+        """
         cdef bint is_busy = account.in_bytes > self.limits.client_busy and not account.is_ordered
         return not is_busy and self.for_gateway() == GO
 
     cdef int64_t upload_room(self, const Account *account) noexcept nogil:
-        # An *upload* is a large request that is still arriving. http2/request_windows lets a client
-        # send further ones only while their total is within the room that this returns.
+        """Returns the bytes of uploads above which a client may start no further one.
+
+        An *upload* is a large request that is still arriving (http2/request_windows). If the result
+        is negative, the client may not start even one.
+        """
         if account.in_bytes > self.limits.uploads and account.waiting_count:
             return -1  # its earlier requests have not even started, so more would only pile up
         # A room of 0 still allows one request at a time, so that a tight gateway makes progress.
         return self.limits.uploads if self.for_gateway() == GO else 0
 
     cdef int64_t slots(self) noexcept nogil:
-        # A slot allows a connection one open unary call. Further calls wait in http2/call_queue.
+        """Returns the number of unary calls that a connection may have open.
+
+        Each takes one *slot*. Further calls wait in http2/call_queue.
+        """
         cdef int64_t memory = self.limits.client
         if self.for_gateway() != GO:
             memory = min(memory, self.equal_share())
         return max(memory // BYTES_PER_SLOT, <int64_t> SLOTS_MIN)
 
     cdef int64_t stream_room(self, Account *account, Output output) noexcept nogil:
+        """Returns the bytes that each stream of a client may queue.
+
+        After a result of 0, `take_starved` says when to retry.
+        """
         if self.for_output(account, output) != GO:
             if not account.starved:
                 account.starved = True
@@ -317,6 +340,7 @@ cdef class MemoryAccounts:
         return is_due
 
     cdef bint used_turn_budget(self, const Account *account) noexcept nogil:
+        """Whether the client has had its share of this turn. Its reads then wait for the next."""
         if account.number == NODE_ACCOUNT:
             return False
         if account.turn == self.turn and account.turn_bytes > BUDGET_BYTES:
@@ -327,6 +351,7 @@ cdef class MemoryAccounts:
     # --- responses that wait --------------------------------------------------------------------
 
     cdef bint admit_response(self, const Account *account, uint64_t size) noexcept nogil:
+        """Returns whether a response of this size, or its next part, may be queued now."""
         if <int64_t> size <= self.limits.small:
             return True
         if self.for_output(account, LARGE_READ) != GO:
@@ -441,6 +466,7 @@ cdef class MemoryAccounts:
     cdef WaitingRequest *add_waiting(
         self, const RequestHandle *ref, Queue queue, int kind, const uint8_t *p, size_t n
     ) except NULL:
+        """Queues a request in its account. The caller fills in the other fields of the result."""
         cdef Account *account = self.of(ref)
         if account.waiting_count == 0:
             self.backlogged.push_back(account)
@@ -461,6 +487,10 @@ cdef class MemoryAccounts:
         account.waiting_count -= 1
 
     cdef void start_turn(self, vector[Account *] &taken) noexcept nogil:
+        """Starts a turn, and moves the backlogged accounts to `taken`.
+
+        Pass each of them to `put_back`.
+        """
         self.turn += 1
         taken.swap(self.backlogged)
 
@@ -474,6 +504,7 @@ cdef class MemoryAccounts:
     # --- requests in progress -------------------------------------------------------------------
 
     cdef bint may_start_write(self, const Account *account, bint returns_values) noexcept nogil:
+        """Whether the client's unread output leaves room for the response to another write."""
         if self.for_output(account, WRITE_VALUES if returns_values else SMALL) != GO:
             return False
         # The size of the returned values is known only after the write has run, when it is too late
@@ -486,6 +517,7 @@ cdef class MemoryAccounts:
         return unread + account.estimate <= self.unread_max[<int> WRITE_VALUES]
 
     cdef void start_write(self, RequestHandle *ref, bint returns_values) noexcept nogil:
+        """Counts a write, and reserves room for its response. `end_write` must follow."""
         cdef Account *account = self.of(ref)
         ref.expected = 0
         if returns_values and account.number != NODE_ACCOUNT:

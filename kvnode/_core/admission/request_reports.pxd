@@ -15,11 +15,9 @@ cdef class RequestReports:
     cdef inline bint may_want(self, bint failed) noexcept:
         return self.wants_all or (failed and self.log is not None)
 
-    # Reports a request that is answered at once with this Code.
     cdef int report(
         self, Account *account, uint32_t user, int kind, kv_slice body, Code code
     ) except -1
-    # Reports a gRPC call whose request is no longer known.
     cdef int report_call(
         self, Account *account, uint32_t user, str path, int status, bytes text, uint64_t took_us
     ) except -1

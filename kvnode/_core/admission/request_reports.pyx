@@ -35,6 +35,7 @@ cdef class RequestReports:
     cdef int report(
         self, Account *account, uint32_t user, int kind, kv_slice body, Code code
     ) except -1:
+        """Reports a request that is answered at once with this Code."""
         if self.may_want(failed=code != CODE_OK):
             client = client_of(account, user)
             if self.log.claim(codes.Code(code).name, client):
@@ -44,6 +45,7 @@ cdef class RequestReports:
     cdef int report_call(
         self, Account *account, uint32_t user, str path, int status, bytes text, uint64_t took_us
     ) except -1:
+        """Reports a gRPC call whose request is no longer known."""
         if self.may_want(failed=len(text) != 0):
             self.log.on_call(path, name_of_outcome(status, text), client_of(account, user), took_us)
         return 0

@@ -36,32 +36,19 @@ cdef struct Grants:
 
 cdef void grants_init(Grants *grants) noexcept nogil
 cdef void grants_free(Grants *grants) noexcept nogil
-# Switches to `epoch`, and clears the cache if it differs from the current one.
 cdef void grants_set_epoch(Grants *grants, uint64_t epoch) noexcept nogil
-# Call this if the state goes back to an earlier revision.
 cdef void grants_forget_leases(Grants *grants) noexcept nogil
 
 cdef inline bint grants_on(const Grants *grants) noexcept nogil:
     return grants.epoch & 1
 
-# The checks return CODE_OK or the reason for refusing. They read from `txn`, which must be at the
-# same epoch as `grants`.
-
-# Checks that `user` meets a NEED_* from codes.pxd.
 cdef Code grants_need(Grants *grants, StoreTxn txn, uint32_t user, int need) noexcept nogil
-# Checks access to one key (end.n = 0) or to a range.
 cdef Code grants_keys(
     Grants *grants, StoreTxn txn, uint32_t user, kv_slice key, kv_slice end, bint write
 ) noexcept nogil
-
-# These two set *code instead. They return STATUS_OK, or STATUS_PAUSED if the keys of a lease take
-# more than work_max. *code is then CODE_UNAVAILABLE, so overlooking a pause grants nothing.
-
-# Checks access to all keys that are attached to a lease.
 cdef Status grants_lease(
     Grants *grants, StoreTxn txn, uint32_t user, int64_t lease, bint write, Code *code
 ) noexcept nogil
-# Checks a request from the Raft log, or a read.
 cdef Status grants_request(
     Grants *grants, StoreTxn txn, uint32_t user, int kind, kv_slice body, Code *code
 ) noexcept nogil

@@ -12,6 +12,8 @@ read on [a, c) and [c, f) and write on b become:
 
     reads [a, f)      writes [b, b\\0)
 
+The checks read from `txn`, which must be at the same epoch as `grants`.
+
 Invariants:
 1. Data that cannot be read or decoded never grants access.
 2. The decision depends only on the state, not on earlier requests.
@@ -128,6 +130,7 @@ cdef void grants_init(Grants *grants) noexcept nogil:
 
 
 cdef void grants_forget_leases(Grants *grants) noexcept nogil:
+    """Forgets the checks of leases. Call it if the state goes back to an earlier revision."""
     cdef KnownLeases *known = <KnownLeases *>grants.known_leases
     del known
     grants.known_leases = NULL
@@ -150,6 +153,7 @@ cdef void grants_free(Grants *grants) noexcept nogil:
 
 
 cdef void grants_set_epoch(Grants *grants, uint64_t epoch) noexcept nogil:
+    """Switches to `epoch`, and clears the cache if it differs from the current one."""
     if epoch != grants.epoch:
         clear_cache(grants)
         grants.epoch = epoch
@@ -491,6 +495,7 @@ cdef inline Status end_check(const PermissionCheck *check, Code *code) noexcept 
 
 
 cdef Code grants_need(Grants *grants, StoreTxn txn, uint32_t user, int need) noexcept nogil:
+    """Returns CODE_OK if `user` meets a NEED_* from codes.pxd, or else the reason for refusing."""
     cdef PermissionCheck check = new_check(grants, txn, user)
     if need == NEED_NOTHING or not grants_on(grants):
         return CODE_OK
@@ -509,6 +514,7 @@ cdef Code grants_need(Grants *grants, StoreTxn txn, uint32_t user, int need) noe
 cdef Code grants_keys(
     Grants *grants, StoreTxn txn, uint32_t user, kv_slice key, kv_slice end, bint write
 ) noexcept nogil:
+    """Checks access to one key (end.n = 0) or to a range. Returns CODE_OK, or why it is refused."""
     cdef PermissionCheck check = new_check(grants, txn, user)
     return identify(&check, user) or check_keys(check.rights, key, end, write)
 
@@ -516,6 +522,11 @@ cdef Code grants_keys(
 cdef Status grants_lease(
     Grants *grants, StoreTxn txn, uint32_t user, int64_t lease, bint write, Code *code
 ) noexcept nogil:
+    """Checks access to all keys that are attached to a lease, and sets *code.
+
+    Returns STATUS_OK, or STATUS_PAUSED if the keys take more than work_max. *code is then
+    CODE_UNAVAILABLE, so overlooking a pause grants nothing.
+    """
     cdef PermissionCheck check = new_check(grants, txn, user)
     code[0] = identify(&check, user) or check_lease(&check, lease, write)
     return end_check(&check, code)
@@ -524,6 +535,10 @@ cdef Status grants_lease(
 cdef Status grants_request(
     Grants *grants, StoreTxn txn, uint32_t user, int kind, kv_slice body, Code *code
 ) noexcept nogil:
+    """Checks a request from the Raft log, or a read.
+
+    Sets *code and returns as grants_lease does.
+    """
     cdef PermissionCheck check = new_check(grants, txn, user)
     cdef int need = need_of[kind & 255]
     if need != NEED_KEYS:

@@ -6,13 +6,9 @@ from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.shared.codes cimport Code
 from kvnode._core.storage.store cimport Status, StoreTxn
 
-# Executes one request from the Raft log. *epoch: auth revision << 1 | whether authentication is on.
-# A refused request sets *code and writes nothing.
 cdef Status auth_execute(
     StoreTxn txn, int kind, kv_slice body, uint64_t index, int format, uint64_t *epoch, Code *code
 ) noexcept nogil
 
-# Returns the number of the user with this name, or USER_NOBODY. Errors: DiskError.
 cdef int64_t user_number(StoreTxn txn, kv_slice name) except -1 nogil
-# Returns whether a user has this number now. Errors: DiskError.
 cdef bint user_exists(StoreTxn txn, uint32_t number) except -1 nogil

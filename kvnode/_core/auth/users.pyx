@@ -450,6 +450,10 @@ RULES = {
 cdef Status auth_execute(
     StoreTxn txn, int kind, kv_slice body, uint64_t index, int format, uint64_t *epoch, Code *code
 ) noexcept nogil:
+    """Executes one request from the Raft log. A refused request sets *code and writes nothing.
+
+    *epoch is the auth revision << 1, plus 1 if authentication is on.
+    """
     with gil:
         try:
             change = AuthChange(auth_tree(txn), epoch[0], index, format)
@@ -466,6 +470,7 @@ cdef Status auth_execute(
 
 
 cdef int64_t user_number(StoreTxn txn, kv_slice name) except -1 nogil:
+    """Returns the number of the user with this name, or USER_NOBODY. Errors: DiskError."""
     with gil:
         if not 0 < name.n <= NAME_BYTES_MAX:
             return USER_NOBODY
@@ -473,5 +478,6 @@ cdef int64_t user_number(StoreTxn txn, kv_slice name) except -1 nogil:
 
 
 cdef bint user_exists(StoreTxn txn, uint32_t number) except -1 nogil:
+    """Returns whether a user has this number now. Errors: DiskError."""
     with gil:
         return auth_tree(txn).get(number_key(number)) is not None

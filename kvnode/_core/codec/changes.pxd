@@ -10,5 +10,4 @@ cdef struct EncodedEvent:
     bint deleted
     int64_t revision
 
-# Returns False at the end of the message. Errors: DecodeError.
 cdef bint next_change(Fields *message, EncodedEvent *out) except -1 nogil

@@ -93,6 +93,7 @@ cdef struct KeyValueParts:
 
 
 cdef bint next_change(Fields *message, EncodedEvent *out) except -1 nogil:
+    """Reads the next event. Returns False at the end of the message. Errors: DecodeError."""
     cdef Fields event, kv
     memset(out, 0, sizeof(EncodedEvent))
     if next_repeated(message, FIELD_WATCH_RESPONSE_EVENTS):

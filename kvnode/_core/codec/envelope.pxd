@@ -1,9 +1,4 @@
-"""The envelope: batches of request groups, and their results.
-
-See envelope.pyx for the byte layouts. Readers check every length and yield slices of their input.
-They return an ItemStatus. Writers append to a kv_buf, whose owner checks `err` once at the end.
-Nothing here touches Python objects.
-"""
+"""The envelope: batches of request groups, and their results. See envelope.pyx."""
 
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
 
@@ -78,18 +73,13 @@ cdef struct RequestResult:
 
 # --- batches ------------------------------------------------------------------------------------
 
-# Writes a batch header and returns its offset. envelope_set_groups can correct the count later.
 cdef size_t envelope_begin_batch(kv_buf *buf, uint32_t groups, uint8_t format) noexcept nogil
 cdef void envelope_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept nogil
-# Writes a group header and returns its offset. group.count and group.body are ignored, because
-# envelope_add_request maintains the count and the length.
 cdef size_t envelope_open_group(kv_buf *buf, const RequestGroup *group) noexcept nogil
 cdef void envelope_add_request(
     kv_buf *buf, size_t group_at, const EnvelopeRequest *request
 ) noexcept nogil
-# Writes a request whose group has no header yet.
 cdef void envelope_put_request(kv_buf *buf, const EnvelopeRequest *request) noexcept nogil
-# Appends all requests of a group that was just opened. envelope_put_request has written them.
 cdef void envelope_fill_group(
     kv_buf *buf, size_t group_at, kv_slice requests, uint32_t count
 ) noexcept nogil
@@ -98,25 +88,18 @@ cdef inline uint8_t envelope_format(const uint8_t *batch) noexcept nogil:
     """Returns the format of a batch whose head envelope_read_head has accepted."""
     return (<const BatchHeader *>batch).format
 
-# To read a batch, call envelope_read_head, then envelope_next_group until ITEM_END. *left counts
-# the remaining groups. Missing groups and trailing bytes are errors.
 cdef ItemStatus envelope_read_head(kv_rd *reader, uint32_t *left) noexcept nogil
 cdef ItemStatus envelope_next_group(
     kv_rd *reader, uint32_t *left, RequestGroup *group
 ) noexcept nogil
-# Prepares *reader and *left for envelope_next_request.
 cdef void envelope_requests(const RequestGroup *group, kv_rd *reader, uint32_t *left) noexcept nogil
 cdef ItemStatus envelope_next_request(
     kv_rd *reader, uint32_t *left, EnvelopeRequest *request
 ) noexcept nogil
-# Checks the framing of every group and request. Returns ITEM_READ or an error.
 cdef ItemStatus envelope_check_batch(
     const uint8_t *p, size_t n, uint32_t *groups, uint64_t *requests
 ) noexcept nogil
-# Walks the group headers of a malformed batch, without checking them. Start with *at = 0. Returns
-# NULL if no further header fits.
 cdef const GroupHeader *envelope_next_header(const uint8_t *p, size_t n, size_t *at) noexcept nogil
-# Converts a reader's return value to a Code.
 cdef Code envelope_code(ItemStatus status) noexcept nogil
 
 # --- results ------------------------------------------------------------------------------------
@@ -124,11 +107,9 @@ cdef Code envelope_code(ItemStatus status) noexcept nogil
 cdef size_t res_open_group(
     kv_buf *buf, uint32_t slot, uint64_t incarnation, uint8_t state, Code code
 ) noexcept nogil
-# To add a result, call res_open, append the body, and pass the returned offset to res_close.
 cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil
 cdef void res_close(kv_buf *buf, size_t group_at, size_t open_at, Code code) noexcept nogil
 cdef void res_set_work(kv_buf *buf, size_t open_at, uint64_t work) noexcept nogil
-# Writes a refused group. It has no results, and `code` applies to all its `count` requests.
 cdef void res_refuse_group(
     kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count, Code code
 ) noexcept nogil

@@ -64,6 +64,9 @@ Invariants:
 2. Flags that a version does not know are refused (ITEM_UNKNOWN_FLAGS), never skipped.
 3. Readers yield slices that are valid as long as their input is.
 
+Readers check every length, and return an ItemStatus. Writers append to a kv_buf, whose owner checks
+`err` once at the end. Neither touches Python objects.
+
 The envelope has no checksums, because WAL records and transports have their own. Request bodies
 are validated by request_checks.inspect_request.
 """
@@ -123,6 +126,10 @@ cdef inline ItemStatus read_body(kv_rd *reader, size_t n, kv_slice *body) noexce
 # --- batches: writing ---------------------------------------------------------------------------
 
 cdef size_t envelope_begin_batch(kv_buf *buf, uint32_t groups, uint8_t format) noexcept nogil:
+    """Writes a batch header and returns its offset.
+
+    envelope_set_groups can correct the count later.
+    """
     cdef BatchHeader header = BatchHeader(format=format, zero1=0, zero2=0, groups=groups)
     return append(buf, &header, ENVELOPE_HEAD_BYTES)
 
@@ -133,6 +140,11 @@ cdef void envelope_set_groups(kv_buf *buf, size_t at, uint32_t groups) noexcept 
 
 
 cdef size_t envelope_open_group(kv_buf *buf, const RequestGroup *group) noexcept nogil:
+    """Writes a group header and returns its offset.
+
+    group.count and group.body are ignored, because envelope_add_request maintains the count and the
+    length.
+    """
     cdef GroupHeader header = GroupHeader(
         version=ENVELOPE_VERSION,
         flags=group.flags,
@@ -154,6 +166,7 @@ cdef size_t envelope_open_group(kv_buf *buf, const RequestGroup *group) noexcept
 
 
 cdef void envelope_put_request(kv_buf *buf, const EnvelopeRequest *request) noexcept nogil:
+    """Writes a request whose group has no header yet."""
     cdef RequestHeader header = RequestHeader(
         kind=request.kind,
         flags=request.flags,
@@ -168,6 +181,10 @@ cdef void envelope_put_request(kv_buf *buf, const EnvelopeRequest *request) noex
 cdef void envelope_fill_group(
     kv_buf *buf, size_t group_at, kv_slice requests, uint32_t count
 ) noexcept nogil:
+    """Appends all requests of a group that was just opened.
+
+    envelope_put_request has written them.
+    """
     if buf.err:
         return
     cdef GroupHeader *header = <GroupHeader *>(buf.p + group_at)
@@ -189,6 +206,10 @@ cdef void envelope_add_request(
 # --- batches: reading ---------------------------------------------------------------------------
 
 cdef ItemStatus envelope_read_head(kv_rd *reader, uint32_t *left) noexcept nogil:
+    """Starts to read a batch, and sets *left to the number of its groups.
+
+    Then call envelope_next_group until ITEM_END.
+    """
     cdef const BatchHeader *header = <const BatchHeader *>kv_get_bytes(reader, ENVELOPE_HEAD_BYTES)
     left[0] = 0
     if header == NULL or header.format < ENVELOPE_FORMAT_FIRST or header.zero1 or header.zero2:
@@ -200,6 +221,7 @@ cdef ItemStatus envelope_read_head(kv_rd *reader, uint32_t *left) noexcept nogil
 cdef ItemStatus envelope_next_group(
     kv_rd *reader, uint32_t *left, RequestGroup *group
 ) noexcept nogil:
+    """Reads the next of *left remaining groups. Missing groups and trailing bytes are errors."""
     cdef kv_slice body
     if left[0] == 0:
         return ITEM_END if kv_rd_left(reader) == 0 else ITEM_MALFORMED
@@ -233,6 +255,7 @@ cdef ItemStatus envelope_next_group(
 cdef void envelope_requests(
     const RequestGroup *group, kv_rd *reader, uint32_t *left
 ) noexcept nogil:
+    """Prepares *reader and *left for envelope_next_request."""
     kv_rd_init(reader, group.body.p, group.body.n)
     left[0] = group.count
 
@@ -258,6 +281,7 @@ cdef ItemStatus envelope_next_request(
 cdef ItemStatus envelope_check_batch(
     const uint8_t *p, size_t n, uint32_t *groups, uint64_t *requests
 ) noexcept nogil:
+    """Checks the framing of every group and request. Returns ITEM_READ or an error."""
     cdef kv_rd items, reader = kv_rd(p, p + n, 0)
     cdef uint32_t left, items_left
     cdef RequestGroup group
@@ -278,6 +302,10 @@ cdef ItemStatus envelope_check_batch(
 
 
 cdef const GroupHeader *envelope_next_header(const uint8_t *p, size_t n, size_t *at) noexcept nogil:
+    """Walks the group headers of a malformed batch, without checking them.
+
+    Start with *at = 0. Returns NULL if no further header fits.
+    """
     cdef size_t start = ENVELOPE_HEAD_BYTES + at[0]
     if n < start or n - start < ENVELOPE_GROUP_BYTES:
         return NULL
@@ -287,6 +315,7 @@ cdef const GroupHeader *envelope_next_header(const uint8_t *p, size_t n, size_t 
 
 
 cdef Code envelope_code(ItemStatus status) noexcept nogil:
+    """Converts a reader's return value to a Code."""
     if status in (ITEM_READ, ITEM_END):
         return CODE_OK
     return CODE_UNKNOWN_FLAGS if status == ITEM_UNKNOWN_FLAGS else CODE_MALFORMED
@@ -304,6 +333,7 @@ cdef size_t res_open_group(
 
 
 cdef size_t res_open(kv_buf *buf, size_t group_at, uint8_t kind) noexcept nogil:
+    """Starts a result. Append its body, and then pass the returned offset to res_close."""
     cdef ResultHeader header = ResultHeader(code=CODE_OK, kind=kind, work_steps=0, body_bytes=0)
     return append(buf, &header, RES_REQUEST_BYTES)
 
@@ -327,6 +357,7 @@ cdef void res_set_work(kv_buf *buf, size_t open_at, uint64_t work) noexcept nogi
 cdef void res_refuse_group(
     kv_buf *buf, uint32_t slot, uint64_t incarnation, uint32_t count, Code code
 ) noexcept nogil:
+    """Writes a refused group. It has no results, and `code` applies to all its `count` requests."""
     cdef ResultGroupHeader header = ResultGroupHeader(
         slot=slot,
         count=count,

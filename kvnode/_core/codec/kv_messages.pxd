@@ -2,9 +2,6 @@
 
 Lifetimes: every kv_slice of a decoded struct points into the body it was decoded from. Arrays and
 nested structs live in the kv_arena (kv_arena_init once, kv_arena_reset per request or batch).
-Nothing here raises or touches Python objects. Decoders return a Code from codes.pxd.
-If memory runs out, the arena's `err` is set and the code says nothing about the request.
-Encoders append to a kv_buf, whose owner checks `err` once at the end.
 """
 
 from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
@@ -151,28 +148,19 @@ cdef struct BatchIter:
     const uint8_t *end
 
 cdef void batch_iter(BatchIter *items, const uint8_t *p, size_t n) noexcept nogil
-# Returns ITEM_READ and sets *item, or else ITEM_END or ITEM_MALFORMED. Other fields are skipped.
 cdef ItemStatus next_in_batch(BatchIter *items, kv_slice *item) noexcept nogil
 
 # --- encoders -----------------------------------------------------------------------------------
 
-# KeyValue as Go marshals it: field order, zero fields omitted.
 cdef size_t kv_size(const KeyValue *kv) noexcept nogil
-# Fills kv_size bytes and returns their end.
 cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil
 
-# Returns the header's size without its tag and length.
 cdef size_t header_size(const RespHeader *header) noexcept nogil
-# Every `header` below may be NULL to omit it. A header of zeros is written as an empty message.
 cdef void put_header(kv_buf *buf, const RespHeader *header) noexcept nogil
-# Inserts the header at offset `at`. Use it if the revision is only known once the response is
-# complete, and start that response with header = NULL.
 cdef void insert_header(kv_buf *buf, size_t at, const RespHeader *header) noexcept nogil
 
-# prev_kv: raw KeyValue message, p = NULL for none
 cdef void put_put_response(kv_buf *buf, const RespHeader *header, kv_slice prev_kv) noexcept nogil
 
-# DeleteRangeResponse: collect prev_kvs in a separate buffer, then write the response.
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil
 cdef void put_delete_response(
     kv_buf *buf,
@@ -182,20 +170,15 @@ cdef void put_delete_response(
     size_t prev_n,
 ) noexcept nogil
 
-# RangeResponse: put_header, a field for each key (mvcc/range_output.pxd), range_finish.
-# If the request has a time, its `revision` must be the one found for it.
 cdef void range_finish(
     kv_buf *buf, const RangeReq *request, bint more, int64_t count
 ) noexcept nogil
 cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count) noexcept nogil
 
-# TxnResponse: txn_begin; per executed op: m = op_open(kind), the response of that kind
-# (OP_TXN: txn_begin again), op_close(m). An op of OP_NONE is opened and closed with nothing inside.
 cdef void txn_begin(kv_buf *buf, const RespHeader *header, bint succeeded) noexcept nogil
 cdef size_t op_open(kv_buf *buf, int kind) noexcept nogil
 cdef void op_close(kv_buf *buf, int kind, size_t open_at) noexcept nogil
 
-# kvnodepb.BatchResponse: put_header, refusals in index order, batch_finish.
 cdef void batch_refuse(kv_buf *buf, uint32_t index, Code code) noexcept nogil
 cdef void batch_finish(
     kv_buf *buf, int64_t first_revision, int64_t last_revision, uint64_t applied
@@ -216,5 +199,4 @@ cdef struct AlarmReq:
     int32_t alarm  # 0 NONE, 1 NOSPACE, 2 CORRUPT
 
 cdef Code decode_alarm(const uint8_t *p, size_t n, AlarmReq *out) noexcept nogil
-# Appends one alarm to an AlarmResponse.
 cdef void alarm_add(kv_buf *buf, uint64_t member_id, int32_t alarm) noexcept nogil

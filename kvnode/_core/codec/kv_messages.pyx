@@ -3,6 +3,9 @@
 The input is a request body as the client sent it. The output is byte for byte what Go and
 protobuf's deterministic serializer write.
 
+Nothing here raises. Decoders return a Code from codes.pxd. Encoders append to a kv_buf, whose owner
+checks `err` once at the end. Their `header` may be NULL to omit it.
+
 A message is a sequence of fields. Each starts with a varint tag, number << 3 | wire type:
 
     type 0  varint, at most 10 bytes          type 2  varint length, that many bytes
@@ -316,6 +319,10 @@ cdef void batch_iter(BatchIter *items, const uint8_t *p, size_t n) noexcept nogi
 
 
 cdef ItemStatus next_in_batch(BatchIter *items, kv_slice *item) noexcept nogil:
+    """Reads the next item of a batch, and skips other fields.
+
+    Returns ITEM_READ and sets *item, or else ITEM_END or ITEM_MALFORMED.
+    """
     cdef Fields fields = fields_of(items.p, items.end - items.p)
     cdef bint has_item = next_repeated(&fields, FIELD_PUT_BATCH_PUTS)  # the same in a TxnBatch
     items.p = fields.reader.p
@@ -328,6 +335,7 @@ cdef ItemStatus next_in_batch(BatchIter *items, kv_slice *item) noexcept nogil:
 # --- encoders -----------------------------------------------------------------------------------
 
 cdef size_t kv_size(const KeyValue *kv) noexcept nogil:
+    """Returns the size of a KeyValue as Go marshals it: in field order, without zero fields."""
     return (
         bytes_field_size(kv.key.n)
         + int_field_size(<uint64_t>kv.create_revision)
@@ -339,6 +347,7 @@ cdef size_t kv_size(const KeyValue *kv) noexcept nogil:
 
 
 cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
+    """Fills kv_size bytes and returns their end."""
     dst = write_bytes_field(dst, TAG_KEY_VALUE_KEY, kv.key)
     dst = write_int_field(dst, TAG_KEY_VALUE_CREATE_REVISION, <uint64_t>kv.create_revision)
     dst = write_int_field(dst, TAG_KEY_VALUE_MOD_REVISION, <uint64_t>kv.mod_revision)
@@ -348,6 +357,7 @@ cdef uint8_t *kv_write(uint8_t *dst, const KeyValue *kv) noexcept nogil:
 
 
 cdef size_t header_size(const RespHeader *header) noexcept nogil:
+    """Returns the header's size without its tag and length."""
     return (
         int_field_size(header.cluster_id)
         + int_field_size(header.member_id)
@@ -367,6 +377,11 @@ cdef inline uint8_t *insert_gap(kv_buf *buf, size_t at, size_t n) noexcept nogil
 
 
 cdef void insert_header(kv_buf *buf, size_t at, const RespHeader *header) noexcept nogil:
+    """Inserts the header at offset `at`.
+
+    Use it if the revision is only known once the response is complete, and start that response with
+    header = NULL.
+    """
     if header == NULL:
         return
     cdef size_t n = header_size(header)
@@ -382,16 +397,19 @@ cdef void insert_header(kv_buf *buf, size_t at, const RespHeader *header) noexce
 
 
 cdef void put_header(kv_buf *buf, const RespHeader *header) noexcept nogil:
+    """Appends the header, unless it is NULL. A header of zeros is written as an empty message."""
     insert_header(buf, buf.n, header)
 
 
 cdef void put_put_response(kv_buf *buf, const RespHeader *header, kv_slice prev_kv) noexcept nogil:
+    """Appends a PutResponse. `prev_kv` is an encoded KeyValue, or has p = NULL if there is none."""
     put_header(buf, header)
     if prev_kv.p != NULL:
         put_message_field(buf, TAG_PUT_RESPONSE_PREV_KV, prev_kv.p, prev_kv.n)
 
 
 cdef void add_prev_kv(kv_buf *fields, kv_slice raw_kv) noexcept nogil:
+    """Adds an encoded KeyValue to `fields`, a separate buffer for put_delete_response."""
     put_message_field(fields, TAG_DELETE_RANGE_RESPONSE_PREV_KVS, raw_kv.p, raw_kv.n)
 
 
@@ -402,6 +420,7 @@ cdef void put_delete_response(
     const uint8_t *prev_fields,
     size_t prev_n,
 ) noexcept nogil:
+    """Appends a DeleteRangeResponse. add_prev_kv has collected the bytes at `prev_fields`."""
     put_header(buf, header)
     put_int_field(buf, TAG_DELETE_RANGE_RESPONSE_DELETED, <uint64_t>deleted)
     kv_put_bytes(buf, prev_fields, prev_n)
@@ -410,6 +429,10 @@ cdef void put_delete_response(
 cdef void range_finish(
     kv_buf *buf, const RangeReq *request, bint more, int64_t count
 ) noexcept nogil:
+    """Ends a RangeResponse, after put_header and a field for each key (mvcc/range_output.pxd).
+
+    If the request has a time, its `revision` must be the one found for it.
+    """
     put_int_field(buf, TAG_RANGE_RESPONSE_MORE, 1 if more else 0)
     put_int_field(buf, TAG_RANGE_RESPONSE_COUNT, <uint64_t>count)
     # A Range may name a time instead of a revision. It is then told which revision was read.
@@ -426,6 +449,11 @@ cdef size_t range_finish_size(const RangeReq *request, bint more, int64_t count)
 
 
 cdef void txn_begin(kv_buf *buf, const RespHeader *header, bint succeeded) noexcept nogil:
+    """Starts a TxnResponse.
+
+    For each executed operation, call op_open, append the response of that kind, and call op_close.
+    The response of an OP_TXN starts with txn_begin again. An OP_NONE has nothing inside.
+    """
     put_header(buf, header)
     put_int_field(buf, TAG_TXN_RESPONSE_SUCCEEDED, 1 if succeeded else 0)
 
@@ -457,16 +485,19 @@ cdef void op_close(kv_buf *buf, int kind, size_t open_at) noexcept nogil:
 
 
 cdef void batch_refuse(kv_buf *buf, uint32_t index, Code code) noexcept nogil:
+    """Adds a refusal to a kvnodepb.BatchResponse. Call it after put_header, in index order."""
     put_int_pair(buf, TAG_BATCH_RESPONSE_REFUSED, index, code)
 
 
 cdef void batch_finish(
     kv_buf *buf, int64_t first_revision, int64_t last_revision, uint64_t applied
 ) noexcept nogil:
+    """Ends a kvnodepb.BatchResponse, after its header and its refusals."""
     put_int_field(buf, TAG_BATCH_RESPONSE_FIRST_REVISION, <uint64_t>first_revision)
     put_int_field(buf, TAG_BATCH_RESPONSE_LAST_REVISION, <uint64_t>last_revision)
     put_int_field(buf, TAG_BATCH_RESPONSE_APPLIED, applied)
 
 
 cdef void alarm_add(kv_buf *buf, uint64_t member_id, int32_t alarm) noexcept nogil:
+    """Appends one alarm to an AlarmResponse."""
     put_int_pair(buf, TAG_ALARM_RESPONSE_ALARMS, member_id, <uint64_t><int64_t>alarm)

@@ -82,6 +82,7 @@ cdef Code decode_lease_grant(const uint8_t *p, size_t n, LeaseReq *out) noexcept
 
 
 cdef Code decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil:
+    """Decodes a LeaseRevokeRequest, a LeaseKeepAliveRequest or a LeaseTimeToLiveRequest."""
     cdef Fields fields = fields_of(p, n)
     out[0] = LeaseReq(id=0, ttl=0, keys=False)
     while next_field(&fields):
@@ -91,6 +92,7 @@ cdef Code decode_lease(const uint8_t *p, size_t n, LeaseReq *out) noexcept nogil
 
 
 cdef Code decode_lease_purge(const uint8_t *p, size_t n, LeasePurge *out) noexcept nogil:
+    """Decodes a LeasePurgeRequest. One that names neither a user nor an address is malformed."""
     cdef Fields fields = fields_of(p, n)
     out[0] = LeasePurge(id=0, user=kv_slice(NULL, 0), address=kv_slice(NULL, 0), with_keys=False)
     while next_field(&fields):
@@ -102,6 +104,10 @@ cdef Code decode_lease_purge(const uint8_t *p, size_t n, LeasePurge *out) noexce
 
 
 cdef ItemStatus next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept nogil:
+    """Reads the next checkpoint of a LeaseCheckpointRequest.
+
+    Returns ITEM_READ and sets *out, or else ITEM_END or ITEM_MALFORMED.
+    """
     cdef Fields fields = fields_of(reader.p, kv_rd_left(reader))
     if not next_repeated(&fields, FIELD_LEASE_CHECKPOINT_CHECKPOINTS):
         return ITEM_MALFORMED if fields.reader.bad else ITEM_END
@@ -110,6 +116,10 @@ cdef ItemStatus next_checkpoint(kv_rd *reader, LeaseCheckpoint *out) noexcept no
 
 
 cdef Code check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nogil:
+    """Checks that a lease request from the Raft log decodes.
+
+    Other kinds yield CODE_UNKNOWN_KIND.
+    """
     cdef LeaseCheckpoint point
     cdef LeasePurge purge
     cdef LeaseReq req
@@ -131,6 +141,11 @@ cdef Code check_lease_request(int kind, const uint8_t *p, size_t n) noexcept nog
 cdef Code lease_grant_complete(
     const uint8_t *p, size_t n, int64_t new_id, int64_t ttl_min, kv_buf *added
 ) noexcept nogil:
+    """Writes the fields that a gateway appends to a LeaseGrantRequest before proposing it.
+
+    They are an id if the client gave none, and the minimum TTL if it requested less. In protobuf
+    the last value wins. Returns CODE_OK or CODE_MALFORMED.
+    """
     cdef LeaseReq req
     if decode_lease_grant(p, n, &req) != CODE_OK:
         return CODE_MALFORMED
@@ -142,11 +157,16 @@ cdef Code lease_grant_complete(
 
 
 cdef void put_lease_response(kv_buf *buf, int64_t id, int64_t ttl) noexcept nogil:
+    """Appends the fields after the header of a LeaseGrantResponse or LeaseKeepAliveResponse."""
     put_int_field(buf, TAG_LEASE_GRANT_RESPONSE_ID, id)
     put_int_field(buf, TAG_LEASE_GRANT_RESPONSE_TTL, ttl)
 
 
 cdef void put_time_to_live(kv_buf *buf, int64_t id, int64_t ttl, int64_t granted) noexcept nogil:
+    """Appends the fields after the header of a LeaseTimeToLiveResponse.
+
+    Add its keys with put_lease_key.
+    """
     put_lease_response(buf, id, ttl)
     put_int_field(buf, TAG_LEASE_TIME_TO_LIVE_RESPONSE_GRANTED_TTL, granted)
 
@@ -156,4 +176,5 @@ cdef void put_lease_key(kv_buf *buf, kv_slice key) noexcept nogil:
 
 
 cdef void put_lease_status(kv_buf *buf, int64_t id) noexcept nogil:
+    """Appends one LeaseStatus to a LeaseLeasesResponse."""
     put_int_pair(buf, TAG_LEASE_LEASES_RESPONSE_LEASES, id, 0)

@@ -35,7 +35,6 @@ cdef struct Publication:
     KeyPattern excluded[PATTERNS_MAX]
 
 cdef Code decode_publication(kv_slice body, Publication *out) noexcept nogil
-# These return False at the end of the list.
 cdef bint next_put(EncodedList *puts, PutReq *out) noexcept nogil
 cdef bint next_delete(EncodedList *deletes, kv_slice *key) noexcept nogil
 cdef bint next_guard(EncodedList *guards, Guard *out) noexcept nogil

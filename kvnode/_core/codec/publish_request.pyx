@@ -154,14 +154,17 @@ cdef bint next_item(EncodedList *items, uint32_t field, kv_slice *item) noexcept
 
 
 cdef bint next_put(EncodedList *puts, PutReq *out) noexcept nogil:
+    """Reads the next put. Returns False at the end of the list."""
     cdef kv_slice item
     return next_item(puts, FIELD_PUBLISH_PUTS, &item) and decode_put(item.p, item.n, out) == CODE_OK
 
 
 cdef bint next_delete(EncodedList *deletes, kv_slice *key) noexcept nogil:
+    """Reads the key of the next delete. Returns False at the end of the list."""
     return next_item(deletes, FIELD_PUBLISH_DELETES, key)
 
 
 cdef bint next_guard(EncodedList *guards, Guard *out) noexcept nogil:
+    """Reads the next guard. Returns False at the end of the list."""
     cdef kv_slice item
     return next_item(guards, FIELD_PUBLISH_GUARDS, &item) and decode_guard(item, out) == CODE_OK

@@ -1,7 +1,4 @@
-"""Validates requests in the same order as etcd (api/v3rpc). See request_checks.pyx.
-
-The checks return a Code from codes.pxd.
-"""
+"""Validates requests in the same order as etcd (api/v3rpc). See request_checks.pyx."""
 
 from libc.stdint cimport int64_t, uint8_t
 
@@ -22,13 +19,8 @@ ctypedef struct RequestShape:
 cdef Code check_put(const PutReq *request) noexcept nogil
 cdef Code check_range(const RangeReq *request) noexcept nogil
 cdef Code check_delete_range(const DeleteReq *request) noexcept nogil
-# max_ops is --max-txn-ops. The duplicate-key check allocates from the arena.
 cdef Code check_txn(const TxnReq *request, int64_t max_ops, kv_arena *arena) noexcept nogil
 cdef Code check_publication(const Publication *publication, kv_arena *arena) noexcept nogil
-# Decodes and checks a body of any KIND_* that goes into the Raft log or is a Range.
-# The items of PUT_BATCH and TXN_BATCH only have to decode, because the applier refuses them one by
-# one. But a transaction above max_txn_ops refuses its whole batch. So does one above
-# max_txn_bytes. The arena is reset for each transaction. The counts are added to *shape.
 cdef Code inspect_request(
     int kind,
     const uint8_t *p,

@@ -1,4 +1,4 @@
-"""Declarations of stamp_messages.pyx. Lifetimes and errors are the same as in kv_messages.pxd."""
+"""Declarations of stamp_messages.pyx. Lifetimes are the same as in kv_messages.pxd."""
 
 from libc.stdint cimport int32_t, int64_t, uint8_t
 
@@ -37,15 +37,10 @@ cdef inline kv_slice other_author(int32_t kind) noexcept nogil:
     return kv_slice(<const uint8_t *>b"\2other", 6)
 
 cdef bint is_utf8(kv_slice text) noexcept nogil
-# Returns whether a stamp may have this author.
 cdef bint is_author(int32_t kind, kv_slice name) noexcept nogil
-# Returns CODE_OK, CODE_MESSAGE_TOO_LONG, or CODE_MALFORMED if the message is not UTF-8.
 cdef Code check_message(kv_slice message) noexcept nogil
 
-# Returns the encoded Stamp in a KeyValue message. It is empty if there is none.
 cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil
-# Also refuses a stamp that no node could have written.
 cdef Code decode_stamp(kv_slice body, StampMessage *out) noexcept nogil
 cdef void put_stamp(kv_buf *buf, const StampMessage *stamp) noexcept nogil
-# Appends the field KeyValue.stamp, unless the stamp is unknown.
 cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil

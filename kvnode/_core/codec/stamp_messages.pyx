@@ -77,6 +77,7 @@ cdef bint is_utf8(kv_slice text) noexcept nogil:
 
 
 cdef bint is_author(int32_t kind, kv_slice name) noexcept nogil:
+    """Returns whether a stamp may have this author."""
     if kind == AUTHOR_UNKNOWN or kind == AUTHOR_EXPIRY:
         return name.n == 0
     return (
@@ -87,12 +88,14 @@ cdef bint is_author(int32_t kind, kv_slice name) noexcept nogil:
 
 
 cdef Code check_message(kv_slice message) noexcept nogil:
+    """Returns CODE_OK, CODE_MESSAGE_TOO_LONG, or CODE_MALFORMED if the message is not UTF-8."""
     if message.n > message_bytes_max:
         return CODE_MESSAGE_TOO_LONG
     return CODE_OK if is_utf8(message) else CODE_MALFORMED
 
 
 cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil:
+    """Returns the encoded Stamp in a KeyValue message. It is empty if there is none."""
     cdef Fields fields = fields_of(kv.p, kv.n)
     cdef kv_slice stamp = kv_slice(NULL, 0)
     while next_field(&fields):
@@ -101,6 +104,7 @@ cdef kv_slice stamp_of_kv(kv_slice kv) noexcept nogil:
 
 
 cdef Code decode_stamp(kv_slice body, StampMessage *out) noexcept nogil:
+    """Decodes a Stamp. It also refuses one that no node could have written."""
     cdef Fields fields = fields_of(body.p, body.n)
     memset(out, 0, sizeof(StampMessage))
     while next_field(&fields):
@@ -121,6 +125,7 @@ cdef void put_stamp(kv_buf *buf, const StampMessage *stamp) noexcept nogil:
 
 
 cdef void put_stamp_field(kv_buf *buf, const StampMessage *stamp) noexcept nogil:
+    """Appends the field KeyValue.stamp, unless the stamp is unknown."""
     cdef size_t n = (
         int_field_size(stamp.time_ms)
         + bytes_field_size(stamp.author.n)

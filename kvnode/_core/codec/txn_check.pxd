@@ -1,8 +1,4 @@
-"""etcd's rule against writing a key twice in one transaction. See txn_check.pyx.
-
-All memory is allocated from the arena. Both checks return CODE_OK, CODE_DUPLICATE_KEY, or
-CODE_UNAVAILABLE if memory runs out.
-"""
+"""etcd's rule against writing a key twice in one transaction. See txn_check.pyx."""
 
 from libc.stdint cimport uint32_t, uint64_t
 
@@ -20,5 +16,4 @@ cdef struct KeySet:
 cdef KeySet new_keyset(kv_arena *arena, size_t expected) noexcept nogil
 cdef Code keyset_add(KeySet *keys, kv_slice key) noexcept nogil
 
-# Checks one branch of a transaction.
 cdef Code check_intervals(const Op *ops, size_t n, kv_arena *arena) noexcept nogil

@@ -1,6 +1,6 @@
 """Checks one branch of a transaction against etcd's rule on writing a key twice.
 
-The caller must have refused empty keys already.
+The caller must have refused empty keys already. All memory is allocated from the arena.
 
 The rule (etcd's api/v3rpc/key.go) checks a list of operations in three steps:
 
@@ -97,6 +97,7 @@ cdef inline uint64_t *keyset_slot(const KeySet *keys, kv_slice key, uint64_t h) 
 
 
 cdef Code keyset_add(KeySet *keys, kv_slice key) noexcept nogil:
+    """Returns CODE_OK, CODE_DUPLICATE_KEY, or CODE_UNAVAILABLE if the arena runs out of memory."""
     if (keys.table == NULL or 2 * keys.count == keys.slots) and not keyset_grow(keys):
         return CODE_UNAVAILABLE
     cdef uint64_t h = kv_key_hash(key.p, key.n, hash_seed)
@@ -255,6 +256,10 @@ cdef bint collect_writes(
 
 
 cdef Code check_intervals(const Op *ops, size_t n, kv_arena *arena) noexcept nogil:
+    """Checks one branch of a transaction.
+
+    Returns CODE_OK, CODE_DUPLICATE_KEY, or CODE_UNAVAILABLE if the arena runs out of memory.
+    """
     cdef BranchWrites writes
     # A single put or delete cannot conflict, so the most common transaction needs no sets.
     if n == 0 or (n == 1 and ops[0].kind != OP_TXN):

@@ -34,7 +34,6 @@ cdef struct WatchReq:
     bint fragment
     bint stamps
 
-# Returns CODE_OK or CODE_MALFORMED.
 cdef Code decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil
 
 # The fields of a WatchResponse that precede its events. reason.p is NULL if there is no reason.
@@ -50,5 +49,4 @@ cdef void put_watch_head(
     kv_buf *buf, const RespHeader *header, const WatchHead *head
 ) noexcept nogil
 
-# Appends an event to a WatchResponse. prev.p is NULL if there is no previous value.
 cdef void put_watch_event(kv_buf *buf, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil

@@ -78,6 +78,7 @@ cdef void read_create_field(Fields *fields, WatchReq *out) noexcept nogil:
 
 
 cdef Code decode_watch(const uint8_t *p, size_t n, WatchReq *out) noexcept nogil:
+    """Decodes a WatchRequest. Returns CODE_OK or CODE_MALFORMED."""
     cdef Fields member, fields = fields_of(p, n)
     cdef int kind
     memset(out, 0, sizeof(WatchReq))
@@ -114,6 +115,7 @@ cdef void put_watch_head(
 
 
 cdef void put_watch_event(kv_buf *buf, bint deleted, kv_slice kv, kv_slice prev) noexcept nogil:
+    """Appends an event to a WatchResponse. prev.p is NULL if there is no previous value."""
     cdef size_t n = 1 + kv_varint_size(kv.n) + kv.n
     if deleted:
         n += 2  # the type's tag and value; a put has type 0, which is omitted

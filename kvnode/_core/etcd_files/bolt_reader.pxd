@@ -38,5 +38,4 @@ cdef class BucketWalk:
     cdef int open_page(self, uint64_t number) except -1 nogil
     cdef int open_inline(self, bytes page) except -1
     cdef int enter(self, PathPage *step) except -1 nogil
-    # Returns False at the end. The slices are valid until the next call.
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil

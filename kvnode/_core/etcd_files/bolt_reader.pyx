@@ -208,6 +208,10 @@ cdef class BucketWalk:
         self.depth += 1
 
     cdef bint next(self, kv_slice *key, kv_slice *value) except -1 nogil:
+        """Reads the next entry, or returns False at the end.
+
+        The slices are valid until the next call.
+        """
         cdef kv_buf *previous = &self.previous_key
         while self.depth >= 0:
             step = &self.steps[self.depth]

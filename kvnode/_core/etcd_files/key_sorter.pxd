@@ -23,7 +23,6 @@ cdef class KeySorter:
 
     cdef int add(self, kv_slice key, const void *value) except -1 nogil
     cdef int sort(self) except -1 nogil
-    # Returns False at the end. The key is valid until the next call.
     cdef bint next(self, kv_slice *key, void *value) except -1 nogil
 
     cdef int spill(self) except -1 nogil

@@ -209,7 +209,11 @@ cdef class KeySorter:
         make_heap(<Run *>self.runs.p, <Run *>(self.runs.p + self.runs.n), &is_merged_later)
 
     cdef bint next(self, kv_slice *key, void *value) except -1 nogil:
-        """Takes all rows of the lowest key. They come oldest first, so the newest value remains."""
+        """Takes all rows of the lowest key, or returns False at the end.
+
+        The rows come oldest first, so the newest value remains. The key is valid until the next
+        call.
+        """
         cdef Run *heap = <Run *>self.runs.p
         cdef Run *last
         cdef bint has_key = False

@@ -14,8 +14,6 @@ cdef class CompactionWaiters(ResponseWriter):
         list executed  # (original handle, revision, response)
         uint32_t next_id
 
-    # Redirects `ref`, so that its response waits until everything below `revision` is freed.
     cdef int wrap(self, RequestHandle *ref, int64_t revision) except -1
-    # Returns the number of the writer that a possibly redirected request came from.
     cdef int original_writer(self, const RequestHandle *ref) except -1
     cdef int forward(self, RequestHandle ref, Code code, int state, bytes body) except -1

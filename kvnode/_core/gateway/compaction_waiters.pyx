@@ -29,6 +29,7 @@ cdef class CompactionWaiters(ResponseWriter):
         return len(self.executed)
 
     cdef int wrap(self, RequestHandle *ref, int64_t revision) except -1:
+        """Redirects `ref`, so that its response waits until all below `revision` is freed."""
         self.next_id += 1
         while self.next_id in self.proposed:
             self.next_id += 1
@@ -57,6 +58,7 @@ cdef class CompactionWaiters(ResponseWriter):
         return self.writers.of(&ref).respond(&ref, code, state, body, len(body))
 
     cdef int original_writer(self, const RequestHandle *ref) except -1:
+        """Returns the number of the writer that a possibly redirected request came from."""
         if ref.writer == self.number and ref.id in self.proposed:
             return self.proposed[ref.id][0]["writer"]
         return ref.writer

@@ -13,9 +13,6 @@ from kvnode._core.watch.watch_index cimport InterestIndex
 cdef inline bint estimate_has_started(DeleteEstimate *estimate) noexcept nogil:
     return estimate.batch_at != 0 or not estimate.scans.empty()
 
-# Continues the estimate of a valid write for one step, and resets the arena. Returns STATUS_PAUSED
-# or STATUS_OK. After STATUS_OK, estimate.bytes is complete unless *code refuses the write. Each
-# call may use a newer snapshot.
 cdef Status estimate_step(
     DeleteEstimate *estimate,
     RangeReader reader,

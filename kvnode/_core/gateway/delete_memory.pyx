@@ -396,6 +396,11 @@ cdef Status estimate_step(
     kv_arena *arena,
     Code *code,
 ) except STATUS_RAISED:
+    """Continues the estimate of a valid write for one step, and resets the arena.
+
+    Returns STATUS_PAUSED or STATUS_OK. After STATUS_OK, estimate.bytes is complete unless *code
+    refuses the write. Each call may use a newer snapshot.
+    """
     cdef Estimator estimator = Estimator(
         estimate=estimate,
         txn=reader.txn,

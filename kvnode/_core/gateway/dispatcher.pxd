@@ -28,8 +28,6 @@ cdef class Dispatcher:
         Code closed_code  # requests are refused with this code, unless it is CODE_OK
         bint closed_to_all  # including serializable reads and Python's own
 
-    # Queues a key-value request, or returns the Code that the caller must refuse it with.
-    # Returns CODE_UNKNOWN_KIND for all other kinds.
     cdef Code take(
         self,
         const RequestHandle *ref,
@@ -38,7 +36,6 @@ cdef class Dispatcher:
         const uint8_t *p,
         size_t n,
     ) except CODE_RAISED
-    # Returns the size of all unanswered requests: proposed writes, queued writes and reads.
     cdef uint64_t held_bytes(self) noexcept nogil
     cdef Code take_range(
         self, const RequestHandle *ref, const uint8_t *p, size_t n

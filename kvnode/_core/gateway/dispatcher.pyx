@@ -58,6 +58,10 @@ cdef class Dispatcher:
         const uint8_t *p,
         size_t n,
     ) except CODE_RAISED:
+        """Queues a key-value request, or returns the Code that the caller must refuse it with.
+
+        Returns CODE_UNKNOWN_KIND for all other kinds.
+        """
         cdef Code code
         # `inspect_request` counts the request's operations of each sort into `shape`. For example,
         # `writes` counts the puts and deletes in a Txn (codec/request_checks.pxd).
@@ -144,6 +148,7 @@ cdef class Dispatcher:
         self.closed_code = CODE_OK
 
     cdef uint64_t held_bytes(self) noexcept nogil:
+        """Returns the size of all unanswered requests: proposed writes, queued writes and reads."""
         return self.proposer.held_bytes() + self.reads.held_bytes()
 
     @property

@@ -19,7 +19,6 @@ cdef class Listing:
     cdef size_t listed  # how many keys or ids have been handled for `out`
     cdef uint64_t until  # the work_clock() at which the step ends
 
-    # Runs one step. Returns STATUS_PAUSED, or STATUS_OK once the listing has ended.
     cdef Status step(
         self, Admission admission, RangeReader reader, uint32_t user
     ) except STATUS_RAISED

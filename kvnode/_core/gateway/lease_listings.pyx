@@ -40,6 +40,7 @@ cdef class Listing:
     cdef Status step(
         self, Admission admission, RangeReader reader, uint32_t user
     ) except STATUS_RAISED:
+        """Runs one step. Returns STATUS_PAUSED, or STATUS_OK once the listing has ended."""
         raise NotImplementedError
 
 

@@ -64,14 +64,11 @@ cdef class LongReads:
         uint64_t whole_bytes_max
 
     cdef size_t sort_space(self) noexcept nogil
-    # Takes over a Range, and its state, after its first step. `done` is the output of that step,
-    # including the header, and `phase` is the phase that the step started in.
     cdef int take(
         self, ReadStart start, RangeState *state, RangePhase phase, kv_slice done
     ) except -1
     cdef int start_stream(self, ReadStart start, RangeReader reader) except -1
     cdef int start_txn(self, ReadStart start, RangeReader reader) except -1
-    # Ends a read at its client's request.
     cdef int cancel(
         self, uint32_t writer, uint32_t conn, uint32_t generation, uint32_t id
     ) except -1

@@ -16,11 +16,8 @@ cdef class NativeStreams(ResponseWriter):
     cdef dict open  # {connection key: {id: NativeStream}}
     cdef dict waiting  # {connection key: [NativeStream that found the connection full]}
 
-    # Handles a request that opens or continues a stream.
     cdef int take(self, ClientConnection *conn, const Item *item, const uint8_t *p) except -1
-    # Adds n bytes, which the client has consumed, to a stream's flow-control window.
     cdef int widen(self, ClientConnection *conn, uint32_t id, uint32_t n) except -1
-    # Returns False if there is no such stream.
     cdef bint cancel(self, ClientConnection *conn, uint32_t id) except -1
     cdef object find(self, ClientConnection *conn, uint32_t id)
     cdef int add(self, ClientConnection *conn, uint32_t id, LocalClient stream) except -1

@@ -144,6 +144,7 @@ cdef class NativeStreams(ResponseWriter):
         return 0
 
     cdef int take(self, ClientConnection *conn, const Item *item, const uint8_t *p) except -1:
+        """Handles a request that opens or continues a stream."""
         cdef NativeStream stream = self.find(conn, item.id)
         if stream is None:
             stream = NativeStream()
@@ -151,12 +152,14 @@ cdef class NativeStreams(ResponseWriter):
         return stream.send(p, item.size)
 
     cdef int widen(self, ClientConnection *conn, uint32_t id, uint32_t n) except -1:
+        """Adds n bytes, which the client has consumed, to a stream's flow-control window."""
         cdef NativeStream stream = self.find(conn, id)
         if stream is not None:
             stream.widen(n)
         return 0
 
     cdef bint cancel(self, ClientConnection *conn, uint32_t id) except -1:
+        """Ends a stream at its client's request. Returns False if there is no such stream."""
         cdef NativeStream stream = self.find(conn, id)
         if stream is not None:
             stream.finish(CODE_CANCELLED, b"")

@@ -40,7 +40,6 @@ cdef class GroupSlots:
     cdef uint32_t next_number
     cdef uint32_t used
 
-    # Returns a new slot with a copy of the handles. Pointers to other slots become invalid.
     cdef GroupSlot *add(self, const RequestHandle *refs, uint32_t count) except NULL
     cdef inline GroupSlot *find(self, uint32_t number) noexcept:
         cdef GroupSlot *slot = &self.table[number & self.mask]
@@ -70,7 +69,6 @@ cdef class OpenWrites:
     cdef int check(
         self, uint64_t unsealed, uint32_t unsealed_groups, vector[RequestHandle] &ungrouped
     ) except -1
-    # Records a sealed proposal. Each of its groups must have a slot.
     cdef int add_proposal(self, uint64_t number, bytes batch, uint32_t groups, int scans) except -1
     cdef void set_format(self, uint8_t format) noexcept
     cdef int settle(

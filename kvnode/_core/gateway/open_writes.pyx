@@ -85,6 +85,7 @@ cdef class GroupSlots:
             free(self.table)
 
     cdef GroupSlot *add(self, const RequestHandle *refs, uint32_t count) except NULL:
+        """Returns a new slot with a copy of the handles. Pointers to other slots become invalid."""
         if self.used * 2 > self.mask:
             self.grow()
         while self.table[self.next_number & self.mask].count:
@@ -226,6 +227,7 @@ cdef class OpenWrites:
         return 0
 
     cdef int add_proposal(self, uint64_t number, bytes batch, uint32_t groups, int scans) except -1:
+        """Records a sealed proposal. Each of its groups must have a slot."""
         self.batches[number] = batch
         self.proposals[number] = ProposalTotals(left=groups, size=len(batch), scans=scans)
         self.sealed_bytes += len(batch)

@@ -60,9 +60,7 @@ cdef class Proposer:
         return self.open_writes.sealed_bytes + self.unsealed_bytes()
     cdef inline int open_scans(self) noexcept nogil:
         return self.open_writes.sealed_scans + self.batch_scans
-    # Returns the memory that the open writes take, in bytes.
     cdef uint64_t held_bytes(self) noexcept nogil
-    # Copies a write into the current proposal.
     cdef int add_write(self, const Write *write) except -1
     cdef int use_deadline(self, double deadline) except -1
     cdef int add_own(self, const RequestHandle *ref, const EnvelopeRequest *request) except -1

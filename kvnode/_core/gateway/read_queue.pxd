@@ -46,14 +46,12 @@ cdef class ReadQueue:
         RevisionFinder finder
         kv_buf resolved  # a RangeRequest whose time was turned into a revision
 
-    # Queues a valid read. If its client is full, it waits in the account first.
     cdef int add_read(
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1
     cdef int enqueue(
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1
-    # Returns the memory held by queued reads.
     cdef size_t held_bytes(self) noexcept nogil
     cdef int postpone(
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n

@@ -123,6 +123,7 @@ cdef class ReadQueue:
     cdef int add_read(
         self, const RequestHandle *ref, int flags, const uint8_t *p, size_t n
     ) except -1:
+        """Queues a valid read. If its client is full, it waits in the account first."""
         cdef Account *account = self.accounts.of(ref)
         if not account.waiting[<int> READS].empty() or self.accounts.for_read(account) != GO:
             return self.postpone(ref, flags, p, n)
@@ -149,6 +150,7 @@ cdef class ReadQueue:
         return 0
 
     cdef size_t held_bytes(self) noexcept nogil:
+        """Returns the memory held by queued reads."""
         return set_bytes(&self.waiting) + set_bytes(&self.arriving) + set_bytes(&self.serializable)
 
     # --- reads ----------------------------------------------------------------------------------

@@ -52,19 +52,14 @@ cdef class ResponseWriter:
         return self.handle(conn=0, generation=0, id=id, size=0, account=NODE_ACCOUNT, user=user)
 
     cdef void on_added(self, uint32_t number, MemoryAccounts accounts) noexcept
-    # Whether the client is still waiting for the response.
     cdef bint alive(self, const RequestHandle *ref) noexcept
-    # Queues the response. Each request gets exactly one, unless its client is gone.
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1
     cdef int refuse(self, const RequestHandle *ref, Code code, bytes detail=*) except -1
-    # Returns a buffer to append the response to. Then call close_response, which discards the body
-    # unless `code` is 0, or undo_response to answer later.
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL
     cdef int close_response(self, const RequestHandle *ref, Code code) except -1
     cdef int undo_response(self, const RequestHandle *ref) except -1
-    # Sends the queued responses. Returns True if it must be called again soon.
     cdef bint flush(self) except? True
 
 

@@ -24,17 +24,24 @@ cdef class ResponseWriter:
         self.accounts = accounts
 
     cdef bint alive(self, const RequestHandle *ref) noexcept:
+        """Whether the client is still waiting for the response."""
         return False
 
     cdef int respond(
         self, const RequestHandle *ref, Code code, int state, const uint8_t *p, size_t n
     ) except -1:
+        """Queues the response. Each request gets exactly one, unless its client is gone."""
         raise NotImplementedError
 
     cdef kv_buf *open_response(self, const RequestHandle *ref) except NULL:
+        """Returns a buffer to append the response to.
+
+        Then call close_response, or undo_response to answer later.
+        """
         raise NotImplementedError
 
     cdef int close_response(self, const RequestHandle *ref, Code code) except -1:
+        """Queues the open response. Its body is discarded unless `code` is CODE_OK."""
         raise NotImplementedError
 
     cdef int undo_response(self, const RequestHandle *ref) except -1:
@@ -44,6 +51,7 @@ cdef class ResponseWriter:
         return self.respond(ref, code, STATE_REFUSED, detail, len(detail))
 
     cdef bint flush(self) except? True:
+        """Sends the queued responses. Returns True if it must be called again soon."""
         return False
 
 

@@ -40,13 +40,10 @@ cdef class SlowRequests:
         return self.may_report(ref, code, now_ns) and self.claim_room(ref, code, now_ns)
 
     cdef bint claim_room(self, const RequestHandle *ref, Code code, uint64_t now_ns) except -1
-    # Reports a request that is refused before it is proposed or queued.
     cdef int note_refusal(
         self, const RequestHandle *ref, int kind, kv_slice body, Code code
     ) except -1
 
-    # It was proposed or queued at `queued_ns`. A read began at `started_ns`.
-    # A write passes NO_START.
     cdef int note(
         self,
         const RequestHandle *ref,

@@ -125,6 +125,7 @@ cdef class SlowRequests:
     cdef int note_refusal(
         self, const RequestHandle *ref, int kind, kv_slice body, Code code
     ) except -1:
+        """Reports a request that is refused before it is proposed or queued."""
         if ref.arrived_us == 0:
             return 0  # it is the node's own, or its stream reports it
         return self.reports.report(self.accounts.of(ref), ref.user, kind, body, code)
@@ -139,6 +140,10 @@ cdef class SlowRequests:
         uint64_t queued_ns,
         uint64_t started_ns,
     ) except -1:
+        """Reports a request that has ended, and that was proposed or queued at `queued_ns`.
+
+        A read began at `started_ns`. A write passes NO_START.
+        """
         cdef Account *account = self.accounts.of(ref)
         cdef uint64_t ended_us = meter_now_ns() // 1000
         # `queued_ns` belongs to a whole proposal or set of reads, and may precede this request's

@@ -45,7 +45,6 @@ cdef class WriteScheduler:
         readonly uint64_t held_clients  # clients that the write window has stopped in this turn
         uint64_t window_sharers  # the same for the last turn; they divide the window
 
-    # Proposes a valid write, or copies it into its client's queue.
     cdef int submit(
         self,
         const RequestHandle *ref,

@@ -153,6 +153,7 @@ cdef class WriteScheduler:
         kv_slice body,
         const RequestShape *shape,
     ) except -1:
+        """Proposes a valid write, or copies it into its client's queue."""
         cdef Account *client = self.accounts.of(ref)
         cdef Write write = Write(
             ref=ref,

@@ -79,6 +79,10 @@ cdef class WriteShares:
         return self.counters.load(gateway + field)
 
     cdef int publish(self, uint64_t open_bytes, int open_scans, bint is_waiting) except -1:
+        """Tells the other gateways what is open.
+
+        A queued gateway leaves the queue unless `is_waiting`.
+        """
         if self.others.empty():
             return 0
         self.deadlines.tick()
@@ -99,6 +103,10 @@ cdef class WriteShares:
         return 0
 
     cdef uint64_t window(self) noexcept:
+        """Returns the bytes of writes that this gateway may have open.
+
+        The result is 0 if there is no window yet.
+        """
         cdef uint64_t window = self.counters.load(WRITE_WINDOW)
         cdef uint64_t open_bytes, unused = window, sharers = 1
         for gateway in self.others:
@@ -108,6 +116,10 @@ cdef class WriteShares:
         return max(unused, window // sharers)
 
     cdef bint claim_scans(self, int open_scans, int scans) noexcept:
+        """Returns whether a write with `scans` may start, besides this gateway's `open_scans`.
+
+        If not, and `open_scans` is 0, the gateway is queued.
+        """
         # Without the first check, a claim that can't succeed could make another one fail.
         if self.has_room(open_scans, scans):
             self.store_claim(0, open_scans + scans)

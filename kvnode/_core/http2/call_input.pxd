@@ -25,7 +25,8 @@ cdef class CallInput:
     cdef void forget(self, Stream *stream) noexcept
     cdef int check(self) except -1
 
-    # Internal.
+    # --- internal -------------------------------------------------------------------------------
+
     cdef int buffer_input(self, Stream *stream, const uint8_t *p, size_t n) except -1
     cdef bint enforce_size(self, Stream *stream, uint64_t size) except -1
     cdef int deliver_input(self, Stream *stream) except -1

@@ -43,14 +43,9 @@ cdef class CallQueue:
     cdef bint must_queue_next  # the next new call is queued even if a slot is free
     cdef uint32_t newest_id  # the highest stream id whose headers have begun to arrive
 
-    # Whether `next_piece` has something to do without further input.
     cdef bint is_ready(self) noexcept
-    # Whether the queue's account is above its limit (invariant 2).
     cdef bint is_full(self) noexcept
-    # Takes one step, which may consume the start of `unread`. Returns the next bytes for nghttp2,
-    # if any. They are valid until the next step.
     cdef kv_slice next_piece(self, kv_slice *unread) except *
-    # Frees the stream's slot, if any, and gives it one of this kind, unless that is NO_SLOT.
     cdef void set_slot(self, Stream *stream, Slot slot) noexcept
     cdef int close(self) except -1
     cdef int check(self, Stream *first) except -1

@@ -69,6 +69,10 @@ cdef class CallQueue:
         self.frame.payload_left = PREFACE_BYTES
 
     cdef kv_slice next_piece(self, kv_slice *unread) except *:
+        """Takes one step, which may consume the start of `unread`.
+
+        Returns the next bytes for nghttp2, if any. They are valid until the next step.
+        """
         # Input comes first, because it may have frames of open calls.
         if self.starting.empty() and (unread.n == 0 or self.is_full()) and self.is_ready():
             self.start_oldest()
@@ -106,6 +110,7 @@ cdef class CallQueue:
     # --- slots ------------------------------------------------------------------------------------
 
     cdef void set_slot(self, Stream *stream, Slot slot) noexcept:
+        """Frees the stream's slot, if any, and gives it one of this kind, or none for NO_SLOT."""
         if stream.slot != NO_SLOT:
             self.slots_taken[<int> stream.slot] -= 1
         if slot != NO_SLOT:
@@ -119,9 +124,11 @@ cdef class CallQueue:
         return taken < self.accounts.slots()
 
     cdef bint is_full(self) noexcept:
+        """Whether the queue's account is above its limit (invariant 2)."""
         return self.holder is not None and self.accounts.for_request(self.holder.account) == REFUSE
 
     cdef bint is_ready(self) noexcept:
+        """Whether `next_piece` has something to do without further input."""
         if not self.starting.empty():
             return True
         if self.calls.empty():

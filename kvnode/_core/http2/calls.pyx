@@ -42,21 +42,32 @@ cdef void shared_drop(SharedBytes *shared) noexcept:
 
 
 cdef class CallTransport:
-    """The streams of a gateway, as their methods see them."""
+    """The streams of a gateway, as their methods see them.
+
+    Each of these downcalls does nothing if the stream is gone.
+    """
 
     cdef bint alive(self, CallHandle call) noexcept:
+        """Whether the stream still accepts messages."""
         return False
 
     cdef uint32_t account(self, CallHandle call) noexcept:
+        """Returns the number of the client's account (admission/memory_accounts)."""
         return 0
 
     cdef uint32_t user(self, CallHandle call) noexcept:
+        """Returns the calling user (admission/admission)."""
         return 0
 
     cdef uint64_t take_start(self, CallHandle call) noexcept:
+        """Returns when the call was opened, in monotonic microseconds.
+
+        From now on, the method reports the call's end.
+        """
         return 0
 
     cdef int report_message(self, CallHandle call, kv_slice body, Code code) except -1:
+        """Tells the request log how one message of a stream was answered."""
         return 0
 
     def count_replay(self, CallHandle call, uint64_t size, uint64_t work) -> None:
@@ -67,15 +78,25 @@ cdef class CallTransport:
         return False
 
     cdef void charge(self, CallHandle call, int64_t n) noexcept:
+        """Charges the client for n bytes that the method holds for this call.
+
+        A negative n refunds.
+        """
         pass
 
     cdef int64_t request_space(self, CallHandle call) noexcept:
+        """Returns the bytes that the stream accepts before it is full.
+
+        If that is 0 or less, on_space will follow.
+        """
         return 0
 
     cdef bint is_awaited(self, CallHandle call, int64_t n) noexcept:
+        """Whether the client seems to be reading this call, whose message lacks n more bytes."""
         return True
 
     cdef kv_buf *begin_message(self, CallHandle call) except NULL:
+        """Returns a buffer to append one message to. Then call end_message or undo_message."""
         raise NotImplementedError
 
     cdef int end_message(self, CallHandle call) except -1:
@@ -87,18 +108,25 @@ cdef class CallTransport:
     cdef int send_tail(
         self, CallHandle call, const uint8_t *head, size_t n, SharedBytes *tail
     ) except -1:
+        """Sends a message made of `head` and `tail`.
+
+        `head` is copied, and `tail` is referenced until it is sent.
+        """
         raise NotImplementedError
 
     cdef int begin_long(self, CallHandle call, uint64_t n) except -1:
+        """Starts a message of n bytes, which add_long supplies in chunks as space allows."""
         raise NotImplementedError
 
     cdef int add_long(self, CallHandle call, const uint8_t *p, size_t n) except -1:
         raise NotImplementedError
 
     cdef int finish(self, CallHandle call, int grpc_status, bytes text) except -1:
+        """Queues the trailers after the messages and ends the call. on_gone does not follow."""
         raise NotImplementedError
 
     cdef int finish_code(self, CallHandle call, Code code, bint streaming=False) except -1:
+        """Finishes with the status of a Code. `streaming` says that the method is not unary."""
         if code == CODE_OK:
             return self.finish(call, GRPC_OK, b"")
         if self.alive(call):
@@ -114,23 +142,38 @@ cdef class CallTransport:
         return self.finish(call, status, text)
 
     cdef bint flush(self) except? True:
+        """Writes the queued output. Returns True if some is left."""
         raise NotImplementedError
 
 
 cdef class MethodHandler:
-    """Serves the calls of one or more gRPC methods."""
+    """Serves the calls of one or more gRPC methods.
+
+    In each of these upcalls, `method` is the number that the method was routed with.
+    """
 
     cdef int on_open(self, CallHandle call, int method) except -1:
+        """Is called when the request headers have arrived."""
         return 0
 
     cdef int on_message(self, CallHandle call, int method, const uint8_t *p, size_t n) except -1:
+        """Is called when a complete message has arrived, and has been decompressed.
+
+        Unless the client streams, this happens once, after the client has half-closed.
+        """
         raise NotImplementedError
 
     cdef int on_half_close(self, CallHandle call, int method) except -1:
+        """Is called when a streaming client has sent its last message."""
         return 0
 
     cdef int on_gone(self, CallHandle call, int method) except -1:
+        """Is called when the call was reset or refused, timed out, or lost its connection.
+
+        The method must forget the call.
+        """
         return 0
 
     cdef int on_space(self, CallHandle call, int method) except -1:
+        """Is called when the stream has drained, after request_space has returned <= 0."""
         return 0

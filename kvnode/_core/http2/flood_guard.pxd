@@ -11,7 +11,6 @@ cdef class FloodGuard:
     cdef uint32_t useless_frames  # since the last request data or response
     cdef uint32_t refusals  # since the client last used less than half of its memory
 
-    # Each of these returns True if the client has exceeded the limit.
     cdef bint count_ping(self, uint64_t now_us) noexcept
     cdef bint count_useless_frame(self) noexcept
     cdef bint count_refusal(self) noexcept

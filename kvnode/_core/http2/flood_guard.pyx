@@ -17,10 +17,11 @@ cdef class FloodGuard:
         self.ping_min_us = ping_min_us
 
     cdef bint count_ping(self, uint64_t now_us) noexcept:
-        """Applies grpc-go's rule: an early ping is a strike, and output clears the strikes.
+        """Counts a ping. Returns True if the client has exceeded the limit.
 
-        grpc-go also forbids pings while no call is open. etcd doesn't enforce that over TLS, and
-        clients such as jetcd rely on it.
+        The rule is grpc-go's: an early ping is a strike, and output clears the strikes. grpc-go
+        also forbids pings while no call is open. etcd doesn't enforce that over TLS, and clients
+        such as jetcd rely on it.
         """
         if self.sent_since_ping:
             self.sent_since_ping = False
@@ -31,9 +32,11 @@ cdef class FloodGuard:
         return self.ping_strikes > STRIKES_MAX
 
     cdef bint count_useless_frame(self) noexcept:
+        """Counts a frame without a request. Returns True if the client has exceeded the limit."""
         self.useless_frames += 1
         return self.useless_frames > USELESS_FRAMES_MAX
 
     cdef bint count_refusal(self) noexcept:
+        """Counts a refused call. Returns True if the client has exceeded the limit."""
         self.refusals += 1
         return self.refusals > REFUSALS_MAX

@@ -30,14 +30,11 @@ cdef class RequestHeaders:
     cdef Route *last_route
 
     cdef void begin(self, Stream *stream) noexcept
-    # Handles one header. Returns NGHTTP2_NO_ERROR, or the code with which to reset the stream.
     cdef int add(self, kv_slice name, kv_slice value) except -1
-    # Whether the request is still well-formed after a whole frame. `last`: it ends the stream.
     cdef bint allow_frame(self, const Stream *stream, int kind, bint last) noexcept
     # Lets go of the stream. The findings stay until the next `begin`.
     cdef inline void end(self) noexcept:
         self.stream = NULL
-    # Refuses the call unless the headers are valid for gRPC. Returns whether it has refused.
     cdef bint refuse_invalid(self, Stream *stream) except -1
 
     cdef int on_pseudo_header(

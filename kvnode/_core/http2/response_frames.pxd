@@ -24,8 +24,6 @@ cdef inline bint ends_stream(const nghttp2_frame *frame) noexcept:
     return (frame.hd.flags & NGHTTP2_FLAG_END_STREAM) != 0
 
 
-# Notifies nghttp2 of a stream's new output. Returns False if the response has not begun.
 cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept
-# Starts the response to a web request with these (name, value) pairs.
 cdef int submit_web_headers(nghttp2_session *session, Stream *stream, list headers) except -1
 cdef int cb_sent(nghttp2_session *session, const nghttp2_frame *frame, void *user) noexcept

@@ -101,6 +101,7 @@ provider.read_callback = size_data
 
 
 cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept:
+    """Notifies nghttp2 of a stream's new output. Returns False if the response has not begun."""
     cdef nghttp2_nv fields[4]
     cdef size_t count = 2
     if stream.response == NOT_SUBMITTED:
@@ -121,6 +122,7 @@ cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept:
 
 
 cdef int submit_web_headers(nghttp2_session *session, Stream *stream, list headers) except -1:
+    """Starts the response to a web request with these (name, value) pairs."""
     cdef vector[nghttp2_nv] fields
     cdef bytes name, value
     for name, value in headers:

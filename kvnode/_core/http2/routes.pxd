@@ -14,7 +14,6 @@ cdef class RouteTable:
     cdef list referenced  # the objects that routes point to
 
     cdef int add_web(self, MethodHandler methods) except -1
-    # Returns NULL if the path has no route.
     cdef Route *find(self, bytes path) except? NULL
     cdef bytes describe_unknown(self, bytes path)
 

@@ -69,6 +69,7 @@ cdef class RouteTable:
         return 0
 
     cdef Route *find(self, bytes path) except? NULL:
+        """Returns NULL if the path has no route."""
         index = self.indexes.get(path)
         return &self.routes[<size_t> index] if index is not None else <Route *> NULL
 

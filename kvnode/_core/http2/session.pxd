@@ -18,11 +18,8 @@ from kvnode._core.http2.stream_state cimport Stream
 cdef class SessionOwner:
     cdef bint write_paused  # the transport accepts no more output
 
-    # The session has new frames for `take_frames`.
     cdef int request_write(self) except -1
-    # The client has acknowledged a ping.
     cdef int on_ping_ack(self) except -1
-    # The client has misbehaved, and gets GOAWAY. The owner must close the transport later.
     cdef int on_disconnect(self) except -1
 
 
@@ -53,13 +50,17 @@ cdef class Http2Session:
     cdef int close(self) except -1
     cdef inline bint is_closed(self) noexcept:
         return self.handle == NULL
-    # Input.
+
+    # --- input ----------------------------------------------------------------------------------
+
     cdef bint receive(self, kv_slice *unread, uint64_t work_max) except -1
     cdef bint has_work_for_calls(self) noexcept
     cdef bint must_slow_down(self) noexcept
     cdef inline void ignore_input(self) noexcept:
         self.closing = True
-    # Output.
+
+    # --- output ---------------------------------------------------------------------------------
+
     cdef bint submit(self, Stream *stream) noexcept
     cdef bint take_frames(self, kv_buf *out, size_t bytes_max) except -1
     cdef size_t unsent_bytes(self) noexcept
@@ -69,7 +70,8 @@ cdef class Http2Session:
     cdef void send_shutdown_notice(self) noexcept
     cdef void send_goaway(self, uint32_t code, bytes reason) noexcept
 
-    # Internal.
+    # --- internal -------------------------------------------------------------------------------
+
     cdef int defer_error(self, error) noexcept
     cdef int raise_deferred(self) except -1
     cdef int on_headers_begin(self, const nghttp2_frame *frame) except -1

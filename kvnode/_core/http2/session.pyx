@@ -195,15 +195,21 @@ kv_own_reset_limit(option)
 
 
 cdef class SessionOwner:
-    """What a session needs from its connection. See session.pxd."""
+    """What a session needs from its connection."""
 
     cdef int request_write(self) except -1:
+        """Is called when the session has new frames for `take_frames`."""
         raise NotImplementedError
 
     cdef int on_ping_ack(self) except -1:
+        """Is called when the client has acknowledged a ping."""
         raise NotImplementedError
 
     cdef int on_disconnect(self) except -1:
+        """Is called when the client has misbehaved, and gets GOAWAY.
+
+        The owner must close the transport later.
+        """
         raise NotImplementedError
 
 

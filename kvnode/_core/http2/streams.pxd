@@ -50,12 +50,16 @@ cdef class Streams(CallTransport):
     cdef void drop_input(self, Stream *stream) noexcept
     cdef int touch(self, Stream *stream) except -1
     cdef int request_flush(self) except -1
-    # The start of a call.
+
+    # --- the start of a call --------------------------------------------------------------------
+
     cdef int open_call(self, Stream *stream, bint is_internal=*) except -1
     cdef void identify_by_certificate(self, Stream *stream) noexcept
     cdef void set_timeout(self, Stream *stream, uint64_t timeout_us) noexcept
     cdef int on_held(self, Stream *stream) except -1
-    # Output.
+
+    # --- output ---------------------------------------------------------------------------------
+
     cdef int frame_response(self, Stream *stream, uint8_t *dst, uint64_t n) except -1
     cdef void count_queued(self, Stream *stream, int64_t n) noexcept
     cdef int64_t room_of(self, Stream *stream) noexcept
@@ -64,7 +68,9 @@ cdef class Streams(CallTransport):
     cdef void unblock(self, Stream *stream) noexcept
     cdef int unblock_starved(self, bint is_timer) except -1
     cdef bint notify_space(self) except -1
-    # The end of a call.
+
+    # --- the end of a call ----------------------------------------------------------------------
+
     cdef int abandon(self, Stream *stream) except -1
     cdef bint has_timed_out(self, Stream *stream) noexcept
     cdef int refuse(self, Stream *stream, int status, bytes text) except -1

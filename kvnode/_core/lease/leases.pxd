@@ -35,7 +35,6 @@ ctypedef struct LeaseEvent:
     LeaseEventDetail detail
     uint64_t what  # LEASE_GRANTED...
 
-# STATUS_NOT_FOUND: no such lease.
 cdef Status lease_get(StoreTxn txn, int64_t id, Lease *lease) noexcept nogil
 cdef Status lease_put(const KeyWriter *writer, int64_t id, const Lease *lease) noexcept nogil
 cdef Status decode_lease_record(
@@ -49,28 +48,20 @@ ctypedef struct Attachment:
 
 ctypedef bint (*KeyVisitor)(void *context, kv_slice key) noexcept nogil
 
-# Calls `visit` for each attached key, in the order of their revisions, until it returns False. It
-# starts at *at, and leaves there the last revision that it visited. The keys point into the store.
 cdef Status visit_lease_keys(
     StoreTxn txn, int64_t id, Attachment *at, KeyVisitor visit, void *context
 ) noexcept nogil
 
-# Appends the attached keys to `keys` in byte order (see push_key), and sets *count. `slices` is
-# scratch space. Returns STATUS_CORRUPT if an entry does not point to a live record.
 cdef Status lease_keys(
     StoreTxn txn, int64_t id, kv_buf *keys, kv_buf *slices, uint64_t *count
 ) noexcept nogil
 
-# These execute a request and append a LeaseEvent to `events` for each lease that changed. They
-# return a Code; a refused request writes nothing.
 cdef Code lease_grant(
     KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
 ) except CODE_RAISED nogil
-# Deletes all attached keys in one revision, which the caller ends (writer_end).
 cdef Code lease_revoke(
     KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events
 ) except CODE_RAISED nogil
-# `body` is a checked LeaseCheckpointRequest. Unknown leases are skipped.
 cdef Code lease_checkpoint(
     KeyWriter *writer, uint64_t index, kv_slice body, kv_buf *events
 ) except CODE_RAISED nogil

@@ -115,6 +115,7 @@ cdef Status decode_lease_record(
 
 
 cdef Status lease_get(StoreTxn txn, int64_t id, Lease *lease) noexcept nogil:
+    """Reads a lease. Returns STATUS_NOT_FOUND if there is none with this id."""
     cdef uint8_t space[8]
     cdef kv_slice value
     cdef kv_slice key = id_key(space, id)
@@ -149,8 +150,11 @@ cdef Status attached_key(StoreTxn txn, Attachment at, kv_slice *key) noexcept no
 cdef Status visit_lease_keys(
     StoreTxn txn, int64_t id, Attachment *at, KeyVisitor visit, void *context
 ) noexcept nogil:
-    # `at` is the (main, sub) to start from, and is left at the last key that was visited. So
-    # auth/grants can continue a long permission check later.
+    """Calls `visit` for each attached key, in the order of their revisions, until it returns False.
+
+    It starts at the revision *at, and leaves there the last one that it visited. So auth/grants can
+    continue a long permission check later. The keys point into the store.
+    """
     cdef uint8_t space[LEASE_KEY_BYTES]
     cdef uint8_t end[LEASE_KEY_BYTES]
     cdef TreeScan scan = scan_range(
@@ -180,6 +184,10 @@ cdef bint list_key(void *slices, kv_slice key) noexcept nogil:
 cdef Status lease_keys(
     StoreTxn txn, int64_t id, kv_buf *keys, kv_buf *slices, uint64_t *count
 ) noexcept nogil:
+    """Appends the attached keys to `keys` in byte order (see push_key), and sets *count.
+
+    `slices` is scratch space. Returns STATUS_CORRUPT if an entry does not point to a live record.
+    """
     cdef size_t i
     cdef Attachment at = Attachment(main=0, sub=0)
     kv_buf_clear(slices)
@@ -211,6 +219,7 @@ cdef LeaseEvent *add_event(
 cdef Code lease_grant(
     KeyWriter *writer, uint64_t index, int64_t id, int64_t ttl, kv_buf *events
 ) except CODE_RAISED nogil:
+    """Executes a grant, and appends a LeaseEvent to `events`. A refused grant writes nothing."""
     cdef Lease lease
     if id == 0:
         return CODE_LEASE_NOT_FOUND  # in etcd, 0 means "no lease"
@@ -228,6 +237,10 @@ cdef Code lease_grant(
 cdef Code lease_revoke(
     KeyWriter *writer, uint64_t index, int64_t id, kv_buf *events
 ) except CODE_RAISED nogil:
+    """Executes a revoke, and appends a LeaseEvent to `events`. A refused revoke writes nothing.
+
+    It deletes all attached keys in one revision, which the caller ends (writer_end).
+    """
     cdef uint8_t space[8]
     cdef uint64_t count
     cdef Lease lease
@@ -248,6 +261,10 @@ cdef Code lease_revoke(
 cdef Code lease_checkpoint(
     KeyWriter *writer, uint64_t index, kv_slice body, kv_buf *events
 ) except CODE_RAISED nogil:
+    """Executes a checked LeaseCheckpointRequest, and appends a LeaseEvent for each lease in it.
+
+    Unknown leases are skipped.
+    """
     cdef LeaseCheckpoint checkpoint
     cdef Lease lease
     cdef kv_rd reader

@@ -14,21 +14,15 @@ ctypedef struct Owner:
     kv_slice user
     kv_slice address
 
-# Stores who has granted a new lease, and adds that to the state hash. `user` is a number
-# (auth/records) or 0, and `author` is the request's (base/connections/authors).
 cdef int record_grantor(
     KeyWriter *writer, int64_t lease, uint32_t user, kv_slice author
 ) except -1 nogil
 
-# These take or give an encoded owner. STATUS_NOT_FOUND: the lease has none.
 cdef Status owner_get(StoreTxn txn, int64_t lease, kv_slice *owner) noexcept nogil
-# `owner` must not point into the store. STATUS_CORRUPT: it is malformed.
 cdef Status owner_put(StoreTxn txn, int64_t lease, kv_slice owner) noexcept nogil
-# Does nothing if the lease has no owner.
 cdef Status owner_delete(StoreTxn txn, int64_t lease) noexcept nogil
 
 cdef bint is_owned_by(StoreTxn txn, int64_t lease, Owner wanted) except -1 nogil
 cdef bint has_keys(StoreTxn txn, int64_t lease) except -1 nogil
 
-# Checks one entry of TREE_LEASE_OWNERS.
 cdef Status check_owner_entry(StoreTxn txn, kv_slice key, kv_slice value) noexcept nogil

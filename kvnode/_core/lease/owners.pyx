@@ -116,12 +116,17 @@ cdef Status add_to_count(StoreTxn txn, kv_slice owner, int more) noexcept nogil:
 
 
 cdef Status owner_get(StoreTxn txn, int64_t lease, kv_slice *owner) noexcept nogil:
+    """Reads the encoded owner of a lease. Returns STATUS_NOT_FOUND if the lease has none."""
     cdef uint8_t space[OWNER_KEY_BYTES]
     cdef Status rc = store_get(txn, TREE_LEASE_OWNERS, owner_key(space, lease), owner)
     return rc or (STATUS_OK if is_valid(owner[0]) else STATUS_CORRUPT)
 
 
 cdef Status owner_put(StoreTxn txn, int64_t lease, kv_slice owner) noexcept nogil:
+    """Stores an encoded owner, which must not point into the store.
+
+    Returns STATUS_CORRUPT if it is malformed.
+    """
     cdef uint8_t space[OWNER_KEY_BYTES]
     if not is_valid(owner):
         return STATUS_CORRUPT
@@ -130,6 +135,7 @@ cdef Status owner_put(StoreTxn txn, int64_t lease, kv_slice owner) noexcept nogi
 
 
 cdef Status owner_delete(StoreTxn txn, int64_t lease) noexcept nogil:
+    """Deletes the owner of a lease, if it has one."""
     cdef uint8_t space[OWNER_KEY_BYTES]
     cdef kv_slice owner
     cdef Status rc = owner_get(txn, lease, &owner)
@@ -140,6 +146,7 @@ cdef Status owner_delete(StoreTxn txn, int64_t lease) noexcept nogil:
 
 
 cdef Status check_owner_entry(StoreTxn txn, kv_slice key, kv_slice value) noexcept nogil:
+    """Checks one entry of TREE_LEASE_OWNERS."""
     cdef uint8_t space[ST_KEY_MAX]
     cdef int64_t count
     if key.n and key.p[0] == COUNT_OF_OWNER:
@@ -166,6 +173,11 @@ cdef Owner owner_of_author(kv_slice author) noexcept nogil:
 cdef int record_grantor(
     KeyWriter *writer, int64_t lease, uint32_t user, kv_slice author
 ) except -1 nogil:
+    """Stores who has granted a new lease, and adds that to the state hash.
+
+    `user` is a number (auth/records) or 0, and `author` is the request's
+    (base/connections/authors).
+    """
     cdef uint8_t space[OWNER_BYTES_MAX]
     cdef Owner owner = owner_of_author(author)
     cdef kv_slice user_name

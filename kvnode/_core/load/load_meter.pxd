@@ -66,7 +66,6 @@ cdef class LoadMeter:
             self.bind(client, user)
         return client.limit == NULL or self.try_limit(client, kind, body)
 
-    # Queues a request. Returns False if it must be refused. See `RateLimit.hold`.
     cdef bint hold(
         self, Client *client, int kind, kv_slice body, resume, is_wanted, refuse, bint must_fit
     ) except -1
@@ -105,7 +104,6 @@ cdef class LoadMeter:
             (<object> client.limit).charge(work=work)
         return 0
 
-    # Returns (user, host, name), all as bytes.
     cdef tuple label(self, Client *client, uint32_t user)
     cdef int learn_name(self, uint32_t user) except -1
     cdef int bind(self, Client *client, uint32_t user) except -1

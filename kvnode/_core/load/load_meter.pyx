@@ -92,6 +92,7 @@ cdef class LoadMeter:
         return 0
 
     cdef tuple label(self, Client *client, uint32_t user):
+        """Returns (user, host, name), all as bytes."""
         cdef bytes common_name = client.common_name
         return self.user_names.get(user) or common_name, <bytes> client.host, <bytes> client.name
 

@@ -46,18 +46,14 @@ ctypedef struct KeyCounter:
 cdef void counter_init(KeyCounter *counter) noexcept nogil
 cdef void counter_free(KeyCounter *counter) noexcept nogil
 
-# Notes that the record at `at` has created or deleted `key`. The index must already show it.
 cdef int counter_add(
     KeyCounter *counter, StoreTxn txn, kv_slice key, RecordPosition at, KeyTally by
 ) except -1 nogil
-# Stores the gathered changes. Call it before a commit, and before a Range in the transaction.
 cdef int counter_flush(KeyCounter *counter, StoreTxn txn) except -1 nogil
 
-# GC notes each tombstone that it removes from the index, and ends with counter_trim.
 cdef void counter_remove(KeyCounter *counter, kv_slice key) noexcept nogil
 cdef int counter_trim(KeyCounter *counter, StoreTxn txn, uint64_t freed) except -1 nogil
 
-# Counts an index that was written without a KeyCounter, and whose newest record is at `revision`.
 cdef int counter_build(KeyCounter *counter, StoreTxn txn, uint64_t revision) except -1 nogil
 
 # --- reading -----------------------------------------------------------------------------------
@@ -72,21 +68,15 @@ ctypedef struct BlockSpan:
     RecordPosition folded
     int64_t work_left  # in units of shared/work; after that, visiting the keys is cheaper
 
-# Chooses the blocks after the one of `key`, up to `end` ("\0": no end). `only_empty` restricts
-# them to those that seem to have no live key. The state is SPAN_NONE if there is nothing to choose.
 cdef Status span_choose(
     BlockSpan *span, StoreTxn txn, kv_slice key, kv_slice end, uint64_t revision, bint only_empty
 ) noexcept nogil
-# Continues until the state changes (STATUS_OK), or work_clock() reaches `until` (STATUS_PAUSED).
-# Each call may use a newer snapshot.
 cdef Status span_rewind(BlockSpan *span, StoreTxn txn, uint64_t until) noexcept nogil
 cdef void span_free(BlockSpan *span) noexcept nogil
 
 # --- checking ----------------------------------------------------------------------------------
 
-# Finds the block of `key`. Its slices point into the store.
 cdef Status block_find(StoreTxn txn, kv_slice key, Block *block) noexcept nogil
-# Counts a block twice: *stored from its tally and the unfolded changes, *actual from the index.
 cdef Status block_recount(
     StoreTxn txn, const Block *block, KeyTally *stored, KeyTally *actual
 ) noexcept nogil
@@ -100,6 +90,5 @@ ctypedef struct ChangeIter:
     kv_slice rest  # of the current chunk
 
 cdef void changes_open(ChangeIter *it, StoreTxn txn, RecordPosition after) noexcept nogil
-# Returns STATUS_NOT_FOUND at the end.
 cdef Status changes_next(ChangeIter *it) noexcept nogil
 cdef void changes_close(ChangeIter *it) noexcept nogil

@@ -32,7 +32,6 @@ ctypedef struct Sorter:
     int repairs  # pairs of neighbours in this span that were put in order
     bint splits_equals  # this split separates the elements that equal the pivot
 
-# Sorts n elements until work_clock() reaches `until`. Returns STATUS_OK or STATUS_PAUSED.
 cdef Status go_sort(
     Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap, uint64_t until
 ) noexcept nogil

@@ -298,6 +298,7 @@ cdef inline int advance(Sorter *sorter) noexcept nogil:
 cdef Status go_sort(
     Sorter *sorter, void *ctx, size_t n, less_fn less, swap_fn swap, uint64_t until
 ) noexcept nogil:
+    """Sorts n elements until work_clock() reaches `until`. Returns STATUS_OK or STATUS_PAUSED."""
     cdef int _
     sorter.ctx = ctx
     sorter.less = less

@@ -6,7 +6,6 @@ from kvnode._core.shared.work cimport count_work, work_done
 
 cdef bint checks_invariants
 
-# Reports a violation unless `holds`. `name` is a module and the number of one of its invariants.
 cdef void invariant(bint holds, const char *name) noexcept nogil
 
 cdef inline void restore_work(uint64_t before) noexcept nogil:

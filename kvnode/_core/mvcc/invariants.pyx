@@ -15,6 +15,10 @@ cdef object violation_handler = None
 
 
 cdef void invariant(bint holds, const char *name) noexcept nogil:
+    """Reports a violation unless `holds`.
+
+    `name` is a module and the number of one of its invariants.
+    """
     if not holds:
         with gil:
             violation_handler(name.decode())

@@ -31,16 +31,13 @@ ctypedef struct IndexEntry:
 cdef inline uint16_t size_code(size_t n) noexcept nogil:
     return <uint16_t>(n + 1) if n < SIZE_CODE_MAX else 0
 
-# Returns the size of the record's KeyValue message, or 0 if the entry has no size_code.
 cdef size_t entry_kv_bytes(size_t key_n, const IndexEntry *entry) noexcept nogil
 
 cdef inline bint entry_is_live(const IndexEntry *entry) noexcept nogil:
     return entry.mod_main != 0 and not entry.is_tombstone
 
-# Reads the key's entry, which may be a tombstone.
 cdef Status index_get(StoreTxn txn, kv_slice key, IndexEntry *entry) noexcept nogil
 
-# Writes the key's entry as given, for imported records.
 cdef Status index_write(StoreTxn txn, kv_slice key, const IndexEntry *entry) noexcept nogil
 
 # --- versions of a key -------------------------------------------------------------------------
@@ -59,9 +56,6 @@ cdef inline RecordHead head_of_version(
         stamp=stamp,
     )
 
-# Adds a version of kv.key at (kv.mod_revision, sub) to the index, the records and the history, and
-# fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the record.
-# Returns False, and changes nothing, for a tombstone of a key that is not live.
 cdef bint write_version(
     StoreTxn txn,
     KeyValue *kv,
@@ -72,22 +66,13 @@ cdef bint write_version(
     uint32_t *crc,
 ) except -1 nogil
 
-# Deletes a record with its chunks and what refers to it. The key's last tombstone takes the entry
-# with it: then it returns True. `key` must not point into the store.
 cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except -1 nogil
 
-# The hash in the keys of TREE_HIST. A client can construct collisions.
 cdef uint64_t hash64(kv_slice key) noexcept nogil
-# Builds the TREE_HIST key for a version of `key` in `space` (HIST_KEY_BYTES).
 cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil
-# Reads the revision in a key of TREE_HIST. Returns False if the key is malformed.
 cdef bint decode_hist_key(kv_slice name, uint64_t *main, uint32_t *sub) noexcept nogil
-# Adds a record of depth 0 to TREE_HIST.
 cdef Status hist_put(StoreTxn txn, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil
 
-# Finds the record (*main, *sub) that is visible at revision `at`, starting from the key's entry.
-# Returns STATUS_NOT_FOUND if the key did not exist then. Records up to `floor` (<= at) may
-# have been freed; a missing record above it is corruption. *steps grows by the records read.
 cdef Status index_at(
     StoreTxn txn,
     kv_slice key,
@@ -126,9 +111,6 @@ ctypedef struct IndexIter:
     kv_slice range_end  # and this is the end of the whole range
 
 cdef void iter_init(IndexIter *it, StoreTxn txn, kv_slice start, kv_slice end) noexcept nogil
-# Makes a new iterator leave out the compacted tombstones of a range, unless `gaps` is NULL. It
-# jumps over known gaps, and adds those that it finds. Only one such iterator may be open.
 cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil
-# Returns STATUS_NOT_FOUND at the end. Call it again only after STATUS_OK.
 cdef Status iter_next(IndexIter *it) noexcept nogil
 cdef void iter_close(IndexIter *it) noexcept nogil

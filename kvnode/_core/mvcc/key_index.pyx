@@ -367,6 +367,7 @@ cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
 # --- entries ------------------------------------------------------------------------------------
 
 cdef Status index_get(StoreTxn txn, kv_slice key, IndexEntry *entry) noexcept nogil:
+    """Reads the key's entry, which may be a tombstone."""
     cdef kv_slice value
     cdef EntryPosition position
     if key.n > SHORT_KEY_MAX:
@@ -375,6 +376,7 @@ cdef Status index_get(StoreTxn txn, kv_slice key, IndexEntry *entry) noexcept no
 
 
 cdef Status index_write(StoreTxn txn, kv_slice key, const IndexEntry *entry) noexcept nogil:
+    """Writes the key's entry as given, for imported records."""
     cdef EntryPosition position
     cdef IndexEntry old
     if key.n <= SHORT_KEY_MAX:
@@ -397,6 +399,7 @@ cdef Status index_remove(StoreTxn txn, kv_slice key) noexcept nogil:
 
 
 cdef size_t entry_kv_bytes(size_t key_n, const IndexEntry *entry) noexcept nogil:
+    """Returns the size of the record's KeyValue message, or 0 if the entry has no size_code."""
     cdef KeyValue kv
     if entry.size_code == 0:
         return 0
@@ -460,6 +463,11 @@ cdef bint write_version(
     IndexEntry *old,
     uint32_t *crc,
 ) except -1 nogil:
+    """Adds a version of kv.key at (kv.mod_revision, sub) to the index, records and history.
+
+    It fills in kv.create_revision and kv.version. *old is the previous entry. *crc covers the
+    record. Returns False, and changes nothing, for a tombstone of a key that is not live.
+    """
     cdef IndexEntry new
     if not index_upsert(txn, kv, sub, tombstone, old, &new):
         return False
@@ -473,6 +481,11 @@ cdef bint write_version(
 
 
 cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except -1 nogil:
+    """Deletes a record with its chunks and what refers to it.
+
+    With the key's last tombstone, it also deletes the key's entry, and returns True. `key` must not
+    point into the store.
+    """
     cdef uint8_t space[HIST_KEY_BYTES]
     cdef uint32_t chunk
     cdef IndexEntry entry
@@ -499,8 +512,11 @@ cdef bint free_version(StoreTxn txn, kv_slice key, const Record *record) except 
 # --- history ------------------------------------------------------------------------------------
 
 cdef uint64_t hash64(kv_slice key) noexcept nogil:
-    # FNV-1a with murmur3's finalizer. It is part of the disk format and must never change. A
-    # collision only costs an extra step when reading an old revision.
+    """Returns the hash in the keys of TREE_HIST: FNV-1a with murmur3's finalizer.
+
+    It is part of the disk format and must never change. A client can construct collisions, but each
+    only costs an extra step when reading an old revision.
+    """
     cdef uint64_t state = 0xCBF29CE484222325u
     cdef size_t i
     for i in range(key.n):
@@ -511,6 +527,7 @@ cdef uint64_t hash64(kv_slice key) noexcept nogil:
 
 
 cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil:
+    """Builds the TREE_HIST key for a version of `key` in `space` (HIST_KEY_BYTES)."""
     kv_store_be64(space, hash64(key))
     kv_store_be64(space + 8, main)
     kv_store_be32(space + 16, sub)
@@ -518,6 +535,7 @@ cdef kv_slice hist_key(uint8_t *space, kv_slice key, uint64_t main, uint32_t sub
 
 
 cdef bint decode_hist_key(kv_slice name, uint64_t *main, uint32_t *sub) noexcept nogil:
+    """Reads the revision in a key of TREE_HIST. Returns False if the key is malformed."""
     if name.n != HIST_KEY_BYTES:
         return False
     main[0] = kv_load_be64(name.p + 8)
@@ -526,6 +544,7 @@ cdef bint decode_hist_key(kv_slice name, uint64_t *main, uint32_t *sub) noexcept
 
 
 cdef Status hist_put(StoreTxn txn, kv_slice key, uint64_t main, uint32_t sub) noexcept nogil:
+    """Adds a record of depth 0 to TREE_HIST."""
     cdef uint8_t space[HIST_KEY_BYTES]
     return store_put(txn, TREE_HIST, hist_key(space, key, main, sub), kv_slice(&space[0], 0))
 
@@ -567,9 +586,11 @@ cdef Status index_at(
     uint32_t *sub,
     uint32_t *steps,
 ) noexcept nogil:
-    """Sets (*main, *sub) to the key's version at revision `at`, if it existed then.
+    """Sets (*main, *sub) to the key's version at revision `at`, starting from the key's entry.
 
-    GC may have reached the revision `floor`. *steps grows by the records that were read.
+    Returns STATUS_NOT_FOUND if the key did not exist then. GC may have freed the records up to
+    `floor`, which is at most `at`. A missing record above it is corruption. *steps grows by the
+    records that were read.
     """
     cdef Record record
     cdef uint32_t hops = 0
@@ -732,6 +753,10 @@ cdef void jump_to(IndexIter *it, kv_slice start) noexcept nogil:
 
 
 cdef void iter_use_gaps(IndexIter *it, Gaps *gaps) noexcept nogil:
+    """Makes a new iterator leave out the compacted tombstones of a range, unless `gaps` is NULL.
+
+    It jumps over known gaps, and adds those that it finds. Only one such iterator may be open.
+    """
     if gaps != NULL and it.mode == ITER_SEEK:
         gaps_make_room(gaps)
         it.gaps = gaps
@@ -776,4 +801,5 @@ cdef Status next_outside_gaps(IndexIter *it) noexcept nogil:
 
 
 cdef Status iter_next(IndexIter *it) noexcept nogil:
+    """Moves to the next key, or returns STATUS_NOT_FOUND. Call it again only after STATUS_OK."""
     return next_entry(it) if it.gaps == NULL else next_outside_gaps(it)

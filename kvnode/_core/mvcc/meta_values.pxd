@@ -35,12 +35,10 @@ ctypedef struct StoreHeads:
     uint64_t applied_term
     uint64_t auth_epoch  # auth revision << 1 | whether authentication is on
 
-# These three return STATUS_NOT_FOUND, and leave their result unchanged, if the value is missing.
 cdef Status read_number(StoreTxn txn, const char *name, uint64_t *number) noexcept nogil
 cdef Status read_revision(StoreTxn txn, uint64_t *revision) noexcept nogil
 cdef Status read_alarms(StoreTxn txn, kv_slice *rows) noexcept nogil
 
-# Before the first compaction, the revision is `if_never` and the other fields are 0.
 cdef Status read_compaction(
     StoreTxn txn, StoredCompaction *compaction, int64_t if_never
 ) noexcept nogil
@@ -52,5 +50,4 @@ cdef Status write_applied(StoreTxn txn, uint64_t index, uint64_t term) noexcept 
 cdef Status write_revision(StoreTxn txn, uint64_t revision, uint64_t auth_epoch) noexcept nogil
 cdef Status write_compaction(StoreTxn txn, const StoredCompaction *compaction) noexcept nogil
 
-# Returns whether the value of this key may differ between members with the same state.
 cdef bint is_local(kv_slice key) noexcept nogil

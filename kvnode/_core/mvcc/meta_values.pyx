@@ -73,10 +73,12 @@ cdef Status read_numbers(
 
 
 cdef Status read_number(StoreTxn txn, const char *name, uint64_t *number) noexcept nogil:
+    """Returns STATUS_NOT_FOUND, and leaves *number unchanged, if the value is missing."""
     return read_numbers(txn, name, number, n_min=1, n_max=1)
 
 
 cdef Status read_revision(StoreTxn txn, uint64_t *revision) noexcept nogil:
+    """Returns STATUS_NOT_FOUND, and leaves *revision unchanged, if the value is missing."""
     cdef uint64_t[2] numbers = [revision[0], 0]
     cdef Status rc = read_numbers(txn, "rev", numbers, n_min=1, n_max=2)
     revision[0] = numbers[0]
@@ -84,6 +86,7 @@ cdef Status read_revision(StoreTxn txn, uint64_t *revision) noexcept nogil:
 
 
 cdef Status read_alarms(StoreTxn txn, kv_slice *rows) noexcept nogil:
+    """Returns STATUS_NOT_FOUND, and leaves *rows unchanged, if the value is missing."""
     cdef Status rc = store_get(txn, TREE_META, key_of("alarms"), rows)
     return STATUS_CORRUPT if rc == STATUS_OK and rows.n % sizeof(StoredAlarm) else rc
 
@@ -91,6 +94,7 @@ cdef Status read_alarms(StoreTxn txn, kv_slice *rows) noexcept nogil:
 cdef Status read_compaction(
     StoreTxn txn, StoredCompaction *compaction, int64_t if_never
 ) noexcept nogil:
+    """Before the first compaction, the revision is `if_never` and the other fields are 0."""
     cdef uint64_t[4] numbers = [<uint64_t>if_never, 0, 0, 0]
     cdef Status rc = read_numbers(txn, "compact", numbers, n_min=4, n_max=4)
     compaction[0] = StoredCompaction(

@@ -17,8 +17,6 @@ cdef class RangeReader:
     cdef Status renew_snapshot(self) noexcept nogil
     cdef void end_snapshot(self) noexcept nogil
 
-# Executes a KIND_RANGE on the reader's snapshot, sets header.revision, and returns a Code.
-# The response is appended to `out` only for CODE_OK.
 cdef Code reader_serve(
     RangeReader reader, int kind, const uint8_t *body, size_t n, RespHeader *header, kv_buf *out
 ) noexcept nogil

@@ -85,8 +85,6 @@ cdef inline bint has_filters(const RangeReq *request) noexcept nogil:
         or request.max_create_revision != 0
     )
 
-# Returns CODE_OK, or CODE_FUTURE_REV or CODE_COMPACTED, after which range_step must not be called.
-# On success, appends the header `header` (unless NULL) with revision = current to `out`.
 cdef Code range_init(
     RangeState *state,
     const RangeReq *req,
@@ -96,25 +94,13 @@ cdef Code range_init(
     kv_buf *out,
 ) noexcept nogil
 
-# Appends to `out` until about work_max units (shared/work) or bytes_max are spent; 0 = unbounded.
-# Returns STATUS_OK when the response is complete, or STATUS_PAUSED; the next call may use a newer
-# snapshot. `floor` is the freed revision of this snapshot. If it is above the Range's revision, the
-# result is STATUS_NOT_FOUND, and the caller responds with CODE_COMPACTED. After any other
-# failure, the caller drops what this step has appended.
 cdef Status range_step(
     RangeState *state, StoreTxn txn, int64_t floor, uint64_t work_max, size_t bytes_max, kv_buf *out
 ) noexcept nogil
 cdef void range_free(RangeState *state) noexcept nogil
-# These save and restore the position. The caller frees saved.at. A sort is never repeated: going
-# back to a position before the sort leads to the first sorted item. Both functions start a new
-# message, so they forget which stamps were sent.
 cdef Status range_save(RangeState *state, RangePosition *saved) noexcept nogil
 cdef Status range_back(RangeState *state, const RangePosition *saved) noexcept nogil
 
-# Executes a whole Range and appends the RangeResponse to `out`. *code is as for range_init; a
-# refused request appends nothing. After a failure the caller truncates `out`. In a Txn that has
-# written, `current` is the revision of those writes. It never pauses. It gives up with
-# STATUS_TOO_LARGE once the keys have taken bytes_max, unless that is 0.
 cdef Status range_execute(
     StoreTxn txn,
     const RangeReq *req,

@@ -18,7 +18,5 @@ ctypedef struct Revisions:
 cdef inline size_t revisions_bytes(const Revisions *revisions) noexcept nogil:
     return revisions.slot_count * sizeof(RevisionBlock)
 
-# Adds a revision, and sets *is_new. Returns STATUS_OK or STATUS_NO_MEMORY.
 cdef Status revisions_add(Revisions *revisions, uint64_t revision, bint *is_new) noexcept nogil
-# Empties the set, and frees its memory.
 cdef void revisions_clear(Revisions *revisions) noexcept nogil

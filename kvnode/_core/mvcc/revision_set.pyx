@@ -44,6 +44,7 @@ cdef Status grow(Revisions *revisions) noexcept nogil:
 
 
 cdef Status revisions_add(Revisions *revisions, uint64_t revision, bint *is_new) noexcept nogil:
+    """Adds a revision, and sets *is_new. Returns STATUS_OK or STATUS_NO_MEMORY."""
     if 2 * revisions.used >= revisions.slot_count and grow(revisions) != STATUS_OK:
         return STATUS_NO_MEMORY
     cdef RevisionBlock *block = find_slot(revisions, revision // 64)
@@ -56,6 +57,7 @@ cdef Status revisions_add(Revisions *revisions, uint64_t revision, bint *is_new)
 
 
 cdef void revisions_clear(Revisions *revisions) noexcept nogil:
+    """Empties the set, and frees its memory."""
     free(revisions.slots)
     revisions[0] = Revisions(slots=NULL, slot_count=0, used=0)
 

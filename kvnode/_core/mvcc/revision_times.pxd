@@ -21,9 +21,7 @@ ctypedef struct ClockIntervalTable:
     size_t count
     bint dirty  # it differs from the stored one
 
-# Returns the time for the next revision, given the leader's clock.
 cdef uint64_t intervals_next(const ClockIntervalTable *table, uint64_t clock_ms) noexcept nogil
-# Notes the time of a new revision. Intervals that end below `compacted` may be forgotten.
 cdef void intervals_add(
     ClockIntervalTable *table, uint64_t revision, uint64_t time_ms, int64_t compacted
 ) noexcept nogil
@@ -38,7 +36,6 @@ cdef class RevisionFinder:
     cdef KnownTime *known
     cdef readonly uint64_t records_read
 
-    # Sets *revision to the last one at or before a time, in the reader's snapshot.
     cdef Code find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil
     cdef Status search(
         self, RangeReader reader, uint64_t time_ms, uint64_t low, uint64_t high, int64_t *revision

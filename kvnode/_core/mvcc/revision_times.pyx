@@ -73,6 +73,7 @@ cdef kv_slice NAME = kv_slice(<const uint8_t *>b"eras", 4)
 # --- writing --------------------------------------------------------------------------------------
 
 cdef uint64_t intervals_next(const ClockIntervalTable *table, uint64_t clock_ms) noexcept nogil:
+    """Returns the time for the next revision, given the leader's clock."""
     cdef uint64_t last = table.intervals[table.count - 1].high_ms if table.count else 0
     cdef bint is_small_step_back = 0 < clock_ms < last and last - clock_ms <= step_ms_max
     return last if is_small_step_back else clock_ms
@@ -114,6 +115,7 @@ cdef void check_intervals_kept(
 cdef void intervals_add(
     ClockIntervalTable *table, uint64_t revision, uint64_t time_ms, int64_t compacted
 ) noexcept nogil:
+    """Notes the time of a new revision. Intervals that end below `compacted` may be forgotten."""
     cdef uint64_t last = table.intervals[table.count - 1].high_ms if table.count else 0
     if <int64_t>revision == compacted:  # a recovery or a restore
         table.intervals[0] = ClockInterval(first=revision, low_ms=last, high_ms=last)
@@ -236,6 +238,7 @@ cdef class RevisionFinder:
         free(self.known)
 
     cdef Code find(self, RangeReader reader, int64_t time_ms, int64_t *revision) noexcept nogil:
+        """Sets *revision to the last one at or before a time, in the reader's snapshot."""
         cdef ClockIntervalTable table
         cdef size_t interval
         cdef size_t covering_interval = NO_INTERVAL

@@ -21,32 +21,22 @@ ctypedef struct RecentAuthor:
 ctypedef struct Authors:
     RecentAuthor recent[RECENT_AUTHORS]
 
-# Sets *number to the number of an author, and stores the name if it is new. `kind` is an AUTHOR_*.
-# An author that fails is_author is unknown, which is number 0.
 cdef Status number_author(
     Authors *authors, StoreTxn txn, int32_t kind, kv_slice name, uint32_t *number
 ) noexcept nogil
-# The same for a user's number (auth/records). Returns STATUS_NOT_FOUND if there is no such user.
 cdef Status number_user(
     Authors *authors, StoreTxn txn, uint32_t user, uint32_t *number
 ) noexcept nogil
-# Renames an address or a certificate (base/connections/authors) to "other", unless its name is
-# stored already.
 cdef Status replace_new_author(StoreTxn txn, kv_slice *author) noexcept nogil
 
-# Notes that `records` more records of the revision have this message.
 cdef Status hold_message(
     StoreTxn txn, uint64_t revision, kv_slice message, uint32_t records
 ) noexcept nogil
-# Notes that one of them was deleted. The message is deleted with the last.
 cdef Status release_message(StoreTxn txn, uint64_t revision) noexcept nogil
 
-# Looks up the texts of a record's stamp. They point into the store.
 cdef Status read_stamp(
     StoreTxn txn, uint64_t revision, const Stamp *stamp, StampMessage *out
 ) noexcept nogil
-# Appends the record's stamp as a field of KeyValue, unless it is unknown.
 cdef Status append_stamp(StoreTxn txn, const Record *record, kv_buf *out) noexcept nogil
 
-# Checks one entry of TREE_STAMPS.
 cdef Status check_stamp_entry(StoreTxn txn, kv_slice key, kv_slice value) noexcept nogil

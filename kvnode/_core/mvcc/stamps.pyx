@@ -208,6 +208,10 @@ cdef void remember(RecentAuthor *slot, int32_t kind, kv_slice name, uint32_t num
 cdef Status number_author(
     Authors *authors, StoreTxn txn, int32_t kind, kv_slice name, uint32_t *number
 ) noexcept nogil:
+    """Sets *number to the number of an author, and stores the name if it is new.
+
+    `kind` is an AUTHOR_*. An author that fails is_author is unknown, which is number 0.
+    """
     # `kind` may be any byte from the Raft log. BY_USER_NUMBER could match what number_user has
     # cached, and caches differ between members. store_author treats that kind as unknown.
     if name.n == 0 or kind == BY_USER_NUMBER:
@@ -224,6 +228,10 @@ cdef Status number_author(
 cdef Status number_user(
     Authors *authors, StoreTxn txn, uint32_t user, uint32_t *number
 ) noexcept nogil:
+    """Like number_author, for a user's number (auth/records).
+
+    Returns STATUS_NOT_FOUND if there is no such user.
+    """
     cdef uint8_t space[USER_KEY_BYTES]
     cdef kv_slice name
     cdef kv_slice key = user_number_key(space, user)
@@ -238,9 +246,10 @@ cdef Status number_user(
 
 
 cdef Status replace_new_author(StoreTxn txn, kv_slice *author) noexcept nogil:
-    """Turns an address or a certificate that has no number yet into "other".
+    """Turns an address or a certificate into "other", unless its name is stored already.
 
-    The state machine calls this during a NOSPACE alarm, so that a delete stores no new name.
+    See base/connections/authors for these kinds. The state machine calls this during a NOSPACE
+    alarm, so that a delete stores no new name.
     """
     cdef uint8_t space[ST_KEY_MAX]
     cdef uint32_t number
@@ -261,6 +270,7 @@ cdef Status replace_new_author(StoreTxn txn, kv_slice *author) noexcept nogil:
 cdef Status hold_message(
     StoreTxn txn, uint64_t revision, kv_slice message, uint32_t records
 ) noexcept nogil:
+    """Notes that `records` more records of the revision have this message."""
     cdef uint8_t space[REVISION_KEY_BYTES]
     cdef uint32_t held
     cdef Status rc = get_number(txn, revision_key(space, RECORD_COUNT, revision), &held)
@@ -270,6 +280,10 @@ cdef Status hold_message(
 
 
 cdef Status release_message(StoreTxn txn, uint64_t revision) noexcept nogil:
+    """Notes that one record with the revision's message was deleted.
+
+    The message is deleted with the last such record.
+    """
     cdef uint8_t space[REVISION_KEY_BYTES]
     cdef uint32_t held
     cdef kv_slice key = revision_key(space, RECORD_COUNT, revision)
@@ -289,6 +303,7 @@ cdef Status release_message(StoreTxn txn, uint64_t revision) noexcept nogil:
 cdef Status read_stamp(
     StoreTxn txn, uint64_t revision, const Stamp *stamp, StampMessage *out
 ) noexcept nogil:
+    """Looks up the texts of a record's stamp. They point into the store."""
     cdef uint8_t space[REVISION_KEY_BYTES]
     cdef Status rc = STATUS_OK
     out[0] = StampMessage(
@@ -308,6 +323,7 @@ cdef Status read_stamp(
 
 
 cdef Status append_stamp(StoreTxn txn, const Record *record, kv_buf *out) noexcept nogil:
+    """Appends the record's stamp as a field of KeyValue, unless it is unknown."""
     cdef StampMessage stamp
     cdef Status rc = read_stamp(txn, record.main, &record.stamp, &stamp)
     if rc == STATUS_OK:
@@ -318,7 +334,10 @@ cdef Status append_stamp(StoreTxn txn, const Record *record, kv_buf *out) noexce
 # --- checking -------------------------------------------------------------------------------------
 
 cdef Status check_stamp_entry(StoreTxn txn, kv_slice key, kv_slice value) noexcept nogil:
-    """Checks the CRC, and that a message has a count and a record (invariant 2)."""
+    """Checks one entry of TREE_STAMPS.
+
+    Its CRC must be right, and a message must have a count and a record (invariant 2).
+    """
     cdef uint8_t space[REVISION_KEY_BYTES]
     cdef uint8_t start[REC_KEY_BYTES]
     cdef uint8_t end[REC_KEY_BYTES]

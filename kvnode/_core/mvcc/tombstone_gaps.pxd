@@ -15,13 +15,8 @@ cdef inline uint64_t gap_work_min(const Gaps *gaps) noexcept nogil:
     """A jump takes as long as about 16 steps."""
     return <uint64_t>16 << gaps.doublings
 
-# Moves *start past the gap that contains it, if any, and sets *stop to the start of the next gap
-# (empty: none). Returns False if a gap covers all keys from *start on. Both are valid until their
-# gaps change.
 cdef bint gaps_skip(const Gaps *gaps, kv_slice *start, kv_slice *stop) noexcept nogil
-# Adds the keys from `low` up to `high` (empty: all). With `after`, `low` itself is left out.
 cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept nogil
-# Takes a key out of its gap, because it was put. No scan may be open during this and the next two.
 cdef void gaps_remove(Gaps *gaps, kv_slice key) noexcept nogil
 cdef void gaps_make_room(Gaps *gaps) noexcept nogil
 cdef void gaps_clear(Gaps *gaps) noexcept nogil

@@ -76,6 +76,11 @@ cdef Gap erase(Gaps *gaps, Gap gap) noexcept nogil:
 
 
 cdef bint gaps_skip(const Gaps *gaps, kv_slice *start, kv_slice *stop) noexcept nogil:
+    """Moves *start past the gap that contains it, if any, and sets *stop to the start of the next.
+
+    *stop is empty if there is no next gap. Returns False if a gap covers all keys from *start on.
+    Both slices are valid until their gaps change.
+    """
     cdef Bounds *bounds = <Bounds *>gaps.bounds
     stop.n = 0
     if bounds == NULL:
@@ -89,6 +94,10 @@ cdef bint gaps_skip(const Gaps *gaps, kv_slice *start, kv_slice *stop) noexcept 
 
 
 cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept nogil:
+    """Adds the keys from `low` up to `high` (empty: all).
+
+    With `after`, `low` itself is left out.
+    """
     # The open scan may point into the gaps, so they can't be cleared now. gaps_make_room does that
     # before the next scan.
     if gaps.bytes > BYTES_MAX:
@@ -115,6 +124,7 @@ cdef void gaps_add(Gaps *gaps, kv_slice low, bint after, kv_slice high) noexcept
 
 
 cdef void gaps_remove(Gaps *gaps, kv_slice key) noexcept nogil:
+    """Takes a key out of its gap, because it was put. No scan may be open."""
     cdef Bounds *bounds = <Bounds *>gaps.bounds
     if bounds == NULL:
         return
@@ -138,6 +148,7 @@ cdef void gaps_remove(Gaps *gaps, kv_slice key) noexcept nogil:
 
 
 cdef void gaps_make_room(Gaps *gaps) noexcept nogil:
+    """Clears the gaps if they take too much memory. No scan may be open."""
     cdef int doublings = min(gaps.doublings + 1, DOUBLINGS_MAX)
     if gaps.bytes > BYTES_MAX:
         gaps_clear(gaps)
@@ -145,6 +156,7 @@ cdef void gaps_make_room(Gaps *gaps) noexcept nogil:
 
 
 cdef void gaps_clear(Gaps *gaps) noexcept nogil:
+    """Forgets all gaps, and frees their memory. No scan may be open."""
     cdef Bounds *bounds = <Bounds *>gaps.bounds
     del bounds
     gaps.bounds = NULL

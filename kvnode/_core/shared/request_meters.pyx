@@ -74,6 +74,7 @@ _find_series()
 
 
 cdef void meter_request(int kind, Code code) noexcept nogil:
+    """Counts an executed request. meter_applied publishes the count."""
     global applied_count
     applied[kind & (KINDS - 1)][SUCCEEDED if code == CODE_OK else FAILED] += 1
     applied_count += 1
@@ -87,7 +88,10 @@ cdef void meter_forget() noexcept nogil:
 
 
 cdef void meter_applied(uint64_t ns) noexcept nogil:
-    """The requests share one transaction, so each is recorded with the mean duration."""
+    """Publishes the requests counted since the last call, which took `ns` in total.
+
+    They share one transaction, so each is recorded with the mean duration.
+    """
     cdef uint64_t left = applied_count
     cdef int kind, failed
     if left == 0:
@@ -109,10 +113,12 @@ cdef void meter_applied(uint64_t ns) noexcept nogil:
 
 
 cdef void meter_range(Code code) noexcept nogil:
+    """Counts a range. meter_ranges publishes the count."""
     ranges[SUCCEEDED if code == CODE_OK else FAILED] += 1
 
 
 cdef void meter_response(int kind, bint failed, uint64_t ns, uint64_t times) noexcept nogil:
+    """Records `times` responses that took ns each. `failed` means that they had no outcome."""
     cdef int series = request_series[kind & (KINDS - 1)][failed]
     if series != NO_SERIES:
         REQUEST_TIME.observe(ns, times, series)
@@ -125,6 +131,10 @@ cdef void observe_ranges(bint failed, uint64_t ns, uint64_t waited_ns, uint64_t 
 
 
 cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
+    """Publishes the ranges counted since the last call.
+
+    They took `ns` in total to execute, and `waited_ns` each from their arrival.
+    """
     cdef int failed
     for failed in range(2):
         if ranges[failed]:
@@ -135,11 +145,12 @@ cdef void meter_ranges(uint64_t ns, uint64_t waited_ns) noexcept nogil:
 
 
 cdef void meter_long_range(Code code, uint64_t ns) noexcept nogil:
+    """Records a single range that took several turns."""
     observe_ranges(failed=code != CODE_OK, ns=ns, waited_ns=ns, n=1)
 
 
 cdef void meter_freed(uint64_t began_ns, uint64_t records, bint more) noexcept nogil:
-    """Records one step of deleting compacted records. `more`: further steps follow."""
+    """Records one step of garbage collection. `more` means that the pass is not finished."""
     global gc_since
     cdef uint64_t now = meter_now_ns()
     if gc_since == 0:

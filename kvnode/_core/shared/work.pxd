@@ -17,7 +17,6 @@ cdef enum:
 cdef void count_work(uint64_t units) noexcept nogil
 cpdef uint64_t work_done() noexcept nogil
 cpdef uint64_t work_clock() noexcept nogil
-# Like `work_clock() >= until`, for tight loops. It may notice the real time a few iterations late.
 cdef bint work_clock_reached(uint64_t until) noexcept nogil
 
 

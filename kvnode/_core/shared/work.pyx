@@ -84,6 +84,10 @@ cpdef uint64_t work_clock() noexcept nogil:
 
 
 cdef bint work_clock_reached(uint64_t until) noexcept nogil:
+    """Like `work_clock() >= until`, for tight loops.
+
+    It may notice the real time a few iterations late.
+    """
     if until == UINT64_MAX:  # no deadline
         return False
     # The coarse clock may jump by 4 ms during a read of 0.3 ms. Those 8,000 units would end its

@@ -29,13 +29,8 @@ ctypedef struct GcProgress:
     uint64_t pass_limit  # the revision at which the current pass ends
     DueWindow window
 
-# Returns whether anything is left to free up to `limit`.
 cdef bint gc_pending(const GcProgress *progress, uint64_t limit) noexcept nogil
 
-# Examines or deletes about `records_max` records in the writer's transaction, and returns how many
-# it deleted. The caller stores the progress and commits. The step also ends after `work_max` on the
-# work clock (shared/work), unless that is 0. It adds to *cleared_bytes how much it has reduced the
-# GC backlog. Over a whole pass, that is the size of the records that the pass examines.
 cdef int64_t gc_step(
     KeyWriter *writer,
     GcProgress *progress,

@@ -80,6 +80,7 @@ ctypedef struct DueRecord:
 
 
 cdef bint gc_pending(const GcProgress *progress, uint64_t limit) noexcept nogil:
+    """Returns whether anything is left to free up to `limit`."""
     if progress.window.due.n or progress.freed < limit or progress.cursor_main < limit:
         return True
     # The cursor (limit, 0) means "done". A later one means that the pass paused in that revision.
@@ -236,6 +237,13 @@ cdef int64_t gc_step(
     uint64_t work_max,
     uint64_t *cleared_bytes,
 ) except -1 nogil:
+    """Examines or deletes about `records_max` records, and returns how many it deleted.
+
+    It uses the writer's transaction. The caller stores the progress and commits. The step also ends
+    after `work_max` on the work clock (shared/work), unless that is 0. It adds to *cleared_bytes
+    how much it has reduced the GC backlog. Over a whole pass, that is the size of the records that
+    the pass examines.
+    """
     cdef DueWindow *window = &progress.window
     cdef int64_t deleted = 0
     cdef uint64_t deadline = work_clock_after(work_max)

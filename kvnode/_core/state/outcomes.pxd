@@ -5,16 +5,12 @@ from libc.stdint cimport int64_t, uint64_t
 from kvnode._core.bytes.buf cimport kv_buf, kv_rd, kv_slice
 from kvnode._core.codec.kv_messages cimport RespHeader
 
-# Returns the number of requests in a group's outcome, or -1 if it is malformed.
 cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil
 
-# Appends one result per request to the result group at `group_at`, each with its stored revision.
-# The outcome must have passed outcome_requests.
 cdef void put_results(
     RespHeader header, kv_slice outcome, kv_buf *out, size_t group_at
 ) noexcept nogil
 
-# Appends the response to one request, given the part of its outcome that follows the revision.
 cdef void put_response(
     kv_rd *reader, uint64_t kind, const RespHeader *header, kv_buf *out
 ) noexcept nogil

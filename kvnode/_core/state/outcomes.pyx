@@ -106,6 +106,7 @@ cdef bint skip_request(kv_rd *reader) noexcept nogil:
 
 
 cdef int64_t outcome_requests(kv_slice outcome) noexcept nogil:
+    """Returns the number of requests in a group's outcome, or -1 if it is malformed."""
     cdef int64_t n = 0
     cdef kv_rd reader
     kv_rd_init(&reader, outcome.p, outcome.n)
@@ -165,6 +166,10 @@ cdef void put_batch(kv_rd *reader, const RespHeader *header, kv_buf *out) noexce
 cdef void put_response(
     kv_rd *reader, uint64_t kind, const RespHeader *header, kv_buf *out
 ) noexcept nogil:
+    """Appends the response to one request.
+
+    `reader` is at the part of its outcome that follows the revision.
+    """
     cdef int64_t seen, id
     cdef bint changed = False
     cdef kv_rd ahead = reader[0]
@@ -188,6 +193,10 @@ cdef void put_response(
 cdef void put_results(
     RespHeader header, kv_slice outcome, kv_buf *out, size_t group_at
 ) noexcept nogil:
+    """Appends one result per request to the result group at `group_at`.
+
+    Each has its stored revision. The outcome must have passed outcome_requests.
+    """
     cdef Code code
     cdef uint64_t kind
     cdef bint partial, succeeded

@@ -45,13 +45,9 @@ ctypedef struct RequestExecutor:
 
 cdef void exec_init(RequestExecutor *executor, const kv_store *ops) noexcept nogil
 cdef void exec_free(RequestExecutor *executor) noexcept nogil
-# Makes `revision` the compact revision. The caller has checked it.
 cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil
-# Sets no_space and corrupt from executor.alarms.
 cdef void alarms_changed(RequestExecutor *executor) noexcept nogil
 
-# Executes one request, appends its outcome to `outcome`, and returns a Code. For CODE_OK it appends
-# the response to `out`, unless that is NULL. An `internal` request needs no permission.
 cdef Code exec_request(
     RequestExecutor *executor,
     const EnvelopeRequest *request,

@@ -283,6 +283,7 @@ cdef Code do_txn(RequestExecutor *executor, kv_slice body, kv_buf *out) except C
 
 
 cdef void compact_to(RequestExecutor *executor, int64_t revision) noexcept nogil:
+    """Makes `revision` the compact revision. The caller has checked it."""
     writer_set_compacted(&executor.writer, revision)
     executor.compact_dirty = True
     executor.budget.stored = 0
@@ -390,6 +391,7 @@ cdef Code do_batch(RequestExecutor *executor, int kind, kv_slice body) except CO
 # --- alarms ---------------------------------------------------------------------------------------
 
 cdef void alarms_changed(RequestExecutor *executor) noexcept nogil:
+    """Sets no_space and corrupt from executor.alarms."""
     cdef const StoredAlarm *alarms = <const StoredAlarm *>executor.alarms.p
     cdef size_t i
     executor.no_space = False
@@ -716,6 +718,11 @@ cdef Code exec_request(
     kv_buf *out,
     kv_buf *outcome,
 ) except CODE_RAISED nogil:
+    """Executes one request, appends its outcome to `outcome`, and returns a Code.
+
+    For CODE_OK it appends the response to `out`, unless that is NULL. An `internal` request needs
+    no permission.
+    """
     cdef size_t at = out.n if out != NULL else 0
     cdef Code code = CODE_OK
     cdef KeyWriter *writer = &executor.writer

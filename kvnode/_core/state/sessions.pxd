@@ -50,19 +50,14 @@ ctypedef bint (*UserFilter)(void *context, uint32_t user) except -1 nogil
 cdef inline size_t sessions_count(const SessionTable *table) noexcept nogil:
     return table.rows.n // sizeof(Session)
 
-# Replaces `old` bytes at offset `at` by `new` bytes, and returns where the caller must write them.
 cdef uint8_t *splice(kv_buf *buf, size_t at, size_t old, size_t new) except NULL nogil
 
 cdef void sessions_free(SessionTable *table) noexcept nogil
-# Asserts invariant 1, and that the counters agree with the sessions. For tests.
 cdef int sessions_check(const SessionTable *table) except -1
 cdef int sessions_load(SessionTable *table, StoreTxn txn) except -1 nogil
-# Writes the changed sessions to the store and deletes the removed ones.
 cdef int sessions_flush(SessionTable *table, StoreTxn txn) except -1 nogil
 
-# Returns NULL for an unknown id. The pointer is valid until any session is opened or ends.
 cdef Session *session_find(const SessionTable *table, uint64_t id) noexcept nogil
-# These execute KIND_SESSION_OPEN and KIND_SESSION_CLOSE, and return a Code.
 cdef Code session_open(
     SessionTable *table,
     uint64_t id,
@@ -74,22 +69,15 @@ cdef Code session_open(
 cdef Code session_close(
     SessionTable *table, uint64_t id, uint32_t user, uint64_t *state_hash
 ) except CODE_RAISED nogil
-# Ends the client sessions of the users that `selects` accepts, and returns their number.
 cdef int64_t sessions_end(
     SessionTable *table, UserFilter selects, void *context, uint64_t *state_hash
 ) except -1 nogil
 
-# Returns CODE_OK inside the deduplication window, CODE_OUTCOME_UNKNOWN below it,
-# CODE_WINDOW_EXCEEDED above it.
 cdef Code session_admits(const Session *session, uint64_t sequence, uint64_t lowest) noexcept nogil
-# Looks up the outcome of `sequence`. It is valid until the next session_keep or flush.
 cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil
-# Records a use of the session and drops the outcomes below `lowest`.
 cdef int session_touch(
     SessionTable *table, Session *session, uint64_t lowest, uint64_t index
 ) except -1 nogil
-# Stores a copy of the outcome, and evicts what exceeds the limits, which may end any session. Call
-# session_touch first.
 cdef int session_keep(
     SessionTable *table, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
 ) except -1 nogil

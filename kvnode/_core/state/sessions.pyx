@@ -156,6 +156,7 @@ cdef void *add_row(kv_buf *rows, size_t row_bytes, uint64_t id) except NULL nogi
 
 
 cdef Session *session_find(const SessionTable *table, uint64_t id) noexcept nogil:
+    """Returns NULL for an unknown id. The pointer is valid until any session is opened or ends."""
     return <Session *>find_row(&table.rows, sizeof(Session), id)
 
 
@@ -297,6 +298,7 @@ cdef Code session_open(
     uint64_t index,
     uint64_t *state_hash,
 ) except CODE_RAISED nogil:
+    """Executes a KIND_SESSION_OPEN."""
     cdef uint8_t flags = 0 if gateway else SESSION_CLIENT
     cdef Session *session = session_find(table, id)
     if id == 0:  # in a group, 0 means "no session"
@@ -319,6 +321,7 @@ cdef Code session_open(
 cdef Code session_close(
     SessionTable *table, uint64_t id, uint32_t user, uint64_t *state_hash
 ) except CODE_RAISED nogil:
+    """Executes a KIND_SESSION_CLOSE."""
     cdef Session *session = session_find(table, id)
     if session != NULL:
         if session.user != user:
@@ -330,6 +333,7 @@ cdef Code session_close(
 cdef int64_t sessions_end(
     SessionTable *table, UserFilter selects, void *context, uint64_t *state_hash
 ) except -1 nogil:
+    """Ends the client sessions of the users that `selects` accepts, and returns their number."""
     cdef size_t i
     cdef size_t kept = 0
     cdef size_t before = sessions_count(table)
@@ -351,6 +355,10 @@ cdef int64_t sessions_end(
 # --- the window -----------------------------------------------------------------------------------
 
 cdef Code session_admits(const Session *session, uint64_t sequence, uint64_t lowest) noexcept nogil:
+    """Returns CODE_OK if the sequence is inside the deduplication window.
+
+    Below it, the result is CODE_OUTCOME_UNKNOWN, and above it CODE_WINDOW_EXCEEDED.
+    """
     lowest = max(lowest, session.lowest)
     if sequence < lowest:
         return CODE_OUTCOME_UNKNOWN
@@ -381,6 +389,7 @@ cdef bint find_item(Session *session, uint64_t sequence, size_t *at) noexcept no
 
 
 cdef bint session_outcome(Session *session, uint64_t sequence, kv_slice *outcome) noexcept nogil:
+    """Looks up the outcome of `sequence`. It is valid until the next session_keep or flush."""
     cdef size_t at
     if not find_item(session, sequence, &at):
         return False
@@ -404,6 +413,7 @@ cdef int raise_lowest(SessionTable *table, Session *session, uint64_t lowest) ex
 cdef int session_touch(
     SessionTable *table, Session *session, uint64_t lowest, uint64_t index
 ) except -1 nogil:
+    """Records a use of the session and drops the outcomes below `lowest`."""
     session.last_index = index
     raise_lowest(table, session, lowest)
 
@@ -426,6 +436,10 @@ cdef int insert_item(Session *session, uint64_t sequence, kv_slice outcome) exce
 cdef int session_keep(
     SessionTable *table, Session *session, uint64_t sequence, kv_slice outcome, uint64_t *state_hash
 ) except -1 nogil:
+    """Stores a copy of the outcome, and evicts what exceeds the limits, which may end any session.
+
+    Call session_touch first.
+    """
     cdef int64_t before = held_bytes(session)
     insert_item(session, sequence, outcome)
     account(table, session, sessions=0, size=held_bytes(session) - before)
@@ -457,6 +471,7 @@ cdef int encode(kv_buf *buf, Session *session) except -1 nogil:
 
 
 cdef int sessions_flush(SessionTable *table, StoreTxn txn) except -1 nogil:
+    """Writes the changed sessions to the store and deletes the removed ones."""
     cdef uint8_t space[8]
     cdef kv_buf *record = &table.record
     cdef uint64_t id
@@ -548,6 +563,7 @@ cdef int check_window(const Session *session) except -1:
 
 
 cdef int sessions_check(const SessionTable *table) except -1:
+    """Asserts invariant 1, and that the counters agree with the sessions. For tests."""
     cdef const Session *session
     cdef size_t i
     sizes_by_owner = {}

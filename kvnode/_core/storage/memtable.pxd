@@ -112,18 +112,12 @@ cdef inline const ValueVersion *visible(
         ref = version_at(table, ref).older
     return version_at(table, ref) if ref else NULL
 
-# Return the node of `key`, or the first node whose key is not below `key`. NULL if there is none.
 cdef SkipListNode *table_find(const MappedTable *table, int tree, kv_slice key) noexcept nogil
 cdef SkipListNode *table_seek(const MappedTable *table, int tree, kv_slice key) noexcept nogil
 
-# Adds a version of `size` bytes, or a deletion if `size` is negative. The caller fills in the
-# value. Returns NULL if the table is full.
 cdef ValueVersion *table_write(MappedTable *table, int tree, kv_slice key, int size) noexcept nogil
-# Adds new nodes to the skip lists. The writer calls it before it scans a tree that it has changed.
 cdef void table_sort(MappedTable *table) noexcept nogil
-# Shows the versions since the last commit to readers. Returns False if the table is full.
 cdef bint table_commit(MappedTable *table, const Commit *commit) noexcept nogil
-# Discards the versions since the last commit. Takes time linear in the number of keys.
 cdef void table_abort(MappedTable *table) noexcept nogil
 
 

@@ -119,6 +119,7 @@ cdef SkipListNode *find_hashed(
 
 
 cdef SkipListNode *table_find(const MappedTable *table, int tree, kv_slice key) noexcept nogil:
+    """Returns the node of `key`, or NULL."""
     return find_hashed(table, tree, key, hash_of(table, tree, key))
 
 
@@ -158,6 +159,7 @@ cdef inline bint step_search(const MappedTable *table, SkipListSearch *search) n
 
 
 cdef SkipListNode *table_seek(const MappedTable *table, int tree, kv_slice key) noexcept nogil:
+    """Returns the first node whose key is not below `key`, or NULL."""
     cdef SkipListSearch search
     start_search(table, &search, tree, key)
     while step_search(table, &search):
@@ -218,8 +220,11 @@ cdef void link(MappedTable *table, SkipListNode *node, SkipListNode **before) no
 
 
 cdef void table_sort(MappedTable *table) noexcept nogil:
-    # Adds the nodes that so far are only in the hash index to their skip lists.
-    # A search mostly waits for memory. These are interleaved, so that their waits overlap.
+    """Adds the nodes that so far are only in the hash index to their skip lists.
+
+    The writer calls it before it scans a tree that it has changed. A search mostly waits for
+    memory, so the searches are interleaved, and their waits overlap.
+    """
     cdef SkipListSearch searches[UNSORTED_MAX]
     cdef bint searching = True
     cdef int i
@@ -263,7 +268,10 @@ cdef SkipListNode *find_or_add(MappedTable *table, int tree, kv_slice key) noexc
 
 
 cdef ValueVersion *table_write(MappedTable *table, int tree, kv_slice key, int size) noexcept nogil:
-    """Returns a version whose value the caller fills in. A negative size deletes the key."""
+    """Adds a version of `size` bytes, or a deletion if `size` is negative.
+
+    Returns the version, whose value the caller fills in, or NULL if the table is full.
+    """
     cdef SkipListNode *node = find_or_add(table, tree, key)
     if node == NULL:
         return NULL
@@ -278,6 +286,7 @@ cdef ValueVersion *table_write(MappedTable *table, int tree, kv_slice key, int s
 
 
 cdef bint table_commit(MappedTable *table, const Commit *commit) noexcept nogil:
+    """Shows the versions since the last commit to readers. Returns False if the table is full."""
     cdef Ref ref = allocate(table, &table.header.version_bytes, sizeof(Commit))
     if ref:
         table_sort(table)
@@ -287,6 +296,7 @@ cdef bint table_commit(MappedTable *table, const Commit *commit) noexcept nogil:
 
 
 cdef void table_abort(MappedTable *table) noexcept nogil:
+    """Discards the versions since the last commit. Takes time linear in the number of keys."""
     cdef SkipListNode *node
     cdef int tree
     table_sort(table)

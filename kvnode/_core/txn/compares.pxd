@@ -26,9 +26,6 @@ ctypedef struct CompareRun:
     uint64_t work  # of the last step (work_budget.pxd)
     Passes *passes  # where it counts as a pass, or NULL; only for a compare that never pauses
 
-# Compares until it has spent `cost_max` (txn/work_budget) or `work_max` (shared/work); 0 =
-# unbounded. Only the cost is the same on all members. Returns STATUS_OK when run.holds is known,
-# STATUS_TOO_LARGE at `cost_max`, STATUS_PAUSED at `work_max`, or a failure.
 cdef Status compare_step(
     CompareRun *run,
     const CompareView *view,
@@ -37,5 +34,4 @@ cdef Status compare_step(
     uint64_t work_max,
 ) noexcept nogil
 
-# Checks the revision of a Range inside a Txn, and returns a Code.
 cdef Code check_range_op(const RangeReq *request, int64_t current, int64_t compacted) noexcept nogil

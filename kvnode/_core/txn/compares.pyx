@@ -137,6 +137,11 @@ cdef Status compare_step(
     uint64_t cost_max,
     uint64_t work_max,
 ) noexcept nogil:
+    """Compares until it has spent `cost_max` (txn/work_budget) or `work_max` (shared/work).
+
+    A limit of 0 means none. Only the cost is the same on all members. Returns STATUS_OK when
+    run.holds is known, STATUS_TOO_LARGE at `cost_max`, STATUS_PAUSED at `work_max`, or a failure.
+    """
     cdef kv_slice start = kv_slice(run.at.p, run.at.n)
     cdef IndexIter index_iter
     cdef KeyValue kv
@@ -195,6 +200,7 @@ cdef Status compare_step(
 cdef Code check_range_op(
     const RangeReq *request, int64_t current, int64_t compacted
 ) noexcept nogil:
+    """Checks the revision of a Range inside a Txn, and returns a Code."""
     if request.revision > current:
         return CODE_FUTURE_REV
     if request.revision != 0 and request.revision < compacted:

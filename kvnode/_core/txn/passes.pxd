@@ -14,13 +14,10 @@ ctypedef struct Passes:
 cdef inline bint passes_failed(const Passes *passes) noexcept nogil:
     return passes.segments.err or passes.starts.err
 
-# Forgets all passes, and frees their memory.
 cdef void passes_clear(Passes *passes) noexcept nogil
 
-# A scan reports each key, and then its range. `passes` is NULL for a scan that is no pass.
 cdef void pass_visit(Passes *passes, kv_slice key, uint64_t work) noexcept nogil
 cdef void pass_end(Passes *passes, kv_slice start, kv_slice range_end) noexcept nogil
-# Replaces pass_end if the scan has stopped at the key `last`.
 cdef void pass_end_early(
     Passes *passes, kv_slice start, kv_slice range_end, kv_slice last
 ) noexcept nogil

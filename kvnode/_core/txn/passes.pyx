@@ -82,17 +82,20 @@ cdef size_t split_at(Passes *passes, kv_slice key) noexcept nogil:
 
 
 cdef void passes_clear(Passes *passes) noexcept nogil:
+    """Forgets all passes, and frees their memory."""
     passes.free_work = 0
     kv_buf_free(&passes.segments)
     kv_buf_free(&passes.starts)
 
 
 cdef void pass_visit(Passes *passes, kv_slice key, uint64_t work) noexcept nogil:
+    """Notes a key that a scan has visited. `passes` is NULL for a scan that is no pass."""
     if passes != NULL and passes_before(passes, first_after(passes, key)) < free_passes:
         passes.free_work += work
 
 
 cdef void pass_end(Passes *passes, kv_slice start, kv_slice range_end) noexcept nogil:
+    """Counts a pass over a range, after pass_visit has noted its keys. `passes` may be NULL."""
     cdef size_t index
     cdef bint has_end = range_end.n != 1 or range_end.p[0] != 0
     if passes == NULL or (has_end and kv_slice_cmp(start, range_end) >= 0):
@@ -109,7 +112,10 @@ cdef void pass_end(Passes *passes, kv_slice start, kv_slice range_end) noexcept 
 cdef void pass_end_early(
     Passes *passes, kv_slice start, kv_slice range_end, kv_slice last
 ) noexcept nogil:
-    """Counts a pass that has stopped at the key `last`, so the keys after it keep their count."""
+    """Replaces pass_end if the scan has stopped at the key `last`.
+
+    The keys after it keep their count.
+    """
     cdef uint8_t successor[SHORT_KEY_MAX + 1]
     # Copies of long keys could take gigabytes. So after such a key, the whole range counts.
     if last.n <= SHORT_KEY_MAX:

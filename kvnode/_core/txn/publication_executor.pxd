@@ -5,8 +5,6 @@ from kvnode._core.shared.codes cimport CODE_RAISED, Code
 from kvnode._core.txn.work_budget cimport Budget
 from kvnode._core.txn.writer cimport KeyWriter
 
-# Executes a publication and returns CODE_OK, or refuses it without writing. The caller ends the
-# request (writer_end).
 cdef Code publish(
     KeyWriter *writer, Budget *budget, const Publication *publication
 ) except CODE_RAISED nogil

@@ -267,6 +267,10 @@ cdef bint admit_message(
 cdef Code publish(
     KeyWriter *writer, Budget *budget, const Publication *publication
 ) except CODE_RAISED nogil:
+    """Executes a publication and returns CODE_OK, or refuses it without writing.
+
+    The caller ends the request (writer_end).
+    """
     cdef EncodedList puts = publication.puts
     cdef EncodedList deletes = publication.deletes
     cdef DeleteReq delete = DeleteReq(

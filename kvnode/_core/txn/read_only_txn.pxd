@@ -39,15 +39,11 @@ ctypedef struct ReadOnlyTxn:
     size_t sort_bytes_max  # for a sorted Range; set it before each step
     Code code  # why the Txn is refused, or CODE_OK
 
-# Starts a valid Txn without writes at the reader's revision. `body` must outlive it.
 cdef Status read_txn_init(
     ReadOnlyTxn *txn, RangeReader reader, kv_slice body, const RespHeader *head
 ) noexcept nogil
-# Runs one step of the current pass, with the budgets and results of range_step. STATUS_OK ends the
-# pass. After the first pass, check txn.code. The second appends the TxnResponse to `out`.
 cdef Status read_txn_step(
     ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max, kv_buf *out
 ) noexcept nogil
-# Returns the memory of the decoded request and the parts.
 cdef size_t read_txn_bytes(const ReadOnlyTxn *txn) noexcept nogil
 cdef void read_txn_free(ReadOnlyTxn *txn) noexcept nogil

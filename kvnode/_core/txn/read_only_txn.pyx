@@ -73,6 +73,7 @@ cdef void find_lowest(ReadOnlyTxn *txn, const Op *ops, size_t n) noexcept nogil:
 cdef Status read_txn_init(
     ReadOnlyTxn *txn, RangeReader reader, kv_slice body, const RespHeader *head
 ) noexcept nogil:
+    """Starts a valid Txn without writes at the reader's revision. `body` must outlive it."""
     # reader.heads does not tell "never compacted" from "compacted at 0", but etcd's Txn does.
     cdef StoredCompaction compaction
     cdef Status rc = read_compaction(reader.txn, &compaction, if_never=NEVER_COMPACTED)
@@ -90,6 +91,7 @@ cdef Status read_txn_init(
 
 
 cdef size_t read_txn_bytes(const ReadOnlyTxn *txn) noexcept nogil:
+    """Returns the memory of the decoded request and the parts."""
     return kv_arena_bytes(&txn.arena) + revisions_bytes(&txn.range.stamped)
 
 
@@ -266,6 +268,11 @@ cdef Status emit(
 cdef Status read_txn_step(
     ReadOnlyTxn *txn, RangeReader reader, uint64_t work_max, size_t bytes_max, kv_buf *out
 ) noexcept nogil:
+    """Runs one step of the current pass, with the budgets and results of range_step.
+
+    STATUS_OK ends the pass. After the first pass, check txn.code. The second appends the
+    TxnResponse to `out`.
+    """
     cdef size_t out_max = out.n + bytes_max
     cdef Status rc
     cdef uint64_t now = work_clock()

@@ -26,7 +26,6 @@ cdef enum:
     EVENT_BACKUP = 16
     EVENT_LEASE_OWNER = 17
 
-# An event has up to three numbers. Those that are left out count as 0.
 cdef void fold_event(
     uint64_t *state_hash, uint64_t tag, uint64_t first, uint64_t second=*, uint64_t third=*
 ) noexcept nogil

@@ -25,6 +25,7 @@ kv_crc_init()
 cdef void fold_event(
     uint64_t *state_hash, uint64_t tag, uint64_t first, uint64_t second=0, uint64_t third=0
 ) noexcept nogil:
+    """Folds an event with up to three numbers into the hash. Those left out count as 0."""
     cdef uint64_t[4] head = [tag, first, second, third]
     fold_crc(state_hash, kv_crc32c(0, head, sizeof(head)))
 
@@ -37,6 +38,7 @@ cdef void fold_event_with_data(
     uint64_t second=0,
     uint64_t third=0,
 ) noexcept nogil:
+    """Like fold_event, for an event that also has bytes."""
     cdef uint64_t[4] head = [tag, first, second, third]
     cdef uint32_t crc = kv_crc32c(0, head, sizeof(head))
     fold_crc(state_hash, kv_crc32c(crc, data.p, data.n))

@@ -30,11 +30,8 @@ ctypedef struct TxnRun:
     kv_buf *tail  # the part of the outcome after the revision
     bint partial  # the response cannot be rebuilt from the outcome
 
-# Executes a transaction and returns CODE_OK, or refuses it without writing. The caller ends the
-# request (writer_end) and checks `err` of both buffers.
 cdef Code txn_run(
     TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail
 ) except CODE_RAISED nogil
 
-# Returns whether any branch contains a put, including nested transactions.
 cdef bint txn_has_put(const TxnReq *request) noexcept nogil

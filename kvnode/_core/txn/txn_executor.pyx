@@ -89,6 +89,7 @@ cdef bint ops_have_put(const Op *ops, size_t n) noexcept nogil:
 
 
 cdef bint txn_has_put(const TxnReq *request) noexcept nogil:
+    """Returns whether any branch contains a put, including nested transactions."""
     if ops_have_put(request.success, request.success_n):
         return True
     return ops_have_put(request.failure, request.failure_n)
@@ -295,6 +296,10 @@ cdef int run_branch(TxnRun *run, const TxnReq *request, const RespHeader *header
 cdef Code txn_run(
     TxnRun *run, const TxnReq *request, kv_buf *out, kv_buf *tail
 ) except CODE_RAISED nogil:
+    """Executes a transaction and returns CODE_OK, or refuses it without writing.
+
+    The caller ends the request (writer_end) and checks `err` of both buffers.
+    """
     kv_buf_clear(&run.path)
     kv_buf_clear(&run.deletes)
     run.at = 0

@@ -80,26 +80,18 @@ cdef inline Passes *passes_for(Budget *budget, kv_slice range_end) noexcept nogi
         return NULL
     return &budget.passes
 
-# Starts a request from an entry of this format.
 cdef void reset_work(Budget *budget, uint8_t format) noexcept nogil
-# Counts the work of one operation. Returns CODE_OK or CODE_TOO_MUCH_WORK.
 cdef Code charge_work(Budget *budget, uint64_t work) noexcept nogil
-# The same for work that is never free, because it takes far more than one pass over the keys.
 cdef Code charge_fully(Budget *budget, uint64_t work) noexcept nogil
-# Counts logical bytes, or returns CODE_NO_SPACE. This must be the last check before the writes.
 cdef Code charge_space(Budget *budget, uint64_t size) noexcept nogil
-# Checks a put against the state, charges its work, and adds its logical bytes to *stored.
 cdef Code admit_put(
     KeyWriter *writer, Budget *budget, const PutReq *request, uint64_t *stored
 ) except CODE_RAISED nogil
 
-# These measure a checked operation against the current state, without executing it. The result
-# includes the free work that they add to `passes`, and must be charged next.
 cdef int measure_put(KeyWriter *writer, const PutReq *request, PutCost *cost) except -1 nogil
 cdef int64_t delete_cost(
     KeyWriter *writer, const DeleteReq *request, Passes *passes
 ) except -1 nogil
-# It stops early above work_max, unless that is 0.
 cdef int64_t range_cost(
     KeyWriter *writer, const RangeReq *request, Passes *passes, uint64_t work_max
 ) except -1 nogil

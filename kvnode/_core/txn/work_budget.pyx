@@ -44,6 +44,7 @@ cdef uint8_t format_free_passes = FORMAT_FREE_PASSES
 
 
 cdef void reset_work(Budget *budget, uint8_t format) noexcept nogil:
+    """Starts a request from an entry of this format."""
     budget.work = budget.largest = 0
     budget.shared = budget.writeless = budget.was_exhausted = False
     budget.has_free_passes = format >= format_free_passes
@@ -59,14 +60,20 @@ cdef void check_charged(Budget *budget) noexcept nogil:
 
 
 cdef Code charge_work(Budget *budget, uint64_t work) noexcept nogil:
-    """Charges an operation that is free if it stays the most expensive one (invariant 2)."""
+    """Charges an operation that is free if it stays the most expensive one (invariant 2).
+
+    Returns CODE_OK or CODE_TOO_MUCH_WORK.
+    """
     if not is_readers_batch(budget):
         budget.largest = max(budget.largest, work)
     return charge_fully(budget, work)
 
 
 cdef Code charge_fully(Budget *budget, uint64_t work) noexcept nogil:
-    """Charges work that never counts as the most expensive operation."""
+    """Like charge_work, for work that never counts as the most expensive operation.
+
+    Such work takes far more than one pass over the keys, so it is never free.
+    """
     budget.work += work
     if checks_invariants:
         check_charged(budget)
@@ -74,6 +81,10 @@ cdef Code charge_fully(Budget *budget, uint64_t work) noexcept nogil:
 
 
 cdef Code charge_space(Budget *budget, uint64_t size) noexcept nogil:
+    """Counts logical bytes, or returns CODE_NO_SPACE.
+
+    This must be the last check before the writes.
+    """
     # A work_max of 0 switches off all bounds, for the replay of etcd's WAL.
     if size == 0 or budget.work_max == 0:
         return CODE_OK
@@ -103,6 +114,7 @@ cdef int64_t size_at(
 
 
 cdef int measure_put(KeyWriter *writer, const PutReq *request, PutCost *cost) except -1 nogil:
+    """Measures a checked put against the current state, without executing it."""
     cdef uint64_t old = 0
     cdef IndexEntry entry
     cost.work = 0
@@ -118,6 +130,7 @@ cdef int measure_put(KeyWriter *writer, const PutReq *request, PutCost *cost) ex
 cdef Code admit_put(
     KeyWriter *writer, Budget *budget, const PutReq *request, uint64_t *stored
 ) except CODE_RAISED nogil:
+    """Checks a put against the state, charges its work, and adds its logical bytes to *stored."""
     cdef PutCost cost
     cdef Code code = put_prepare(writer, request)
     if code != CODE_OK:
@@ -130,6 +143,10 @@ cdef Code admit_put(
 cdef int64_t delete_cost(
     KeyWriter *writer, const DeleteReq *request, Passes *passes
 ) except -1 nogil:
+    """Measures a checked delete against the current state, without executing it.
+
+    The result includes the free work that this adds to `passes`, and must be charged next.
+    """
     cdef uint64_t key_work
     cdef uint64_t work = start_cost(request.range_end)
     cdef IndexIter index_iter
@@ -163,6 +180,7 @@ cdef int64_t records_read_max(const RangeReq *request) noexcept nogil:
 cdef int64_t range_cost(
     KeyWriter *writer, const RangeReq *request, Passes *passes, uint64_t work_max
 ) except -1 nogil:
+    """Like delete_cost, for a checked Range. It stops early above work_max, unless that is 0."""
     cdef uint64_t size, key_work
     cdef uint64_t work = start_cost(request.range_end)
     cdef uint64_t revision = request.revision if request.revision > 0 else writer.revision

@@ -45,17 +45,13 @@ ctypedef struct KeyWriter:
 
 cdef void writer_init(KeyWriter *writer, const kv_store *ops) noexcept nogil
 cdef void writer_free(KeyWriter *writer) noexcept nogil
-# Stores the clock intervals and the key counts, which are gathered in memory. Call it before a
-# commit.
 cdef int writer_flush(KeyWriter *writer) except -1 nogil
-# Compares the gaps with the whole index of the newest snapshot, if invariants are checked.
 cdef void writer_check_gaps(const KeyWriter *writer) noexcept nogil
 
 cdef inline void writer_set_compacted(KeyWriter *writer, int64_t revision) noexcept nogil:
     writer.compacted = revision
     writer.gaps.compacted = revision
 
-# Starts to iterate over the keys of a range that the budget counts.
 cdef void writer_scan(
     KeyWriter *writer, IndexIter *index_iter, kv_slice start, kv_slice end
 ) noexcept nogil
@@ -80,11 +76,8 @@ cdef inline kv_slice next_key(const kv_buf *keys, size_t *at) noexcept nogil:
     at[0] += 4 + key.n
     return key
 
-# Checks a put's lease, ignore_value and ignore_lease against the state.
 cdef Code put_prepare(KeyWriter *writer, const PutReq *request) except CODE_RAISED nogil
 
-# These execute a checked operation. Unless `out` is NULL, they set header.revision and append the
-# response. write_delete returns the number of keys deleted.
 cdef int write_put(
     KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil
@@ -95,11 +88,8 @@ cdef int read_range(
     KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil
 
-# Deletes the keys listed in writer.keys, which must be live. Returns their number.
 cdef int64_t delete_keys(KeyWriter *writer) except -1 nogil
 
-# Reads the value of a live key. It is valid until the writer is used again.
 cdef int read_value(KeyWriter *writer, const IndexEntry *entry, kv_slice *value) except -1 nogil
 
-# Returns STATUS_OK if the lease exists, STATUS_NOT_FOUND if not, or STATUS_FAILED.
 cdef Status find_lease(StoreTxn txn, int64_t lease) noexcept nogil

@@ -96,6 +96,10 @@ cdef void writer_free(KeyWriter *writer) noexcept nogil:
 
 
 cdef int writer_flush(KeyWriter *writer) except -1 nogil:
+    """Stores the clock intervals and the key counts, which are gathered in memory.
+
+    Call it before a commit.
+    """
     must(intervals_store(&writer.intervals, writer.txn))
     counter_flush(&writer.counter, writer.txn)
 
@@ -105,6 +109,7 @@ cdef int writer_flush(KeyWriter *writer) except -1 nogil:
 cdef void writer_scan(
     KeyWriter *writer, IndexIter *index_iter, kv_slice start, kv_slice end
 ) noexcept nogil:
+    """Starts to iterate over the keys of a range that the budget counts."""
     iter_init(index_iter, writer.txn, start, end)
     iter_use_gaps(index_iter, &writer.gaps)
 
@@ -119,6 +124,7 @@ cdef int read_entry(KeyWriter *writer, const IndexEntry *entry, kv_slice *messag
 
 
 cdef int read_value(KeyWriter *writer, const IndexEntry *entry, kv_slice *value) except -1 nogil:
+    """Reads the value of a live key. It is valid until the writer is used again."""
     cdef kv_slice message
     cdef KeyValue kv
     read_entry(writer, entry, &message)
@@ -130,6 +136,10 @@ cdef int read_value(KeyWriter *writer, const IndexEntry *entry, kv_slice *value)
 cdef int read_range(
     KeyWriter *writer, const RangeReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
+    """Executes a checked Range.
+
+    Unless `out` is NULL, it sets header.revision and appends the response.
+    """
     cdef Code code
     # A read changes nothing, so it is skipped if nobody will get its response: either this member
     # does not respond, or `out` has passed `out_max`, the memory that it has for responses.
@@ -160,6 +170,7 @@ cdef int read_range(
 
 
 cdef Status find_lease(StoreTxn txn, int64_t lease) noexcept nogil:
+    """Returns STATUS_OK if the lease exists, STATUS_NOT_FOUND if not, or STATUS_FAILED."""
     cdef uint8_t space[8]
     cdef kv_slice value
     return store_get(txn, TREE_LEASES, id_key(space, lease), &value)
@@ -243,6 +254,7 @@ cdef bint write_key(
 
 
 cdef Code put_prepare(KeyWriter *writer, const PutReq *request) except CODE_RAISED nogil:
+    """Checks a put's lease, ignore_value and ignore_lease against the state."""
     cdef IndexEntry entry
     if request.lease and not exists(find_lease(writer.txn, request.lease)):
         return CODE_LEASE_NOT_FOUND
@@ -272,6 +284,10 @@ cdef int keep_old(KeyWriter *writer, const PutReq *request, KeyValue *kv) except
 cdef int write_put(
     KeyWriter *writer, const PutReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
+    """Executes a checked put.
+
+    Unless `out` is NULL, it sets header.revision and appends the response.
+    """
     # write_key fills in create_revision and version from the index.
     cdef KeyValue kv = KeyValue(
         key=request.key,
@@ -314,6 +330,7 @@ cdef bint delete_key(KeyWriter *writer, kv_slice key, IndexEntry *old) except -1
 
 
 cdef int64_t delete_keys(KeyWriter *writer) except -1 nogil:
+    """Deletes the keys listed in writer.keys, which must be live. Returns their number."""
     cdef uint32_t before = writer.sub
     cdef size_t at = 0
     cdef IndexEntry old
@@ -335,6 +352,10 @@ cdef int add_prev(KeyWriter *writer, const IndexEntry *entry) except -1 nogil:
 cdef int64_t write_delete(
     KeyWriter *writer, const DeleteReq *request, RespHeader *header, kv_buf *out
 ) except -1 nogil:
+    """Executes a checked delete, and returns the number of keys deleted.
+
+    Unless `out` is NULL, it sets header.revision and appends the response.
+    """
     cdef bint with_prev = request.prev_kv and out != NULL
     cdef int64_t deleted
     cdef IndexIter index_iter
@@ -385,6 +406,7 @@ cdef int check_prepared(KeyWriter *writer, const PutReq *request) except -1 nogi
 
 
 cdef void writer_check_gaps(const KeyWriter *writer) noexcept nogil:
+    """Compares the gaps with the whole index of the newest snapshot, if invariants are checked."""
     cdef uint64_t work_before = work_done()
     cdef StoreTxn txn = StoreTxn(ops=writer.txn.ops, handle=NULL)
     cdef kv_slice all_keys = kv_slice(<const uint8_t *>b"\0", 1)

@@ -24,5 +24,4 @@ cdef class WatcherCensus:
 
     cdef int add_stream(self, WatchStream *stream) except -1
     cdef int add_group(self, WatcherGroup *group, int state) except -1
-    # Call it after all streams have been added.
     cdef int check_interests(self) except -1

@@ -92,6 +92,7 @@ cdef class WatcherCensus:
         return 0
 
     cdef int check_interests(self) except -1:
+        """Checks the interests. Call it after all streams have been added."""
         cdef Interest *interest
         cdef InterestCounts counts
         cdef size_t at_head, lagging

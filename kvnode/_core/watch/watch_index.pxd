@@ -16,13 +16,9 @@ cdef class InterestIndex:
     cdef uint64_t random
     cdef vector[Interest *] matches
 
-    # Returns a new reference to the interest in this key or interval. Creates it if necessary.
     cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL
-    # Drops a reference. The last one frees the interest.
     cdef void release(self, Interest *interest) noexcept
-    # Sets `matches` to the interests that contain `key`.
     cdef int find(self, kv_slice key) except -1 nogil
-    # Asserts that the table and the tree are intact. Returns the number of interests. For tests.
     cdef size_t check(self) except? 0
     cdef Interest **link_to(self, kv_slice key, uint64_t hash) noexcept nogil
     cdef int grow(self) except -1

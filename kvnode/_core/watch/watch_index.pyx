@@ -212,6 +212,10 @@ cdef class InterestIndex:
         return 0
 
     cdef Interest *acquire(self, kv_slice key, kv_slice end, int kind) except NULL:
+        """Returns a new reference to the interest in this key or interval.
+
+        Creates it if necessary.
+        """
         cdef Interest *node = self.root
         cdef Interest **link
         cdef Interest probe  # holds the search key; it never enters the index
@@ -239,6 +243,7 @@ cdef class InterestIndex:
         return node
 
     cdef void release(self, Interest *node) noexcept:
+        """Drops a reference. The last one frees the interest."""
         node.refs -= 1
         if node.refs:
             return
@@ -250,6 +255,7 @@ cdef class InterestIndex:
         free(node)
 
     cdef int find(self, kv_slice key) except -1 nogil:
+        """Sets `matches` to the interests that contain `key`."""
         cdef Interest *node = self.link_to(key, self.hash_of(key))[0] if self.keys else NULL
         self.matches.clear()
         if node != NULL:
@@ -259,6 +265,10 @@ cdef class InterestIndex:
         return 0
 
     cdef size_t check(self) except? 0:
+        """Asserts that the table and the tree are intact.
+
+        Returns the number of interests. For tests.
+        """
         cdef size_t keys = 0
         for node in self.buckets:
             while node != NULL:
