@@ -90,6 +90,12 @@ TEST_IMPORT = re.compile(r"^\s*(?:from|import) tests\.[\w., ]*\btest_\w+", re.MU
 C_CLASS = re.compile(r"^cdef class (\w+)(?:\((\w+)\))?:.*\n((?: .*\n|\n)*)", re.MULTILINE)
 UNSAFE = re.compile(r"\b(recv_pyobj|send_pyobj|pickle\.|marshal\.loads|eval\(|exec\()")
 STRING_OR_COMMENT = re.compile(r"""("{3}|'{3}|"|')(?:\\.|[^\\])*?\1|#[^\n]*""", re.DOTALL)
+# A function's signature, and the comment before it. A heading, as in "# --- input ---", is none.
+C_FUNCTION = re.compile(
+    r"^(?P<before> *#(?! ---).*\n+)?(?: *@.*\n)*"
+    r" *cp?def [^(#=\n]*?(?P<name>\w+)\((?P<rest>\n(?: .*\n)*? *\).*|.*)$",
+    re.MULTILINE,
+)
 
 
 def tool(name: str, *arguments: str) -> list[str]:
@@ -374,11 +380,37 @@ def check_renames() -> list[str]:
     ]
 
 
-def check_sizes() -> list[str]:
+def check_contracts() -> list[str]:
+    """Finds comments on the functions that a .pxd only declares. They belong at the body."""
     out = []
     for path in sources():
-        limit = LINES_MAX.get(path.suffix)
-        lines = len(path.read_text().splitlines())
+        if path.suffix == ".pxd":
+            for function in C_FUNCTION.finditer(path.read_text()):
+                has_body = re.sub(r"#.*", "", function["rest"]).rstrip().endswith(":")
+                if not has_body and (function["before"] or "#" in function["rest"]):
+                    place, name = path.relative_to(ROOT), function["name"]
+                    out.append(f"{place}: move the comment on {name} to the function's docstring")
+    return out
+
+
+def comment_lines(text: str) -> int:
+    """Counts the lines of Python or Cython that have only a comment or a part of a docstring."""
+    return sum(
+        found[0].count("\n") + 1
+        for found in STRING_OR_COMMENT.finditer(text)
+        if found[0].startswith(("#", '"""'))
+        and not text[text.rfind("\n", 0, found.start()) + 1 : found.start()].strip()
+    )
+
+
+def check_sizes() -> list[str]:
+    """Comments in Python and Cython don't count, so that nobody shortens them to fit."""
+    out = []
+    for path in sources():
+        limit, text = LINES_MAX.get(path.suffix), path.read_text()
+        lines = len(text.splitlines())
+        if limit and lines > limit and path.suffix != ".h":
+            lines -= comment_lines(text)
         if limit and lines > limit:
             out.append(f"{path.relative_to(ROOT)}: {lines} lines, but the limit is {limit}")
     return out
@@ -420,6 +452,7 @@ CHECKS: dict[str, Callable[[], list[str]]] = {
     "test-imports": check_test_imports,
     "results": check_results,
     "renames": check_renames,
+    "contracts": check_contracts,
     "sizes": check_sizes,
     "outside": check_outside,
 }

@@ -122,3 +122,37 @@ def test_a_rename_by_pathlib_is_found(
     (tmp_path / "kvnode").mkdir()
     (tmp_path / "kvnode/a.py").write_text(call)
     assert len(checks.check_renames()) == findings
+
+
+@pytest.mark.parametrize(
+    ("text", "is_found"),
+    [
+        ("# Returns NULL.\ncdef Node *find(int key) noexcept", True),
+        ("# These return NULL.\n\ncdef Node *find(int key)", True),
+        ("cdef class A:\n    # Slow.\n    @cython.locals(a=int)\n    cpdef find(self)", True),
+        ("cdef Node *find(int key)  # or NULL", True),
+        ("cdef Node *find(\n    int key,  # not 0\n) noexcept", True),
+        ("# --- lookups ---\n\ncdef Node *find(int key)", False),
+        ("cdef int size  # in bytes\ncdef Node *find(int key)", False),
+        ("cdef inline int size():\n    # A local.\n    cdef Node *node = find(1)", False),
+        ("# A node.\ncdef class Node(Base):\n    # In bytes.\n    cdef int size", False),
+        ("# Returns NULL.\ncdef inline Node *find(\n    int key\n):  # a\n    return NULL", False),
+    ],
+)
+def test_a_contract_in_a_pxd_is_found(core: Path, text: str, is_found: bool) -> None:
+    (core / "a.pxd").write_text(text + "\n")
+    finding = "kvnode/_core/wal/a.pxd: move the comment on find to the function's docstring"
+    assert checks.check_contracts() == ([finding] if is_found else [])
+
+
+@pytest.mark.parametrize("suffix", [".py", ".pyx"])
+def test_only_code_counts_toward_the_size_of_a_module(core: Path, suffix: str) -> None:
+    limit, path = checks.LINES_MAX[suffix], core / f"a{suffix}"
+    comments = '"""A summary.\n\nMore.\n"""\n    # A comment.\n'
+    code = 'text = """\n# in a string\n"""\n' + "a = 1  # one\n" * (limit - 3)
+    path.write_text(comments + code)
+    assert not checks.check_sizes()
+    path.write_text(comments + code + "a = 2\n")
+    assert checks.check_sizes() == [
+        f"kvnode/_core/wal/a{suffix}: {limit + 1} lines, but the limit is {limit}"
+    ]
