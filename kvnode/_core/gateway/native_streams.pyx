@@ -17,7 +17,7 @@ from libc.string cimport memcpy
 
 from kvnode._core.codec.native cimport RESPONSE_EXECUTED, RESPONSE_MORE, RESPONSE_PART, PART_BYTES
 from kvnode._core.gateway.native_connections cimport in_use, key_of
-from kvnode._core.http2.stream_state cimport Stream
+from kvnode._core.http2.stream_state cimport Stream, has_finished
 from kvnode._core.shared.codes cimport CODE_CANCELLED, CODE_OK, KIND_WATCH, Code
 
 from kvnode.base.codes import REQUESTS, code_of
@@ -59,7 +59,7 @@ cdef class NativeStream(LocalClient):
         if stream == NULL:
             return 0  # its last response is about to be sent
         self.feed(stream, p, n)
-        if not stream.finished and not stream.route.client_streams:
+        if not has_finished(stream) and not stream.route.client_streams:
             self.streams.call_input.half_close(stream)
         return 0
 
@@ -95,7 +95,7 @@ cdef class NativeStream(LocalClient):
             )
             self.streams.take_output(stream, dst, n)
             self.window -= n  # a message that has begun may make it negative
-        if stream.finished:
+        if has_finished(stream):
             code, detail = code_of(
                 stream.status, stream.text.p[: stream.text.n].decode("utf-8", "replace")
             )

@@ -8,8 +8,8 @@ its method. Invalid input ends the call with grpc-go's status and text.
 A message starts with a 5-byte prefix: u8 compressed, u32 big-endian length.
     00 00 00 00 02 08 01        the message 08 01
 
-`stream.opened` is set once the headers were accepted and `Streams.open_call` has started the call.
-`is_open(stream)` holds until the call finishes or is reset. Input is used only while both are true.
+Input is used only in the phase CALL_RUNNING: after the headers were accepted, and until the call
+finishes or is reset.
 
 Invariants:
   1. A message that admission refuses is parked first, because this member's database may lag behind
@@ -36,6 +36,7 @@ from kvnode._core.http2.calls cimport (
     MethodHandler,
 )
 from kvnode._core.http2.stream_state cimport (
+    CALL_RUNNING,
     Route,
     add_metadata,
     equals,
@@ -120,7 +121,7 @@ cdef class CallInput:
         # `framed_size` is the size of a message with its prefix. While the prefix is incomplete, it
         # is PREFIX_BYTES, which passes `enforce_size` and is more than has arrived.
         cdef uint64_t size, part
-        if not is_open(stream) or not stream.opened or n == 0:
+        if stream.phase != CALL_RUNNING or n == 0:
             return 0
         if stream.route.raw:
             # A web request has no messages. Its body stays in `input` until the method takes it.
@@ -184,7 +185,7 @@ cdef class CallInput:
         if stream.half_closed:
             return 0
         stream.half_closed = True
-        if not is_open(stream) or not stream.opened:
+        if stream.phase != CALL_RUNNING:
             return 0
         cdef uint64_t size = framed_size(stream.input.p, stream.input.n)
         if not stream.route.raw and 0 < stream.input.n < size:

@@ -24,7 +24,13 @@ from kvnode._core.http2.calls cimport (
     PREFIX_BYTES,
     MethodHandler,
 )
-from kvnode._core.http2.stream_state cimport metadata_of, write_prefix
+from kvnode._core.http2.stream_state cimport (
+    CALL_TRUNCATED,
+    CALL_UNUSED,
+    has_finished,
+    metadata_of,
+    write_prefix,
+)
 from kvnode._core.shared.work cimport WORK_PYTHON, count_work
 
 from kvnode._core.shared import connection_errors
@@ -242,7 +248,7 @@ cdef class LocalClient:
     cdef int wake(self) except -1:
         """Makes the next flush call `drain`, unless the stream has been released."""
         cdef Stream *stream = self.streams.streams[self.call.number]
-        if stream.used and stream.call.generation == self.call.generation:
+        if stream.phase != CALL_UNUSED and stream.call.generation == self.call.generation:
             self.streams.touch(stream)
         return 0
 
@@ -343,12 +349,11 @@ cdef class LocalCall(LocalClient):
                 self.holder.add(-len(message))
                 self.run(self.on_message, message)
         # Unless the call is done or paused, the loop has taken all output, so on_end comes last.
-        # `truncated` means that the method has ended the call in the middle of a message.
-        if stream.finished and not self.done and not self.paused:
+        if has_finished(stream) and not self.done and not self.paused:
             self.done = True
             self.run(
                 self.on_end,
-                GRPC_INTERNAL if stream.truncated else stream.status,
+                GRPC_INTERNAL if stream.phase == CALL_TRUNCATED else stream.status,
                 stream.text.p[: stream.text.n].decode("utf-8", "replace"),
             )
         self.draining = False

@@ -18,7 +18,14 @@ from libcpp.vector cimport vector
 
 from kvnode._core.http2.calls cimport GRPC_CODES, GRPC_UNKNOWN
 from kvnode._core.http2.nghttp2 cimport *
-from kvnode._core.http2.stream_state cimport DEFERRED, NOT_SUBMITTED, SUBMITTED
+from kvnode._core.http2.stream_state cimport (
+    CALL_FINISHED,
+    CALL_TRUNCATED,
+    DEFERRED,
+    NOT_SUBMITTED,
+    SUBMITTED,
+    has_finished,
+)
 
 cdef const char **STATUS_TEXT = [
     b"0",
@@ -78,13 +85,13 @@ cdef ssize_t size_data(
     """Returns the size of a stream's next DATA frame. `session.send_data` copies its bytes."""
     cdef Stream *stream = stream_of(session, stream_id)
     cdef nghttp2_nv trailers[2]
-    # `queued` counts the unsent bytes. A `truncated` call has ended in the middle of a message.
-    if stream == NULL or (stream.truncated and stream.queued == 0):
+    # `queued` counts the unsent bytes. A truncated call has ended in the middle of a message.
+    if stream == NULL or (stream.phase == CALL_TRUNCATED and stream.queued == 0):
         # This error makes nghttp2 reset the stream (invariant 2).
         return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
     length = min(length, stream.queued)
     flags[0] = NGHTTP2_DATA_FLAG_NO_COPY
-    if length == stream.queued and stream.finished and not stream.truncated:
+    if length == stream.queued and stream.phase == CALL_FINISHED:
         # This is the last DATA frame. For gRPC, the trailers after it end the stream.
         flags[0] |= NGHTTP2_DATA_FLAG_EOF
         if not stream.route.raw:  # a plain HTTP response has no trailers
@@ -109,7 +116,7 @@ cdef bint submit_output(nghttp2_session *session, Stream *stream) noexcept:
         fields[1] = static_field(b"content-type", b"application/grpc")
         if stream.queued:
             nghttp2_submit_response(session, stream.id, fields, count, &provider)
-        elif stream.finished:
+        elif has_finished(stream):
             # The call has ended without a message (invariant 1).
             count += fill_trailers(&fields[count], stream)
             nghttp2_submit_response(session, stream.id, fields, count, NULL)

@@ -37,7 +37,15 @@ from kvnode._core.http2.response_frames cimport (
     submit_output,
     submit_web_headers,
 )
-from kvnode._core.http2.stream_state cimport BRIEF, LASTING, NO_SLOT, NOT_SUBMITTED, Route, is_open
+from kvnode._core.http2.stream_state cimport (
+    BRIEF,
+    CALL_RESET,
+    LASTING,
+    NO_SLOT,
+    NOT_SUBMITTED,
+    Route,
+    is_open,
+)
 from kvnode._core.shared.work cimport DECODED_PER_WORK, WORK_STEP, count_work, work_done
 
 from kvnode._core.shared import refusals
@@ -359,8 +367,8 @@ cdef class Http2Session:
         headers.end()
         # The stream's window must cover the DATA that the client sent while the call was queued.
         self.windows.begin(self.handle, stream, self.queue.early_data_bytes)
-        if stream.reset or self.closing:
-            stream.reset = True  # the rest of the request must be ignored too
+        if stream.phase == CALL_RESET or self.closing:
+            stream.phase = CALL_RESET  # the rest of the request must be ignored too
             return 0
         self.streams.charge(stream.call, headers.size)
         if self.refuse_if_over_limit(stream):
@@ -526,7 +534,7 @@ cdef class Http2Session:
 
     cpdef int reset_stream(self, int32_t stream_id, uint32_t code=NGHTTP2_INTERNAL_ERROR) except -1:
         """Sends RST_STREAM on an existing stream. No upcall follows."""
-        stream_of(self.handle, stream_id).reset = True
+        stream_of(self.handle, stream_id).phase = CALL_RESET
         nghttp2_submit_rst_stream(self.handle, NGHTTP2_FLAG_NONE, stream_id, code)
         return self.owner.request_write()
 

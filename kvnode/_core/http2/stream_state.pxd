@@ -23,6 +23,21 @@ from kvnode._core.bytes.buf cimport (
 from kvnode._core.bytes.slices cimport bytes_of
 from kvnode._core.http2.calls cimport PREFIX_BYTES, CallHandle, SharedBytes
 
+# The life cycle of a call. A call can end while it is NEW, and then its method never hears of it.
+#
+#     UNUSED --new_stream--> NEW --open_call--> RUNNING
+#     NEW, RUNNING --end_call--> FINISHED or TRUNCATED
+#     NEW, RUNNING --abandon--> RESET
+#     any but UNUSED --reset_stream--> RESET
+#     any --release--> UNUSED
+cdef enum CallPhase:
+    CALL_UNUSED = 0  # the stream is free for the next call
+    CALL_NEW = 1  # its headers are being read and checked
+    CALL_RUNNING = 2  # its input goes to its method
+    CALL_FINISHED = 3  # the trailers are queued after its output
+    CALL_TRUNCATED = 4  # it finished inside a long message, so RST_STREAM replaces the trailers
+    CALL_RESET = 5  # it was cancelled or lost its connection, so nothing more is sent
+
 # What nghttp2 knows of a stream's response.
 cdef enum ResponsePhase:
     NOT_SUBMITTED = 0
@@ -69,12 +84,8 @@ cdef cppclass CallState:
     bint has_token  # the token overrides the certificate
     bint needs_leader  # the client wants an error if this member has no leader
     bint gzip  # the client has announced gzip as its encoding
-    bint used  # between `new_stream` and `release`
-    bint opened  # it reached open_call
-    bint half_closed  # the client has sent everything
-    bint finished  # the trailers are queued
-    bint reset  # it was cancelled or lost its connection
-    bint truncated  # it finished inside a long message, so RST_STREAM replaces trailers
+    CallPhase phase
+    bint half_closed  # the client has sent everything; that may happen in any phase
     ResponsePhase response
     Slot slot
     bint blocked  # the method is waiting for on_space
@@ -116,7 +127,11 @@ cdef cppclass Stream(CallState):
 
 
 cdef inline bint is_open(const Stream *stream) noexcept:
-    return stream.used and not stream.finished and not stream.reset
+    return stream.phase == CALL_NEW or stream.phase == CALL_RUNNING
+
+
+cdef inline bint has_finished(const Stream *stream) noexcept:
+    return stream.phase == CALL_FINISHED or stream.phase == CALL_TRUNCATED
 
 
 cdef inline bint is_unary(const Route *route) noexcept:

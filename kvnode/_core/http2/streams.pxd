@@ -10,7 +10,7 @@ from kvnode._core.admission.memory_accounts cimport Account, MemoryAccounts
 from kvnode._core.admission.admission cimport Admission
 from kvnode._core.http2.calls cimport CallHandle, CallTransport, MethodHandler, SharedBytes
 from kvnode._core.http2.routes cimport RouteTable
-from kvnode._core.http2.stream_state cimport Route, Stream, is_open
+from kvnode._core.http2.stream_state cimport CallPhase, Route, Stream, is_open
 from kvnode._core.shared.codes cimport Code
 
 
@@ -77,6 +77,6 @@ cdef class Streams(CallTransport):
     cdef int refuse_with_code(self, Stream *stream, Code code) except -1
     cdef int refuse_for_memory(self, Stream *stream) except -1
     cdef int refuse_unknown(self, Stream *stream, bytes path) except -1
-    cdef int end_call(self, Stream *stream, int status, bytes text) except -1
+    cdef int end_call(self, Stream *stream, CallPhase phase, int status, bytes text) except -1
     cdef int count_end(self, Stream *stream, int status, bytes text) except -1
     cdef int expire(self, uint64_t now_us) except -1

@@ -5,10 +5,10 @@ This is the lowest layer of the gRPC server. It deals in messages and statuses. 
 them over HTTP/2, and `python_calls` within the process. It is not thread-safe. `call_input` passes
 a call's input to its method. The method's output waits in the stream until a flush takes it.
 
-An *upcall*, such as on_open, tells a method about its call (`calls`). `stream.opened` is set once
-`open_call` has started the call. `is_open` holds until the call finishes or is reset. A *long
-message* has its size announced first, and is then supplied in chunks, as for a large Range.
-`long_left` counts the bytes that it still lacks.
+An *upcall*, such as on_open, tells a method about its call (`calls`). CallPhase in stream_state.pxd
+shows a call's life cycle. `is_open` holds until the call finishes or is reset. A *long message* has
+its size announced first, and is then supplied in chunks, as for a large Range. `long_left` counts
+the bytes that it still lacks.
 
 Invariants:
   1. A stream's output is one queue of segments. Its own bytes are in `out`, and shared bytes are
@@ -48,6 +48,12 @@ from kvnode._core.http2.calls cimport (
     status_of,
 )
 from kvnode._core.http2.stream_state cimport (
+    CALL_FINISHED,
+    CALL_NEW,
+    CALL_RESET,
+    CALL_RUNNING,
+    CALL_TRUNCATED,
+    CALL_UNUSED,
     CallState,
     Segment,
     is_unary,
@@ -171,7 +177,8 @@ cdef class Streams(CallTransport):
         if not has and end_streams:
             for i in range(self.streams.size()):  # an upcall may add streams
                 stream = self.streams[i]
-                if stream.opened and stream.needs_leader and not is_unary(stream.route):
+                is_running = stream.phase == CALL_RUNNING
+                if is_running and stream.needs_leader and not is_unary(stream.route):
                     self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
 
     def close_calls(self, int status, str text="") -> None:
@@ -189,7 +196,8 @@ cdef class Streams(CallTransport):
         cdef Stream *stream
         for i in range(self.streams.size()):  # an upcall may add streams
             stream = self.streams[i]
-            if stream.opened and stream.route.client_streams and not stream.route.raw:
+            is_running = stream.phase == CALL_RUNNING
+            if is_running and stream.route.client_streams and not stream.route.raw:
                 self.refuse(stream, status, text.encode())
 
     # --- the table ------------------------------------------------------------------------------
@@ -209,11 +217,11 @@ cdef class Streams(CallTransport):
         out_bytes = defaultdict(int)
         assert <size_t> len(unused) == self.unused.size(), "a stream was released twice"
         for stream in self.streams:
-            assert stream.used == (stream.call.number not in unused)
+            assert (stream.phase == CALL_UNUSED) == (stream.call.number in unused)
             assert stream.touched == (stream.call.number in touched)
             assert stream.unblocked == (stream.call.number in unblocked)
             check_output(stream)
-            if stream.used:
+            if stream.phase != CALL_UNUSED:
                 number = stream.account.number
                 in_bytes[number] += stream.charged + stream.input.n
                 out_bytes[number] += stream.queued
@@ -230,7 +238,7 @@ cdef class Streams(CallTransport):
         else:
             stream = self.unused.back()
             self.unused.pop_back()
-        stream.used = True
+        stream.phase = CALL_NEW
         stream.call.generation += 1
         stream.http_status = b"200"
         stream.started_us = self.now()
@@ -240,7 +248,7 @@ cdef class Streams(CallTransport):
 
     cdef void release(self, Stream *stream) noexcept:
         """Refunds the stream's memory to its account and makes it available for reuse."""
-        if not stream.used:
+        if stream.phase == CALL_UNUSED:
             return
         for segment in stream.segments:
             if segment.shared != NULL:
@@ -283,7 +291,7 @@ cdef class Streams(CallTransport):
         """
         stream.series = NO_RPC if is_internal else stream.route.series
         RPCS_STARTED.add(1, stream.series)
-        stream.opened = True
+        stream.phase = CALL_RUNNING
         self.identify_by_certificate(stream)
         if stream.needs_leader and not self.has_leader:
             return self.refuse(stream, GRPC_UNAVAILABLE, b"etcdserver: no leader")
@@ -531,16 +539,17 @@ cdef class Streams(CallTransport):
             return 0
         assert not stream.in_message
         # The client expects the rest of a long message, so trailers can't follow here.
-        stream.truncated = stream.long_left != 0
+        cdef CallPhase phase = CALL_TRUNCATED if stream.long_left else CALL_FINISHED
         stream.long_left = 0
-        return self.end_call(stream, grpc_status, text)
+        return self.end_call(stream, phase, grpc_status, text)
 
     cdef int abandon(self, Stream *stream) except -1:
         """Ends a call that its client cancelled or whose connection was lost."""
         if not is_open(stream):
             return 0
-        stream.reset = True
-        if stream.opened:
+        cdef bint was_running = stream.phase == CALL_RUNNING
+        stream.phase = CALL_RESET
+        if was_running:
             if stream.route.ends_soon:  # other calls normally end in this way
                 self.accounts.load.count_error(&stream.account.client, stream.user)
             status = GRPC_DEADLINE_EXCEEDED if self.has_timed_out(stream) else GRPC_CANCELLED
@@ -565,9 +574,10 @@ cdef class Streams(CallTransport):
 
     cdef int refuse(self, Stream *stream, int status, bytes text) except -1:
         """Ends a call with an error that does not come from its method."""
+        cdef bint was_running = stream.phase == CALL_RUNNING
         if is_open(stream):
-            self.end_call(stream, status, text)
-            if stream.opened:
+            self.end_call(stream, CALL_FINISHED, status, text)
+            if was_running:
                 (<MethodHandler> stream.route.methods).on_gone(stream.call, stream.route.method)
         return 0
 
@@ -585,11 +595,12 @@ cdef class Streams(CallTransport):
     cdef int refuse_unknown(self, Stream *stream, bytes path) except -1:
         return self.refuse(stream, GRPC_UNIMPLEMENTED, self.routes.describe_unknown(path))
 
-    cdef int end_call(self, Stream *stream, int status, bytes text) except -1:
-        """Queues the trailers after the stream's output."""
+    cdef int end_call(self, Stream *stream, CallPhase phase, int status, bytes text) except -1:
+        """Ends an open call after its output. `phase` is CALL_FINISHED or CALL_TRUNCATED."""
         cdef const char *digits = b"0123456789ABCDEF"
         cdef uint8_t c
-        stream.finished = True
+        cdef bint was_running = stream.phase == CALL_RUNNING
+        stream.phase = phase
         stream.status = status
         if status != GRPC_OK:
             self.accounts.load.count_error(&stream.account.client, stream.user)
@@ -602,7 +613,7 @@ cdef class Streams(CallTransport):
                 kv_put_u8(&stream.text, c'%')
                 kv_put_u8(&stream.text, digits[c >> 4])
                 kv_put_u8(&stream.text, digits[c & 15])
-        if stream.opened:
+        if was_running:
             self.count_end(stream, status, text)
         kv_buf_trim(&stream.metadata, KEEP_BYTES)
         if not stream.delivering:

@@ -15,7 +15,7 @@ from libc.stdint cimport UINT64_MAX, uint8_t
 
 from kvnode._core.admission.memory_accounts cimport author_of_account
 from kvnode._core.http2.calls cimport GRPC_OK, CallHandle, MethodHandler
-from kvnode._core.http2.stream_state cimport Stream, metadata_of
+from kvnode._core.http2.stream_state cimport CALL_RESET, Stream, metadata_of
 from kvnode._core.http2.streams cimport Streams
 
 from kvnode._core.shared import connection_errors
@@ -111,7 +111,7 @@ cdef class WebCall:
         cdef Stream *stream = self.http2.streams[self.call.number]
         self.calls.forget(self.call)
         self.gone = True
-        return 0 if stream.reset else (<object> stream.conn).reset_stream(stream.id)
+        return 0 if stream.phase == CALL_RESET else (<object> stream.conn).reset_stream(stream.id)
 
 
 cdef class WebCalls(MethodHandler):
