@@ -77,7 +77,7 @@ HANG_SECONDS = 20.0
 PROGRESS_SECONDS = 0.25
 SPACE_SECONDS = 0.1  # between two looks at the free space, or SPACE_BYTES of entries
 SPACE_BYTES = MIB
-FULL_PART = 8  # the disk is full if less than this part of its reserve is free
+FULL_PART = 8  # the disk is full if less than this part of its headroom is free
 _NEVER = -math.inf
 _NO_PRESSURE = DiskPressure.NONE
 
@@ -161,7 +161,7 @@ class LmdbFlushTarget:
                 table.write_to(txn)
                 hit("flush-written")
                 txn.commit()
-            if self.space.free() < self.space.reserve + self.deletion_bytes():
+            if self.space.free() < self.space.headroom + self.deletion_bytes():
                 self._release_free_pages()
         except StoreError as error:
             self.check_space(error)
@@ -210,7 +210,7 @@ class LmdbFlushTarget:
         space = self.space
         # LMDB reports a short write as EIO, just like a failed fsync. So only the free space tells
         # a full disk from a broken one.
-        if self.store.map_full or space.free() >= space.reserve // FULL_PART:
+        if self.store.map_full or space.free() >= space.headroom // FULL_PART:
             return
         # Cut off the pages that the failed write has appended (F7). That would be unsafe if it had
         # reached a meta page, but in that case LMDB refuses to begin another transaction.
@@ -273,7 +273,7 @@ class Flusher:
         self._free_at_failure = 0
         self._empty_bytes = store.tables[0].used_bytes
         self._fitting_bytes = self.table_bytes  # the largest table whose flush fits (F6)
-        self._room = RoomEstimate(target.space.reserve, target.page_bytes())
+        self._room = RoomEstimate(target.space.headroom, target.page_bytes())
 
     def on_retiring(self, size: int) -> None:
         """Counts the `size` bytes of the previous generation as space that will soon be free."""
@@ -452,7 +452,7 @@ class Flusher:
         used, unflushed, new_keys = disk_space.sizes(self.store)
         # A running flush has taken disk space for changes that still count as unflushed, so they
         # would count twice. The last estimate stays, unless the disk is nearly full.
-        if not self.running or free < room.reserve // 2:
+        if not self.running or free < room.headroom // 2:
             reusable = target.reusable_bytes() + self.retiring_bytes
             room.estimate(free, reusable, target.deletion_bytes() + unflushed)
         pages_bytes = policy.pages_bytes if policy.has_little_memory else None

@@ -86,7 +86,7 @@ class Space:
     """Replaces `DiskSpace` for the WAL's disk, which is empty, nearly full or full."""
 
     path = "a disk in memory"
-    reserve = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
+    headroom = 6 << 10  # while it is short, consensus refuses proposals above 96 bytes
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -94,7 +94,7 @@ class Space:
     def free(self) -> int:
         if self.member.disk.is_full:
             return 0
-        return self.reserve // 4 if self.low() else 1 << 40
+        return self.headroom // 4 if self.low() else 1 << 40
 
     def low(self) -> bool:
         return self.member.log_disk_full or self.member.disk.is_full

@@ -44,7 +44,7 @@ class Space:
     """Replaces `storage/disk/disk_space` for the database's disk, which is either empty or full."""
 
     path = "a disk in memory"
-    reserve = 1 << 20
+    headroom = 1 << 20
 
     def __init__(self, member: Member) -> None:
         self.member = member

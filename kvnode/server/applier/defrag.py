@@ -159,8 +159,8 @@ class Defragmenter:
         target = self.state.database.flusher.target
         space = target.space
         used = self.state.machine.used_bytes()
-        is_nearly_full = space.free() < 2 * space.reserve
-        gain_min = max(used, space.reserve // 2)
+        is_nearly_full = space.free() < 2 * space.headroom
+        gain_min = max(used, space.headroom // 2)
         if is_nearly_full and space.fits(used) and target.reusable_bytes() > gain_min:
             log.info("the disk is nearly full, so the database is defragmented")
             self.reclaim_at = self.loop.now + RECLAIM_SECONDS

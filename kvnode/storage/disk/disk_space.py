@@ -1,4 +1,4 @@
-"""Free disk space, the reserve that a node keeps, and estimates of what the database will need.
+"""Free disk space, the headroom that a node keeps, and estimates of what the database will need.
 
 Deleting keys takes space before it frees any: a delete writes a tombstone for each key, and LMDB's
 file shrinks only by being copied. A node that had filled its disk could never empty it again. So it
@@ -23,9 +23,9 @@ from kvnode.base.text.sizes import format_size
 from kvnode.base.trees import TREE_KEYS, TREE_TAILS
 from kvnode.storage.disk.files import DiskFullError
 
-RESERVE_BYTES = 64 * MIB
-_RESERVE_PART = 8  # a small disk reserves only an eighth of its size
-_COPY_PART = 8  # even the smallest copy leaves an eighth of the reserve free
+HEADROOM_BYTES = 64 * MIB
+_HEADROOM_PART = 8  # the headroom of a small disk is only an eighth of its size
+_COPY_PART = 8  # even the smallest copy leaves an eighth of the headroom free
 _REMEDY = "writes are refused until you delete keys and compact, or free up space"
 COPY_REMEDY = "free up space, or delete keys and compact first"
 DATABASE_FULL_TEXT = f"the database's disk is {ALMOST_FULL}: {_REMEDY}"
@@ -49,7 +49,7 @@ KEY_BYTES_MAX = DELETE_INDEX_FACTOR * 1024
 # A table of keys without values takes far more space to delete than to store. So a table with many
 # new keys may take only a twelfth of the room that is left.
 ROOM_PART = 12
-RECOVERY_PART = 4  # writes resume once there is room for a quarter of the reserve
+RECOVERY_PART = 4  # writes resume once there is room for a quarter of the headroom
 
 
 class DiskPressure(IntEnum):
@@ -66,8 +66,8 @@ class DiskSpace:
     def __init__(self, path: str) -> None:
         self.path = path
         info = os.statvfs(path)
-        self._part_bytes = info.f_blocks // _RESERVE_PART * info.f_frsize
-        self.reserve = min(RESERVE_BYTES, self._part_bytes)
+        self._part_bytes = info.f_blocks // _HEADROOM_PART * info.f_frsize
+        self.headroom = min(HEADROOM_BYTES, self._part_bytes)
         """Bytes kept free for entries already in the WAL, deletes and compaction."""
 
     def free(self) -> int:
@@ -76,8 +76,8 @@ class DiskSpace:
         return info.f_bavail * info.f_frsize
 
     def low(self) -> bool:
-        """Returns whether less than the reserve is free."""
-        return self.free() < self.reserve
+        """Returns whether less than the headroom is free."""
+        return self.free() < self.headroom
 
     def segment_bytes(self, wanted: int) -> int:
         """Returns the size for the WAL's segments. A small disk must have room for the next one."""
@@ -91,15 +91,15 @@ class DiskSpace:
     def margin(self, copy_bytes: int) -> int:
         """Returns the bytes that a copy of the database must leave free.
 
-        A small copy may use the reserve, because only a defragmentation gives space back.
+        A small copy may use the headroom, because only a defragmentation gives space back.
         """
-        return min(self.reserve, max(copy_bytes, self.reserve // _COPY_PART))
+        return min(self.headroom, max(copy_bytes, self.headroom // _COPY_PART))
 
     def copy_bytes_max(self, more_bytes: int = 0) -> int:
         """Returns the size of the largest copy that leaves its margin, with `more_bytes` free."""
         free = self.free() + more_bytes
-        large_copy = free - self.reserve
-        small_copy = min(free // 2, free - self.reserve // _COPY_PART)
+        large_copy = free - self.headroom
+        small_copy = min(free // 2, free - self.headroom // _COPY_PART)
         return max(0, large_copy, small_copy)
 
     def fits(self, copy_bytes: int) -> bool:
@@ -119,17 +119,17 @@ def require_space(root: Path, size: int, purpose: str, remedy: str = COPY_REMEDY
 class RoomEstimate:
     """Estimates how much new data the database's disk can take. All sizes are in bytes."""
 
-    def __init__(self, reserve: int, page_bytes: int) -> None:
-        self.reserve = reserve
+    def __init__(self, headroom: int, page_bytes: int) -> None:
+        self.headroom = headroom
         self.copied_factor = page_bytes // CHANGE_BYTES
         self.bytes = math.inf
-        """The room for new data, beyond all reserves."""
+        """The room for new data, beyond all that must stay free."""
         self.is_short = False
 
     def estimate(self, free: int, reusable: int, needed: int) -> None:
         """Sets `bytes`. `reusable` is free inside the database, and `needed` must stay free."""
         # Free pages may be too scattered for large values, and the WAL can't use them.
-        self.bytes = min(free + reusable - needed, 2 * free) - self.reserve
+        self.bytes = min(free + reusable - needed, 2 * free) - self.headroom
 
     def subtract(self, written: int) -> None:
         """Lowers `bytes` by what has been written, until the next estimate."""
@@ -138,13 +138,13 @@ class RoomEstimate:
     def update_pressure(self, waiting: int) -> None:
         """Sets `is_short` if the entries that wait to be applied don't fit."""
         # Disk pressure ends only with room to spare, or it would come and go with each write.
-        spare = self.reserve // RECOVERY_PART if self.is_short else 0
+        spare = self.headroom // RECOVERY_PART if self.is_short else 0
         self.is_short = self.bytes - waiting < spare
 
     def table_bytes(self, free: int, used: int, new_keys: int, pages_bytes: int | None) -> int:
         """Returns the size of a memtable whose flush normally fits. `used` and `new_keys` are from
         `sizes`. `pages_bytes` limits the pages that the flush may change."""
-        budget = (free - self.reserve // 2) // 2  # for each of two tables
+        budget = (free - self.headroom // 2) // 2  # for each of two tables
         if pages_bytes is not None:
             budget = min(budget, pages_bytes)
         # LMDB copies each page that it changes. At worst that is the whole database, or a page for
@@ -152,7 +152,7 @@ class RoomEstimate:
         if_all_is_copied = (budget - used) // NEW_FACTOR
         fitting = max(if_all_is_copied, budget // (NEW_FACTOR + self.copied_factor))
         # The room to delete unflushed keys is not in `bytes` yet, so flush many new keys early.
-        for_keys = max(self.bytes, self.reserve // RECOVERY_PART)
+        for_keys = max(self.bytes, self.headroom // RECOVERY_PART)
         if new_keys * KEY_BYTES_MAX > for_keys / 2:
             fitting = min(fitting, int(for_keys // ROOM_PART))
         return max(fitting, TABLE_BYTES_MIN)
@@ -194,7 +194,7 @@ def deletion_bytes(store: LmdbStore, space: DiskSpace) -> int:
     with store.begin_read() as txn:
         size += DELETE_KEY_BYTES * txn.entries(TREE_KEYS)
         size += DELETE_TAIL_BYTES * txn.entries(TREE_TAILS)
-        if space.free() >= size + 2 * space.reserve:
+        if space.free() >= size + 2 * space.headroom:
             return size
         live, entries = counts.total(txn)  # the index also has the deleted keys
     return size * live // max(1, entries)

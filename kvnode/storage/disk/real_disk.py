@@ -84,7 +84,7 @@ class RealDisk:
 
     def can_spare(self, folder: str, size: int) -> bool:
         space = DiskSpace(folder)
-        return space.free() >= size + 2 * space.reserve
+        return space.free() >= size + 2 * space.headroom
 
     def fill_zeros(self, handle: int, size: int) -> None:
         zeros = memoryview(bytes(FILL_BYTES))

@@ -3,6 +3,9 @@
 Recovering from a full disk needs space too. So the file shrinks for a start, for a received
 snapshot, and for the defragmentation of a stopped node. It grows back when there is space.
 
+The node also leaves some of the disk free, its *headroom* (storage/disk/disk_space). Other programs
+can take that space, but not the blocks of this file.
+
 Invariants:
   1. No space is given up for flushes or the WAL. They would spend it on the writes that have
      filled the disk.
@@ -23,7 +26,7 @@ from kvnode.storage.disk.disk_space import DiskSpace
 
 log = logging.getLogger("storage")
 
-RESERVE_PART = 4  # the file's size is a quarter of the free space that a node keeps
+FILE_PART = 4  # the file's full size is a quarter of the headroom
 BLOCK_BYTES = 4 * KIB
 START_BYTES = 256 * KIB  # a start needs only a few blocks
 
@@ -70,9 +73,10 @@ class ReserveFile:
         with suppress(OSError):  # The next call tries again.
             size = self.size()
             free = self.space.free()
-            reserve = self.space.reserve
-            full = reserve // RESERVE_PART
-            wanted = full if free >= 2 * reserve + full else min(START_BYTES, size + free)
+            headroom = self.space.headroom
+            full_size = headroom // FILE_PART
+            has_ample_space = free >= 2 * headroom + full_size
+            wanted = full_size if has_ample_space else min(START_BYTES, size + free)
             if wanted > size:
                 with FileIO(self.path, "a", opener=private) as file:
                     os.posix_fallocate(file.fileno(), 0, wanted)

@@ -146,11 +146,12 @@ class IncomingFolder:
     def _make_room(self) -> None:
         """Takes space from the reserve file if that helps. Errors: DiskFullError."""
         size = self.name.size
-        reserve = ReserveFile(self.root.parent)
-        reserve.make_room_for_copy(size)
+        reserve_file = ReserveFile(self.root.parent)
+        reserve_file.make_room_for_copy(size)
         remedy = COPY_REMEDY
         # A corrupt member never deletes the previous database, which may be the last intact copy.
-        if size <= reserve.space.copy_bytes_max(reserve.spare_bytes() + previous_bytes(self.root)):
+        reclaimable_bytes = reserve_file.spare_bytes() + previous_bytes(self.root)
+        if size <= reserve_file.space.copy_bytes_max(reclaimable_bytes):
             remedy = (
                 f"free up space, or delete {self.root / PREVIOUS}, "
                 "which holds this member's database from before its last snapshot"

@@ -241,7 +241,7 @@ def test_a_copy_takes_the_space_of_the_previous_database(tmp_path: Path, copy: s
             leader.move_leader(member_id(cluster, node))
         if copy != "defragmented":
             lag(node if copy == "received" else other)
-        fill(disk, leave_bytes=40 * MIB)  # enough for writes, but not for a copy and the reserve
+        fill(disk, leave_bytes=40 * MIB)  # enough for writes, but not for a copy and the headroom
         assert previous_file(node).exists()
         if copy == "defragmented":
             with Client(node.endpoint, timeout=60) as own:

@@ -39,7 +39,7 @@ from tests.support.servers.node import Node
 from tests.support.servers.node_storage import first_in_log, metric, put_within
 from tests.support.waiting import wait_until
 
-DISK_MIB = 128  # its reserve is 16 MiB
+DISK_MIB = 128  # its headroom is 16 MiB
 VALUE = bytes(100_000)
 WAITS = "a large write waits for disk space"
 FAILURES = "kvnode_memtable_flush_failures_total"
@@ -136,7 +136,7 @@ def test_tables_shrink_so_that_flushes_fit(disk: Path) -> None:
 def block_flush(node: Node, client: Client, disk: Path) -> Path:
     """Stores 20 MB, and takes the space for their flush away. Returns the file that has it.
 
-    More than the reserve stays free, so only the applier knows that writes must be refused.
+    More than the headroom stays free, so only the applier knows that writes must be refused.
     """
     for number in range(200):
         client.put(b"k/%d" % number, VALUE)

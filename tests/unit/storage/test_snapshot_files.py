@@ -385,7 +385,7 @@ def test_the_previous_database_is_named_if_deleting_it_makes_room(
     is_linked: bool,
     helps: bool,
 ) -> None:
-    """A small copy needs its own size and an eighth of the reserve, which is 8 MiB."""
+    """A small copy needs its own size and an eighth of the headroom, which is 8 MiB."""
     file, _ = snapshot
     previous = tmp_path / PREVIOUS
     previous.mkdir()

@@ -41,7 +41,7 @@ UNCHECKED_BYTES = 16384
 FULL_SECONDS = 1.0  # how long a member's DISK_FULL holds
 DELETES_PART = 4  # 1/4 of a segment is kept for deletes and compaction
 ELECTIONS_PART = 64  # 1/64 of a segment is kept for votes and Raft's own entries
-LARGE_PART = 64  # a proposal above 1/64 of the reserve is assumed to add data
+LARGE_PART = 64  # a proposal above 1/64 of the headroom is assumed to add data
 
 
 class DiskMonitor:
@@ -103,14 +103,14 @@ class DiskMonitor:
     def check_space(self) -> None:
         """Update `pressure` and `has_ample_space`."""
         free = self.space.free()
-        reserve = self.space.reserve
+        headroom = self.space.headroom
         segment = self.wal.segment_bytes
         room = self.wal.room_bytes()
-        log_is_nearly_full = room < segment // DELETES_PART and free < segment + reserve
+        log_is_nearly_full = room < segment // DELETES_PART and free < segment + headroom
         wal_pressure = DiskPressure.NONE
         if room < self.needed_bytes and free < segment:
             wal_pressure = DiskPressure.CRITICAL
-        elif free < reserve // 2 or log_is_nearly_full:
+        elif free < headroom // 2 or log_is_nearly_full:
             wal_pressure = DiskPressure.HIGH
         self.counters.set(WAL_DISK_PRESSURE, wal_pressure)
         pressure = max(wal_pressure, self.counters.get(DB_DISK_PRESSURE))
@@ -119,7 +119,7 @@ class DiskMonitor:
         elif self.pressure and not pressure:
             log.info("the disk has free space again: writes are accepted")
         self.pressure = pressure
-        self.has_ample_space = free >= 2 * reserve and not pressure
+        self.has_ample_space = free >= 2 * headroom and not pressure
 
     def on_peer_full(self, member: int, full: DiskFull) -> None:
         if member in self.members.last_seen:
@@ -163,7 +163,7 @@ class DiskMonitor:
     def take_refused(self, proposals: Proposals) -> list[Proposal]:
         """Remove and return the proposals that were on their way when the disk became full.
 
-        Only large ones from this member's gateways are refused. The rest use the reserve, because
+        Only large ones from this member's gateways are refused. The rest use the headroom, because
         a refusal can't be sent to another member's gateway.
         """
         if self.has_ample_space and proposals.size <= UNCHECKED_BYTES:
@@ -171,7 +171,7 @@ class DiskMonitor:
         self.check_space()
         if not self.pressure:
             return []
-        bytes_max = self.space.reserve // LARGE_PART
+        bytes_max = self.space.headroom // LARGE_PART
         return proposals.keep(
             lambda peer, batch: peer is None or peer is REMOTE or len(batch) <= bytes_max
         )

@@ -96,9 +96,9 @@ def test_a_nearly_full_disk_still_accepts_writes_after_the_switch(
     database: WritableDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the old file's free pages leave room for writes, and it has not been deleted yet."""
-    reserve = database.flusher.target.space.reserve
-    monkeypatch.setattr(DiskSpace, "free", lambda _: reserve * 3 // 4)
-    monkeypatch.setattr(database.flusher.target, "reusable_bytes", lambda: reserve)
+    headroom = database.flusher.target.space.headroom
+    monkeypatch.setattr(DiskSpace, "free", lambda _: headroom * 3 // 4)
+    monkeypatch.setattr(database.flusher.target, "reusable_bytes", lambda: headroom)
     database.flusher.poll()
     assert database.flusher.decide_disk_pressure() == DiskPressure.NONE
 
