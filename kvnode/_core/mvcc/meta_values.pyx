@@ -108,7 +108,7 @@ cdef Status read_compaction(
 
 
 cdef inline bint has_pass_ended(const StoredCompaction *compaction) noexcept nogil:
-    # GC never pauses at the first record of a pass's last revision, so that position means "done".
+    """Whether the cursor is the end mark of its pass (state/garbage_collection)."""
     return compaction.at_limit and compaction.cursor_sub == 0
 
 

@@ -18,6 +18,9 @@ steps first collect a bounded set of due records, the *GC window*, and then dele
 first. The window is only in memory, and the cursor passes it once it is empty. A new machine starts
 with small windows, so a restart repeats little.
 
+The cursor is stored, and has no flag for a finished pass. The position (limit, 0) serves as the
+*end mark* instead, so a pass never pauses there. The next pass starts from that same position.
+
 GC must keep up with writes, or the database grows without end. So writes add to the *GC backlog*,
 in bytes (state/backlog.py), and backpressure delays them if it gets too large. Each step reports
 how much of the backlog it has cleared.
@@ -79,12 +82,23 @@ ctypedef struct DueRecord:
     uint32_t backlog_bytes  # how much its deletion reduces the backlog
 
 
+cdef inline bint is_end_mark(uint64_t main, uint32_t sub, uint64_t limit) noexcept nogil:
+    """Whether a cursor at (main, sub) means that the pass up to `limit` is done."""
+    return main == limit and sub == 0
+
+
+cdef inline void set_end_mark(DueWindow *window, uint64_t limit) noexcept nogil:
+    window.end_main = limit
+    window.end_sub = 0
+
+
 cdef bint gc_pending(const GcProgress *progress, uint64_t limit) noexcept nogil:
     """Returns whether anything is left to free up to `limit`."""
-    if progress.window.due.n or progress.freed < limit or progress.cursor_main < limit:
+    if progress.window.due.n or progress.freed < limit:
         return True
-    # The cursor (limit, 0) means "done". A later one means that the pass paused in that revision.
-    return progress.cursor_main == limit and progress.cursor_sub > 0
+    if progress.cursor_main > limit:
+        return False
+    return not is_end_mark(progress.cursor_main, progress.cursor_sub, limit)
 
 
 # --- the window is a heap -------------------------------------------------------------------------
@@ -158,6 +172,7 @@ cdef bint collect(
     cdef uint64_t limit = progress.pass_limit
     cdef uint32_t sub, chunk
     cdef Record record
+    cdef bint may_pause
     while scan_next(&scan):
         must(decode_record_key(scan.key, &main, &sub, &chunk))
         if main > limit:
@@ -166,16 +181,15 @@ cdef bint collect(
             # A large record is stored in several chunks. Only the first has its header.
             window.end_main = main
             window.end_sub = sub
-            # Never pause at (limit, 0), because that position means "done".
-            if step_has_ended(records_done, records_max, deadline) and (main < limit or sub > 0):
+            may_pause = not is_end_mark(main, sub, limit)
+            if step_has_ended(records_done, records_max, deadline) and may_pause:
                 must(scan_close(&scan))
                 return True
             must(decode_record(scan.value, main, sub, &record))
             examine(progress, &record, cleared_bytes)
         records_done += 1 + scan.value.n // BYTES_PER_EXTRA_RECORD
     # The pass has examined every record up to the limit.
-    window.end_main = limit
-    window.end_sub = 0
+    set_end_mark(window, limit)
     progress.freed = max(progress.freed, limit)
     must(scan_close(&scan))
     return False
