@@ -10,7 +10,7 @@ cdef list _changes_in(entries)
 
 cdef class RaftLog:
     cdef public uint64_t last_index, last_term, persisted, handed, committed
-    cdef public uint64_t handed_applying, applied, tail_first
+    cdef public uint64_t handed_applying, tail_first
     cdef public Py_ssize_t tail_bytes
     cdef public list tail, in_flight
     cdef public object storage, snapshot, changes

@@ -58,7 +58,7 @@ def _changes_in(entries: Sequence[Entry]) -> list[tuple[Index, ConfigurationChan
 
 
 class RaftLog:
-    """The entries and their terms, and how far they are persisted, committed and applied."""
+    """The entries and their terms, and how far they are persisted, committed and handed out."""
 
     def __init__(
         self,
@@ -86,7 +86,6 @@ class RaftLog:
         self.tail_bytes = 0
         self.committed = committed
         self.handed_applying = applied  # the entries up to here were handed out to be applied
-        self.applied = applied
         self.in_flight: list[PendingWrite] = []
         self.snapshot: Snapshot | None = None  # accepted, but its record is not durable yet
         self.changes: deque[tuple[Index, ConfigurationChange]] = deque()  # above `committed`
@@ -283,11 +282,6 @@ class RaftLog:
             if self.snapshot is not None and write.last >= self.snapshot.index:
                 self.snapshot = None
         return write
-
-    def applied_to(self, index: Index) -> None:
-        """Record that the state machine has applied all entries up to `index`."""
-        assert index <= self.handed_applying, "L5: applied an entry that was not handed out"
-        self.applied = max(self.applied, index)
 
     def trim(self, keep_after: int, tail_bytes_max: int) -> None:
         """Drop durable entries from the tail up to `keep_after`, and further if it is too large."""

@@ -402,8 +402,11 @@ class RaftNode(RaftState):
         replication.trim_tail(self)
 
     def on_applied(self, index: Index) -> None:
-        """Report that the state machine has applied all entries up to `index`."""
-        self.log.applied_to(index)
+        """Report that the state machine has applied all entries up to `index`.
+
+        Raft keeps no record of that. It only checks that it has handed them out.
+        """
+        assert index <= self.log.handed_applying, "L5: applied an entry that was not handed out"
 
     @property
     def released(self) -> Index:

@@ -26,7 +26,6 @@ cdef enum Output:
     LARGE_READ
     WRITE_VALUES  # the response to a write with prev_kv or a Range
     SMALL
-    OUTPUTS
 
 # A client's requests wait in separate queues, because they wait for different things. In a single
 # queue, a write that waits for a leader would hold up a serializable read, which needs none.
