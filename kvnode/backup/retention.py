@@ -235,7 +235,7 @@ def _remove(lineages: Lineages, expired: list[ExpiredPart]) -> Iterator[str]:
         _check_successor(timeline, successor)
         if kept_revision > timeline.last and not _is_still_replaced(timeline):
             continue
-        # Release 0.1 recorded no lineages, so they are inferred from the files that are about to
+        # The lineages of old files without records are inferred from the files that are about to
         # go. Record them first. On a full volume that fails, and is repeated after the removal.
         with suppress(DiskError, OSError):
             lineages.record_inferred()

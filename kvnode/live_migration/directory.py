@@ -219,7 +219,7 @@ class MigrationDirectory:
                 os.fsync(fd)
         for file in filter(os.path.exists, map(self._path_of, (Setup, StageRecord))):
             with closing_fd(open_file(file, os.O_RDONLY)) as fd:
-                os.fchmod(fd, _READABLE)  # Release 0.2 kept them private.
+                os.fchmod(fd, _READABLE)  # An old directory may have them private.
 
     def lock_waiting(self) -> int:
         """Returns a descriptor of `waiting`. Until it is closed, `has_waiting_node` is true."""

@@ -6,7 +6,7 @@ asks first. A *blocker* is a sentence that says why the cutover can't begin, or 
 
 A certificate or a firewall can change during a week of waiting, and a process can freeze. So the
 node repeats its checks for each connection to its Unix socket. It then sends three lines, and
-closes: its version, its first problem, and its quota. For example: "0.3.0\\n\\n2147483648\\n".
+closes: its version, its first problem, and its quota. For example: "0.6.0\\n\\n2147483648\\n".
 
 Invariant: only a complete answer counts as ready.
 """

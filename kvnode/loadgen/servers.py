@@ -40,7 +40,7 @@ def list_members(client: Client) -> list[MemberInfo]:
 
 
 def describe_cluster(client: Client, members: list[MemberInfo]) -> str:
-    """Returns text such as "kvnode 0.1.0, 3 members: a, b, c"."""
+    """Returns text such as "kvnode 0.6.0, 3 members: a, b, c"."""
     try:
         product = log_text(_product(client).encode())
     except KvnodeError:

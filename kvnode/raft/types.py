@@ -41,7 +41,7 @@ MESSAGE_TYPES: Final = frozenset(range(APPEND, TRANSFER_LEADER + 1))
 CONTEXT_TRANSFER: Final = 1
 # `Message.context` of an APPEND that only carries the commit index and needs no acknowledgement.
 CONTEXT_COMMIT: Final = 2
-# The context 3 is reserved: members of 0.4 set it in each acknowledgement.
+# The context 3 is reserved: an old member may set it in each acknowledgement.
 
 
 class Role(IntEnum):

@@ -5,8 +5,8 @@ scrubber has completed a pass over it without a finding, and only until it has o
 `verified` in the generation's folder records that (storage/layout).
 
 Invariants:
-  1. A database without that file is unverified. That covers a new snapshot, every database of
-     release 0.3, and a crash that loses the file. It costs one more pass, so nothing is fsynced.
+  1. A database without that file is unverified. That covers a new snapshot, an old database that
+     never had the file, and a crash that loses it. It costs one more pass, so nothing is fsynced.
   2. A database that a snapshot replaces stays in the folder `previous`, as of its last flush.
      Further snapshots don't replace that one, because none of them has been verified. The
      applier deletes it early if its space is needed (server/applier/scrub_job).

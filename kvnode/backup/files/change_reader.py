@@ -110,7 +110,7 @@ class ChangeReader:
         A snapshot's *sync point* records a revision of its cluster, with the checksum
         (*fingerprint*) of that revision's events. The change files must have the same.
 
-        A snapshot of release 0.1 has no sync point. But if it is of another cluster, that cluster's
+        An old snapshot may have no sync point. But if it is of another cluster, that cluster's
         files overlap the others at its revision.
         """
         revision = snapshot.revision

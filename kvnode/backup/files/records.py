@@ -10,8 +10,8 @@ A *record* is a file without contents, beside the manifests. So one listing show
     BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
 
 Invariant: a record is written before the files that it describes, and listed after them. So a
-reader that sees a backup also sees its records, and does not take it for one of release 0.1.
-Release 0.1 ignores records, so they change no format.
+reader that sees a backup also sees its records, and does not take it for an old one that has none.
+A reader that knows no records ignores them, so they change no format.
 """
 
 from __future__ import annotations

@@ -123,7 +123,7 @@ class Lineage:
     def has_id_of(self, identity: StoreIdentity) -> bool:
         """Whether a store has this lineage's ID. That is needed to continue it, but is no proof.
 
-        etcd and release 0.1 have no store ID, so their lineages are named after the cluster ID. An
+        The lineage of a store without a store ID, such as etcd, is named after the cluster ID. An
         upgrade or a live migration gives the same data a store ID, and the lineage goes on. Once
         that ID is recorded, the cluster ID no longer counts, because any cluster with the same
         flags has it.
@@ -196,7 +196,7 @@ class Lineages:
         )
 
     def _infer(self, part: Timeline | Backup, store: str) -> Lineage:
-        """Chooses the lineage of a part that has no record, because release 0.1 wrote it.
+        """Chooses the lineage of an old part that was written without a record.
 
         Its cluster can't be asked any more. So it joins the newest lineage with its ID, unless the
         revision has fallen. Backups at the revisions 500, 900 and then 3 give two lineages: before
@@ -309,7 +309,7 @@ class Lineages:
         return f"L{number}-{store}"
 
     def record_inferred(self) -> None:
-        """Writes the missing records for the files of release 0.1.
+        """Writes the records for the old files that have none.
 
         `_infer` needs the earlier backups to see that a revision has fallen. Once pruning has
         removed those, it could group or number the rest differently.

@@ -220,11 +220,12 @@ class HashReport(NamedTuple):
     """A member's state hashes at the indexes that it remembers.
 
     In quarantine, `applied` is the index that a snapshot must reach. Otherwise it is the applied
-    index, or 0 if the sender could not go on without the receiver. Release 0.1 uses it only in
+    index, or 0 if the sender could not go on without the receiver. An old member may use it only in
     quarantine.
 
-    A member reports hashes only from a verified database, and includes EMPTY_STATE. Releases up to
-    0.3 report hashes from any database, but never that one. They compare it like any other.
+    A member reports hashes only from a verified database, and includes EMPTY_STATE. An old member
+    that lacks verification reports hashes from any database, but never that one. It compares it
+    like any other.
     """
 
     quarantined: bool

@@ -63,7 +63,7 @@ class ReviewedState:
 
     cluster_id: int
     store_id: int | None
-    """0 if the store had none. None if it is unknown, as in a plan of release 0.1."""
+    """0 if the store had none. None if it is unknown, as in an old plan that lacks it."""
     revision: int
     keys: Spool[ReviewedKey]
 

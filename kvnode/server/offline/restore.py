@@ -241,8 +241,8 @@ def restore(
     content = source.checksum() if check else source.digest()
     identity = _starting_with(identity, content.hex(), bump, upto)
     if read_fences(source.file):
-        # Release 0.2 keeps the fence, so it restores another state from the same file. Another
-        # cluster ID keeps such a member out (invariant 3).
+        # An old member that doesn't drop the fence restores another state from the same file.
+        # Another cluster ID keeps such a member out (invariant 3).
         identity = _starting_with(identity, "without fences")
     table = initial_members_of(identity)
     with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:

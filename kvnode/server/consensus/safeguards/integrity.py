@@ -30,7 +30,8 @@ Invariants:
   3. A mismatch counts only if it concerns the member's current hashes, not those from before a
      repair.
   4. Each alarm change is proposed once per term, and repeated only if it had no effect.
-  5. A majority without a verified member, as of release 0.3, causes only a pending quarantine.
+  5. A majority without a verified member causes only a pending quarantine. Old members that lack
+     verification can form one.
   6. After REPAIRS_MAX snapshots that failed verification, a member waits for another term.
 """
 
@@ -216,7 +217,7 @@ class IntegrityMonitor:
         return self.repair_terms.count(self.node.term) < REPAIRS_MAX
 
     def transfer_leadership(self) -> bool:
-        """Start a transfer to a verified member, or else to one of release 0.3, if possible."""
+        """Start a transfer to a verified member, or else to an old one that lacks verification."""
         reports = self.recent_reports()
         voters = set(self.node.configuration.voters)
         verified = {member for member, report in reports.items() if report.is_verified}
@@ -401,7 +402,7 @@ class IntegrityMonitor:
         log.error("a member's state differs from the majority's", extra={"fields": fields})
         if member == self.member:
             self.on_mismatch(member, mismatch)
-        elif self.is_confirmed(mismatch):  # a member of release 0.3 would not check it
+        elif self.is_confirmed(mismatch):  # an old member may lack this check
             self.members.send(member, PeerFrame.HASH_MISMATCH, mismatch.encode(), urgent=True)
 
     def repair_members(self) -> None:
