@@ -27,6 +27,7 @@ class Outcome(StrEnum):
 @dataclass(frozen=True)
 class Expectation:
     reason: str
+    output: str
     unstable: bool = False
 
 
@@ -40,7 +41,7 @@ class Verdict:
 def expected_failures(server: str) -> dict[str, Expectation]:
     """Returns what the file says about a server, by the name of the test or subtest."""
     return {
-        name: Expectation(group["reason"], group.get("unstable", False))
+        name: Expectation(group["reason"], group["output"], group.get("unstable", False))
         for group in tomllib.loads(EXPECTED_FAILURES.read_text())["failures"]
         if server in group["servers"]
         for name in group["tests"]
@@ -63,15 +64,18 @@ def own_outcomes(test: str, output: str) -> dict[str, Outcome]:
     """
     suite = test.partition("/")[0]
     by_word = {"PASS": Outcome.PASSED, "SKIP": Outcome.SKIPPED}
-    reported = {test: Outcome.FAILED} | {
-        f"{suite}/{name}": by_word.get(word, Outcome.FAILED) for word, name in EVENT.findall(output)
-    }
+    words = {f"{suite}/{name}": word for word, name in EVENT.findall(output)}
+    reported = {name: by_word.get(word, Outcome.FAILED) for name, word in words.items()}
 
     def is_own(name: str) -> bool:
         subtests = [found for other, found in reported.items() if other.startswith(f"{name}/")]
         return not subtests or (reported[name] is Outcome.FAILED and Outcome.FAILED not in subtests)
 
-    return {name: found for name, found in reported.items() if is_own(name)}
+    outcomes = {name: found for name, found in reported.items() if is_own(name)}
+    if not words.get(test) or "\npanic: " in output:
+        # Its later subtests have not run, so it is not enough to list the one that has failed.
+        outcomes[test] = Outcome.FAILED
+    return outcomes
 
 
 def judge(test: str, output: str, expected: Mapping[str, Expectation]) -> Verdict:
@@ -79,6 +83,11 @@ def judge(test: str, output: str, expected: Mapping[str, Expectation]) -> Verdic
     outcomes = own_outcomes(test, output)
     listed = {name: entry for name, entry in expected.items() if is_within(name, test)}
     surprises = list(_surprises(outcomes, listed))
+    surprises += [
+        f"{name} may have failed for another reason: its output lacks {entry.output!r}"
+        for name, entry in listed.items()
+        if Outcome.FAILED in outcomes.values() and entry.output not in output
+    ]
     reason = next((entry.reason for entry in listed.values() if not entry.unstable), "")
     if listed and not reason and not surprises:
         return Verdict(Outcome.UNSTABLE, "", [])

@@ -17,7 +17,7 @@ from tests.upstream.results import (
 )
 
 PASSED, SKIPPED, UNSTABLE, FAILED = Outcome
-KNOWN, FLAKY = Expectation("a reason"), Expectation("a race", unstable=True)
+KNOWN, FLAKY = Expectation("a reason", "printed"), Expectation("a race", "printed", unstable=True)
 
 
 def output(results: str) -> str:
@@ -46,7 +46,9 @@ def output(results: str) -> str:
         ("T=FAIL T/a=FAIL T/b=FAIL T/c=SKIP", {"s/T": KNOWN}, FAILED, ""),
         ("T=FAIL T/a=FAIL T/b=PASS", {"s/T": KNOWN}, FAILED, "only some of its subtests"),
         ("T=FAIL T/a=PASS", {"s/T": KNOWN}, FAILED, ""),
-        ("T= T/a=PASS T/b=", {}, FAILED, "s/T/b failed"),
+        ("T= T/a=PASS T/b=", {"s/T/b": KNOWN}, FAILED, "s/T failed"),
+        ("T= T/a=", {"s/T": KNOWN}, FAILED, ""),
+        ("T=FAIL", {"s/T": Expectation("a reason", "bbolt")}, FAILED, "output lacks 'bbolt'"),
         ("", {}, FAILED, "s/T failed"),
         ("T=PASS", {"s/T": FLAKY}, UNSTABLE, ""),
         ("T=FAIL T/a=FAIL T/b=PASS", {"s/T/a": FLAKY}, UNSTABLE, ""),
@@ -60,6 +62,10 @@ def test_verdict(
     verdict = judge("s/T", output(results), listed)
     assert verdict.outcome is outcome
     assert [surprise in line for line in verdict.surprises] == [True] * bool(surprise)
+
+
+def test_a_panic_after_the_result_is_a_failure() -> None:
+    assert judge("s/T", output("T=PASS") + "\npanic: late\n", {}).outcome is FAILED
 
 
 def test_table_counts_each_test_once_for_its_suite_and_server() -> None:
