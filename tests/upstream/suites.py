@@ -28,7 +28,6 @@ RUN_ALONE = (
     "e2e/TestGracefulShutdown",
     "e2e/TestCtlV3AuthCertCNWithWithConcurrentOperation",
     "e2e/TestEtcdHealthyWithTinySnapshotCatchupEntries",
-    "common/TestAlarm",
 )
 """Tests whose names start so have time limits that two cores meet only without other work."""
 SETTINGS = {
