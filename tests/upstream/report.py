@@ -13,10 +13,6 @@ Verdicts = Mapping[str, Mapping[str, Verdict]]
 """By the server, and then by the test's full name."""
 
 
-def _outcomes(verdicts: Mapping[str, Verdict], *suites: str) -> list[Outcome]:
-    return [verdict.outcome for verdict in _of_suites(verdicts, *suites)]
-
-
 def _of_suites(verdicts: Mapping[str, Verdict], *suites: str) -> list[Verdict]:
     return [verdict for test, verdict in verdicts.items() if test.partition("/")[0] in suites]
 
@@ -45,14 +41,19 @@ def table(verdicts: Verdicts) -> str:
 
 def summary(verdicts: Verdicts) -> str:
     """Returns the README's sentences."""
-    kvnode, etcd = (_outcomes(verdicts[server], "e2e", "common") for server in ("kvnode", "etcd"))
-    contract = _outcomes(verdicts["kvnode"], "kubernetes")
+
+    def outcomes(server: str, *suites: str) -> list[Outcome]:
+        return [verdict.outcome for verdict in _of_suites(verdicts[server], *suites)]
+
+    kvnode, etcd = outcomes("kvnode", "e2e", "common"), outcomes("etcd", "e2e", "common")
+    contract = outcomes("kvnode", "kubernetes")
     return (
-        f"Of etcd's own {len(kvnode)} end-to-end tests, kvnode passes "
-        f"{kvnode.count(Outcome.PASSED)} and [fails {kvnode.count(Outcome.FAILED)}]"
-        f"(docs/reference/etcd.md#the-tests-of-etcd-and-kubernetes), and etcd passes "
-        f"{etcd.count(Outcome.PASSED)}. It passes {contract.count(Outcome.PASSED)} of the "
-        f"{len(contract)} tests of Kubernetes' storage contract. `make test-upstream` runs them."
+        f"`make test-upstream` runs etcd's own {len(kvnode)} end-to-end tests. "
+        f"kvnode passes {kvnode.count(Outcome.PASSED)}, [fails {kvnode.count(Outcome.FAILED)}]"
+        "(docs/reference/etcd.md#the-tests-of-etcd-and-kubernetes) "
+        f"and skips {kvnode.count(Outcome.SKIPPED)}; etcd passes {etcd.count(Outcome.PASSED)}. "
+        f"kvnode also passes {contract.count(Outcome.PASSED)} of the {len(contract)} tests of "
+        "Kubernetes' storage contract."
     )
 
 
