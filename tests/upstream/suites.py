@@ -29,7 +29,7 @@ RUN_ALONE = (
     "e2e/TestCtlV3AuthCertCNWithWithConcurrentOperation",
     "e2e/TestEtcdHealthyWithTinySnapshotCatchupEntries",
 )
-"""Tests whose names start so have time limits that two cores meet only without other work."""
+"""Prefixes of the tests with tight time limits. On two cores, they fail beside other tests."""
 SETTINGS = {
     "EXPECT_DEBUG": "1",  # print the output of the programs that a test starts
     "E2E_TEST_MINIMAL": "true",  # `common` leaves out its cluster with self-signed certificates
