@@ -163,12 +163,17 @@ class RetiredGeneration:
     def __init__(self, old: WritableDatabase) -> None:
         self.old = old
         self.thread: Thread | None = None
+        self.has_tried = False  # to delete the folder, after its last reader had closed it
 
     def poll(self) -> bool:
-        """Returns True once the folder is deleted. Call it periodically; it never blocks."""
+        """Returns True once the folder is deleted. Call it periodically; it never blocks.
+
+        If the deletion fails, it returns True as well, so that the next defragmentation can run.
+        The next start tries again.
+        """
         if self.thread is not None and self.thread.is_alive():
             return False
-        if not self.old.folder.exists():
+        if self.has_tried or not self.old.folder.exists():
             return True
         self.thread = Thread(target=self._try_delete, name="retired", daemon=True)
         self.thread.start()
@@ -178,10 +183,11 @@ class RetiredGeneration:
         self.old.close_database()
         folder = self.old.folder
         with suppress(InUseError), lock_file(folder / layout.USE_LOCK, exclusive=True):
-            # Without this file the folder can't be mistaken for a usable generation.
-            remove_durably(folder / FLUSHED)
             with suppress(OSError):
+                # Without this file the folder can't be mistaken for a usable generation.
+                remove_durably(folder / FLUSHED)
                 if (folder / layout.DATA).stat().st_nlink == 1:  # see `keep_previous`
                     truncate_slowly(folder / layout.DATA)
             self.old.remove(folder)
+            self.has_tried = True
             malloc.trim()  # LMDB has freed megabytes of page lists and written pages

@@ -147,10 +147,14 @@ def has_snapshot(root: Path, index: int, term: int) -> bool:
 
 
 def remove_folder(folder: Path) -> None:
-    """Removes a snapshot or a generation that is not current. Readers keep their open database."""
-    # Without this file, a half-deleted folder can't be mistaken for a usable one.
-    remove_durably(folder / FLUSHED)
-    shutil.rmtree(folder, ignore_errors=True)
+    """Removes a snapshot or a generation that is not current. Readers keep their open database.
+
+    A folder that can't be removed only takes space, so that is logged instead of raised.
+    """
+    with suppress(PermissionError):
+        # Without this file, a half-deleted folder can't be mistaken for a usable one.
+        remove_durably(folder / FLUSHED)
+        shutil.rmtree(folder, ignore_errors=True)
     if folder.exists() and _repeats.should_log(folder):
         log.warning(
             f"can't remove {folder}, which is no longer needed: check its files and the disk"

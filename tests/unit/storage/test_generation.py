@@ -17,7 +17,7 @@ from kvnode.storage.generation import GenerationBuilder
 from kvnode.storage.layout import CURRENT, current_generation, generations, set_current
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.files.copiers import copiers
-from tests.support.files.generations import delete
+from tests.support.files.generations import delete, make_immutable
 from tests.support.files.store_reader import Reader
 from tests.support.files.writable_database import apply, content
 from tests.support.waiting import wait_until
@@ -185,3 +185,22 @@ def test_abandoning_an_open_copy_keeps_the_unflushed_writes(tmp_path: Path) -> N
         assert generations(tmp_path) == [1]
     with closing(open_for_write(tmp_path)) as again:
         assert content(again.store) == expected
+
+
+@pytest.mark.parametrize("name", ["data.mdb", "flushed"])
+def test_a_generation_that_cannot_be_removed_delays_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    """The next defragmentation waits until `poll` is true. The next start tries again."""
+    with monkeypatch.context() as patch:
+        with closing(open_for_write(tmp_path)) as database:
+            old = database.folder
+            builder = GenerationBuilder(copiers(), database)
+            builder.open()
+            retired = builder.switch()
+            make_immutable(patch, old / name)
+            assert not delete(retired) and retired.poll()
+        assert f"can't remove {old}" in caplog.text
+        open_for_write(tmp_path).close()
+    open_for_write(tmp_path).close()
+    assert not old.exists()
