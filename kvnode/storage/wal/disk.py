@@ -77,3 +77,14 @@ class Disk(Protocol):
     def random_u32(self) -> int: ...
     def shutdown(self) -> None:
         """Wait for the background jobs and stop their thread."""
+
+
+def open_existing(disk: Disk, path: str, write: bool) -> int:
+    """Returns a handle of a segment or a spare. Errors: DiskError if that is not permitted."""
+    try:
+        return disk.open(path, write=write)
+    except PermissionError as error:
+        raise DiskError(
+            f"{path} can't be opened ({error.strerror}): check the file's permissions and "
+            "attributes"
+        ) from error

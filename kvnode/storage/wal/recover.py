@@ -38,7 +38,7 @@ from dataclasses import dataclass
 from kvnode._core.wal import wal_records
 from kvnode._core.wal.wal_records import BLOCK_BYTES, CLOSED, HEADER_BYTES, EntryTable, Scanner
 from kvnode.base.errors import CorruptionError, DecodeError, DiskError
-from kvnode.storage.wal.disk import Disk
+from kvnode.storage.wal.disk import Disk, open_existing
 from kvnode.storage.wal.state import (
     NOT_OPEN,
     SUFFIX,
@@ -135,21 +135,11 @@ def scan_log(disk: Disk, folder: str, known_durable_index: int = 0, write: bool 
         raise _corrupt("no WAL segment was found", folder)
     try:
         for segment in segments:
-            segment.handle = _open_segment(disk, segment, write)
+            segment.handle = open_existing(disk, segment.path, write)
         return _scan_open(disk, segments, known_durable_index)
     except BaseException:
         close_segments(disk, segments)
         raise
-
-
-def _open_segment(disk: Disk, segment: Segment, write: bool) -> int:
-    try:
-        return disk.open(segment.path, write=write)
-    except PermissionError as error:
-        raise DiskError(
-            f"{segment.path} can't be opened ({error.strerror}): check the file's permissions and "
-            "attributes"
-        ) from error
 
 
 def close_segments(disk: Disk, segments: list[Segment]) -> None:

@@ -14,7 +14,8 @@ spare is only allocated while the WAL's writes are large.
 
 Invariants
  1. Cut segments are removed oldest first, and the folder is fsynced after each. The segments that
-    remain after a crash are therefore consecutive. If a removal fails, the next one repeats it.
+    remain after a crash are therefore consecutive. If a removal fails, the next one repeats it, and
+    so does `trim`.
  2. Jobs run in order in one background thread. The caller waits for them only in `close`.
  3. A spare is prepared ahead only while the disk has ample space. Otherwise it comes from a cut.
 """
@@ -27,7 +28,7 @@ from typing import NamedTuple
 
 from kvnode.base.failpoint import hit
 from kvnode.base.system.repeats import Repeats
-from kvnode.storage.wal.disk import BackgroundJob, Disk, NoSpaceError
+from kvnode.storage.wal.disk import BackgroundJob, Disk, NoSpaceError, open_existing
 from kvnode.storage.wal.state import Segment, parse_name
 
 log = logging.getLogger("storage")
@@ -57,6 +58,8 @@ class Spares:
         self._segment_bytes = segment_bytes
         self._keep = keep
         self._next_number = 0
+        self._first_kept = 0  # the segments with lower numbers have been cut
+        self._removal_has_failed = False
         self._repeats = Repeats()
         self.fills_zeros = True
         self.ready: deque[Spare] = deque()
@@ -64,7 +67,7 @@ class Spares:
         self.error: OSError | None = None  # why no spare could be created
         for name in filter(NAME.fullmatch, disk.listdir(folder)):
             path = f"{folder}/{name}"
-            handle = disk.open(path)
+            handle = open_existing(disk, path, write=True)
             is_complete = not name.endswith(FRESH) and disk.size(handle) == segment_bytes
             if not is_complete or len(self.ready) >= keep:
                 self._delete(path, handle)
@@ -98,8 +101,15 @@ class Spares:
         self.maintain()
 
     def trim(self) -> None:
-        """Delete the recycled spares beyond `keep`, to give their space back."""
+        """Give space back: delete the spares beyond `keep`, and cut segments that have remained.
+
+        If such segments have filled the disk, no write can cause the next cut that removes them.
+        """
         self._collect(wait=False)
+        if self._removal_has_failed:
+            self._removal_has_failed = False
+            job = self._disk.background(self._remove_below, self._first_kept)
+            self.jobs.append(_SpareJob(job, yields_spare=False, removes_segment=True))
         while len(self.ready) > self._keep:
             job = self._disk.background(self._delete, *self.ready.pop())
             self.jobs.append(_SpareJob(job, yields_spare=False))
@@ -107,6 +117,7 @@ class Spares:
     def retire(self, segments: list[Segment]) -> None:
         """Recycle or delete cut segments, taking over their handles (invariant 1)."""
         for segment in segments:
+            self._first_kept = segment.number + 1
             path = self._new_path() if self.expected() <= self._keep else ""
             job = self._disk.background(self._recycle, segment, path)
             self.jobs.append(_SpareJob(job, yields_spare=bool(path), removes_segment=True))
@@ -152,6 +163,7 @@ class Spares:
                     self.ready.append(spare)
             except OSError as error:
                 self.error = error
+                self._removal_has_failed |= removes_segment
                 if removes_segment and self._repeats.should_log(error.errno):
                     log.warning(
                         f"can't remove an old WAL segment in {self._folder}: {error}. The WAL "
@@ -198,7 +210,7 @@ class Spares:
 
     def _recycle(self, segment: Segment, path: str) -> Spare | None:
         try:
-            self._remove_older(segment)
+            self._remove_below(segment.number)
             reuse = path and self._disk.size(segment.handle) == self._segment_bytes
             self._remove(segment, path if reuse else "")
         except OSError:
@@ -209,11 +221,11 @@ class Spares:
         self._disk.close(segment.handle)
         return None
 
-    def _remove_older(self, segment: Segment) -> None:
+    def _remove_below(self, number: int) -> None:
         """Delete the segments that earlier jobs have failed to remove, so that no gap arises."""
         for name in sorted(self._disk.listdir(self._folder)):
             other = parse_name(self._folder, name)
-            if other is not None and other.number < segment.number:
+            if other is not None and other.number < number:
                 self._remove(other, "")
 
     def _remove(self, segment: Segment, spare_path: str) -> None:

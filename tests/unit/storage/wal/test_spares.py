@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.base import failpoint
+from kvnode.base.errors import DiskError
 from kvnode.base.system import repeats
 from kvnode.storage.wal.disk import NoSpaceError
 from kvnode.storage.wal.recover import list_segments
@@ -235,3 +236,27 @@ def test_a_failed_removal_is_logged_once_a_minute(
     disk.faults.clear()
     assert lines_after_cut(80, minutes=2) == 2
     log.close()
+
+
+def test_a_full_disk_repeats_a_failed_removal_without_another_cut() -> None:
+    """DiskMonitor calls `trim` in each tick while space is short."""
+    disk = MemDisk()
+    log = make(disk)
+    save(log, entries(1, 80))
+    disk.fail("rename", errno.EPERM)
+    disk.fail("unlink", errno.EPERM)
+    assert log.cut(80)
+    log.spares.trim()
+    assert len(list_segments(disk, "/wal")) == 8
+    disk.faults.clear()
+    log.spares.trim()
+    assert [segment.number for segment in list_segments(disk, "/wal")] == [8]
+    log.close()
+
+
+def test_a_spare_that_cannot_be_opened_is_a_disk_error() -> None:
+    disk = MemDisk()
+    make(disk).close()
+    disk.fail("open", errno.EPERM)
+    with pytest.raises(DiskError, match=r"spare-\w+ can't be opened .* attributes"):
+        Spares(disk, "/wal", SIZE, keep=1)
