@@ -284,8 +284,11 @@ def _check_known(scan: LogScan, known: int) -> None:
         raise _corrupt(problem, scan.segments[-1].path, scan.end)
     stored = max(known, scan.state.snapshot_index)
     if scan.table.first > stored + 1:
-        problem = f"the WAL begins at index {scan.table.first}, but the store ends at {stored}"
-        raise _corrupt(problem, scan.segments[0].path)
+        raise CorruptionError(
+            f"the WAL begins at index {scan.table.first}, but the store ends at {stored}: the "
+            "database is an old copy, or the first WAL segments are missing",
+            scan.segments[0].path,
+        )
 
 
 def repair(disk: Disk, folder: str, scan: LogScan) -> None:

@@ -95,7 +95,7 @@ def test_the_wal_must_begin_directly_after_the_database_or_earlier() -> None:
     disk, log = two_segments()
     del disk.names[log.segments[0].path]
     assert index_before_log(disk, "/wal") == 11
-    refusal(disk, "begins at index 12, but the store ends at 10", known=10)
+    refusal(disk, "begins at index 12, but the store ends at 10: .* old copy", known=10)
     assert reopen(disk, known_durable_index=11).first_index == 12
 
 
