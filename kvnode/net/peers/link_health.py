@@ -43,6 +43,8 @@ _REFUSES = (
     "route rejects them"
 )
 _UNREACHABLE = "member %x can't be reached at %.200r: check its machine, and the network to it"
+# A dial fails in the same ways if either side refuses the other's certificate.
+_OR_CERTIFICATE = ". With TLS, also check both members' logs for a refused certificate"
 _SILENT = (
     "member %x accepts connections, but sends nothing: it probably can't connect to this member "
     "at %.200r. Each member must be able to dial every other: check the firewall, and that "
@@ -133,7 +135,8 @@ class LinkHealth:
             # libzmq doesn't say why a dial has failed. But a refused one is repeated twice a
             # second, and one without a response takes two seconds.
             refuses = self._failed_dials > RECONNECT_ROUNDS * len(self.urls)
-            self._warn(_REFUSES if refuses else _UNREACHABLE, ",".join(self.urls))
+            text = _REFUSES if refuses else _UNREACHABLE
+            self._warn(text + _OR_CERTIFICATE, ",".join(self.urls))
             self._unreached_rounds = self._failed_dials = 0
 
     def _check_bulk(self) -> None:

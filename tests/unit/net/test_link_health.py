@@ -96,6 +96,7 @@ def test_a_peer_that_is_down_is_named_once_a_minute(
         run_rounds(link, 1, responds=False)
         counts.append(caplog.text.count(f"member ab {text} at 'http://peer'"))
     assert counts == [0] * (RECONNECT_ROUNDS - 1) + [1] * REPEAT_ROUNDS + [2]
+    assert "a refused certificate" in caplog.text
 
 
 def test_a_silent_peer_is_not_blamed_on_the_mtu(link: LinkHealth, caplog: Log) -> None:
