@@ -8,9 +8,9 @@ import re
 import hpack
 import pytest
 from h2.errors import ErrorCodes
-from hyperframe.frame import DataFrame, Frame, HeadersFrame, RstStreamFrame
+from hyperframe.frame import DataFrame, Frame, HeadersFrame, RstStreamFrame, WindowUpdateFrame
 
-from tests.support.clients.h2_client import Pair, Server, message
+from tests.support.clients.h2_client import SECOND, Pair, Server, message
 
 Headers = list[tuple[bytes, bytes]]
 BODY = message(b"x")
@@ -122,6 +122,25 @@ def test_a_malformed_body_or_trailer_ends_the_call(end: list[Frame]) -> None:
     server = Server()
     assert is_refused(server, block(VALID), *end)
     assert server.upcalls()[-1] == "gone"
+
+
+@pytest.mark.parametrize("window_first", [False, True])
+def test_a_malformed_trailer_resets_a_finished_call_with_unsent_output(window_first: bool) -> None:
+    server = Server()
+    pair = Pair(server.http2, ack_data=False, window=10)
+    stream = pair.open("/t.T/Chat", grpc_timeout="1S")
+    pair.send(stream, message(b"x" * 100))
+    pair.run()
+    server.later(2 * SECOND)  # The deadline finishes the call, but its trailers wait for the echo.
+    pair.run()
+    assert server.upcalls()[-1] == "gone" and not pair.answers[stream].over
+
+    frames = [block([(b":path", b"/")], "END_STREAM"), WindowUpdateFrame(stream, 1000)]
+    pair.give(b"".join(frame.serialize() for frame in (frames[::-1] if window_first else frames)))
+    pair.run()
+    assert pair.answers[stream].reset == ErrorCodes.PROTOCOL_ERROR
+    assert server.upcalls().count("gone") == 1
+    assert server.http2.open_streams == server.http2.accounts.out_bytes == 0
 
 
 def test_trailers_within_and_above_the_size_limit() -> None:
