@@ -48,6 +48,9 @@ data-rewrite: setup ## regenerate the reference pages and the expected outputs
 
 ## Longer tests (docs/internals/testing.md)
 
+peers: setup ## build etcd and the tests' other Go programs in advance
+	@$(PY) -c 'from tests.support.servers import etcd; etcd.build_all()'
+
 test-slow: setup ## sanitizers, power cuts, kills and upgrades
 	@$(PY) -m pytest -m "slow and not deploy" $(ARGS)
 
@@ -175,4 +178,4 @@ release: ## build the release tarball in dist/
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
   docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
-  data-rewrite clean
+  data-rewrite peers clean
