@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs the Debian packages that some tests need, for network faults, clock jumps,
-# disk failures, reports, encrypted backups and third-party client stubs. Without permission to
+# disk failures, reports, archives, backups and third-party client stubs. Without permission to
 # install, it lists the missing packages, and the tests that need them are skipped.
 set -eu
 # Ubuntu's package of Chromium only installs a snap, which needs snapd and has a /tmp of its own.
@@ -9,6 +9,7 @@ browser=chromium:chromium
 missing=
 for pair in ip:iproute2 iptables:iptables strace:strace faketime:faketime protoc:protobuf-compiler \
     mkfs.ext4:e2fsprogs $browser nginx:nginx age:age zstd:zstd curl:curl git:git \
+    jq:jq lz4:lz4 unzip:unzip sqlite3:sqlite3 \
     node:nodejs rsync:rsync openssl:openssl ssh-keygen:openssh-client /usr/sbin/locale-gen:locales; do
   command -v "${pair%%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
