@@ -177,5 +177,6 @@ def test_a_database_from_before_the_wal_is_refused(tmp_path: Path) -> None:
         wait_until(lambda: client.put(b"large", b"v" * 60_000) and not first_segment.exists())
     shutil.rmtree(state)
     shutil.copytree(tmp_path / "copy", state)
-    with pytest.raises(RuntimeError, match=r"the database is an old copy.* --salvage"):
+    problem = r"the WAL begins at index \d+, but the store ends at"
+    with pytest.raises(RuntimeError, match=rf"{problem} .* an old copy.* --salvage"):
         node.start()
