@@ -163,7 +163,7 @@ class RetiredGeneration:
     def __init__(self, old: WritableDatabase) -> None:
         self.old = old
         self.thread: Thread | None = None
-        self.has_tried = False  # to delete the folder, after its last reader had closed it
+        self.has_tried_removal = False  # waiting for a reader does not count as a try
 
     def poll(self) -> bool:
         """Returns True once the folder is deleted. Call it periodically; it never blocks.
@@ -173,7 +173,7 @@ class RetiredGeneration:
         """
         if self.thread is not None and self.thread.is_alive():
             return False
-        if self.has_tried or not self.old.folder.exists():
+        if self.has_tried_removal or not self.old.folder.exists():
             return True
         self.thread = Thread(target=self._try_delete, name="retired", daemon=True)
         self.thread.start()
@@ -189,5 +189,5 @@ class RetiredGeneration:
                 if (folder / layout.DATA).stat().st_nlink == 1:  # see `keep_previous`
                     truncate_slowly(folder / layout.DATA)
             self.old.remove(folder)
-            self.has_tried = True
+            self.has_tried_removal = True
             malloc.trim()  # LMDB has freed megabytes of page lists and written pages

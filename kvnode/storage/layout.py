@@ -149,7 +149,7 @@ def has_snapshot(root: Path, index: int, term: int) -> bool:
 def remove_folder(folder: Path) -> None:
     """Removes a snapshot or a generation that is not current. Readers keep their open database.
 
-    A folder that can't be removed only takes space, so that is logged instead of raised.
+    If the removal is not permitted, it only logs a warning, because the folder just takes space.
     """
     with suppress(PermissionError):
         # Without this file, a half-deleted folder can't be mistaken for a usable one.

@@ -101,9 +101,9 @@ class Spares:
         self.maintain()
 
     def trim(self) -> None:
-        """Give space back: delete the spares beyond `keep`, and cut segments that have remained.
+        """Give space back: delete the spares beyond `keep`, and retry a failed removal of segments.
 
-        If such segments have filled the disk, no write can cause the next cut that removes them.
+        The next cut would retry it too. But a cut needs new writes, which a full disk refuses.
         """
         self._collect(wait=False)
         if self._removal_has_failed:
