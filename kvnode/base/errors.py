@@ -190,6 +190,14 @@ class CorruptionError(DiskError):
         super().__init__(f"{path}: offset {offset}: {text}" if path else text)
 
 
+def text_with_remedy(error: BaseException) -> str:
+    """Returns an error's message. For corruption, it always includes REPLACE_MEMBER."""
+    text = str(error)
+    if isinstance(error, CorruptionError) and REPLACE_MEMBER not in text:
+        return f"{text}. If you can't repair that, {REPLACE_MEMBER}"
+    return text
+
+
 def command_line_text(error: BaseException) -> str:
     """Returns an error's message for the user of a command.
 

@@ -16,7 +16,7 @@ from typing import Any, TextIO
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.wal import wal_records
 from kvnode._core.wal.wal_records import CLOSED, HEADER_BYTES, KIND_NAMES, REASONS, decode_header
-from kvnode.base.errors import CorruptionError, DecodeError
+from kvnode.base.errors import CorruptionError, DecodeError, text_with_remedy
 from kvnode.base.text.sizes import format_size
 from kvnode.storage.wal.disk import Disk
 from kvnode.storage.wal.recover import (
@@ -44,7 +44,7 @@ class LogReport:
     def text(self) -> str:
         """Return a summary for the user."""
         if isinstance(self.result, CorruptionError):
-            return f"corrupt: {self.result}"
+            return f"corrupt: {text_with_remedy(self.result)}"
         scan = self.result
         tail = "torn (the next start removes it)" if scan.torn else "intact"
         return (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import shutil
 import signal
 import subprocess
@@ -178,5 +179,10 @@ def test_a_database_from_before_the_wal_is_refused(tmp_path: Path) -> None:
     shutil.rmtree(state)
     shutil.copytree(tmp_path / "copy", state)
     problem = r"the WAL begins at index \d+, but the store ends at"
-    with pytest.raises(RuntimeError, match=rf"{problem} .* an old copy.* --salvage"):
+    explanation = rf"{problem} .* an old copy.* --salvage"
+    with pytest.raises(RuntimeError, match=explanation):
         node.start()
+    verified = subprocess.run(
+        [*CLI, "verify", str(node.data_dir)], capture_output=True, text=True, env=node.env
+    )
+    assert verified.returncode == 1 and re.search(explanation, verified.stderr), verified
