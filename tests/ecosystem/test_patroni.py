@@ -25,6 +25,7 @@ from tests.ecosystem.targets import TARGETS, serve
 from tests.support.clients.users import FLAGS
 from tests.support.servers.authority import CLIENT, SERVER, Authority
 from tests.support.servers.process import Server, free_ports
+from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0
@@ -95,7 +96,7 @@ class Patroni(Server):
                 "listen": f"127.0.0.1:{database}",
                 "connect_address": f"127.0.0.1:{database}",
                 "data_dir": str(self.data),
-                "bin_dir": str(Path(programs.tool("postgres")).resolve().parent),
+                "bin_dir": str(program("postgres").resolve().parent),
                 "authentication": {
                     "superuser": {"username": "postgres", "password": "a"},
                     "replication": {"username": "standby", "password": "b"},
@@ -137,7 +138,7 @@ class Patroni(Server):
 
 @pytest.mark.clients(seconds=120)
 def test_postgresql_cluster_starts(store: tuple[str, dict[str, str]]) -> None:
-    need(programs.tool, "postgres")
+    program("postgres")
     interpreter = Path(str(need(programs.python, "patroni")))
     server, section = store
     begun = time.monotonic()

@@ -30,6 +30,7 @@ CONDA = {
     "kubelet": "kubernetes-node",
     "kube-proxy": "kubernetes-node",
     "minio": "minio-server",
+    "postgres": "postgresql",
     "prometheus": "prometheus",
     "traefik": "traefik",
     "actionlint": "actionlint",
