@@ -18,7 +18,7 @@ from typing import Any
 import grpc
 
 from tests.support.checkers.linear import Load, Verdict
-from tests.support.servers.cluster import Cluster
+from tests.support.servers.cluster import PROBE_SECONDS, Cluster
 from tests.support.servers.node import Node
 from tests.support.servers.process import send_signal
 
@@ -115,7 +115,7 @@ class Trial:
         """Returns whether any reachable node in `nodes` reports that it is the leader."""
         for node in nodes:
             with contextlib.suppress(grpc.RpcError):
-                status = self.cluster.status(node)
+                status = self.cluster.status(node, PROBE_SECONDS)
                 if status.leader and status.leader == status.header.member_id:
                     return True
         return False

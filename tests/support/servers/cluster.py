@@ -27,7 +27,7 @@ from tests.support.servers.node import Node
 from tests.support.servers.process import free_ports
 
 SETTLE_SECONDS = 90.0  # long enough for a busy machine
-STATUS_SECONDS = 2.0  # short, because stalled members are queried too
+PROBE_SECONDS = 2.0  # how long to wait for the status of a member that may be stalled
 
 
 class MemberNode(Node):
@@ -137,11 +137,11 @@ class Cluster:
         for node in self.nodes:
             node.kill()
 
-    def status(self, node: Node) -> rpcpb.StatusResponse:
-        """Returns a member's Status response."""
+    def status(self, node: Node, seconds: float = SETTLE_SECONDS) -> rpcpb.StatusResponse:
+        """Returns a member's Status response. Raises grpc.RpcError after `seconds` without one."""
         with open_channel(node.address, self.credentials) as channel:
             call = channel.unary_unary("/etcdserverpb.Maintenance/Status")
-            raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=STATUS_SECONDS)
+            raw = call(rpcpb.StatusRequest().SerializeToString(), timeout=seconds)
         found = rpcpb.StatusResponse()
         found.ParseFromString(raw)
         return found
@@ -152,7 +152,7 @@ class Cluster:
         while time.monotonic() < until:
             for node in self.nodes:
                 try:
-                    said = self.status(node)
+                    said = self.status(node, PROBE_SECONDS)
                 except (grpc.RpcError, AssertionError):
                     continue
                 if said.leader and said.leader == said.header.member_id:
