@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import signal
 from collections.abc import Iterator
 from itertools import islice
@@ -381,3 +382,25 @@ def test_finished_saves_keep_no_buffers(tmp_path: Path) -> None:
             sizes.append(memory(gateway).rss)
     assert max(sizes) - sizes[0] < 12 * MIB, sizes
     node.fsck()
+
+
+@pytest.mark.slow(seconds=10)
+@pytest.mark.parametrize("is_finished", [True, False], ids=["finished", "abandoned"])
+def test_the_gateway_shrinks_after_a_snapshot(tmp_path: Path, is_finished: bool) -> None:
+    with loaded(tmp_path, NO_SPOOL) as (node, _):
+        node.stop()
+        node.start()  # Now there is no memtable, whose flush would free memory too.
+        pid = gateway(node)
+
+        def bytes_below_peak() -> int:
+            status = Path(f"/proc/{pid}/status").read_text()
+            peak_kib, resident_kib = re.findall(r"Vm(?:HWM|RSS):\s+(\d+)", status)
+            return (int(peak_kib) - int(resident_kib)) << 10
+
+        before, download = memory([pid]).pss_anon, Save(node)
+        wait_until(lambda: memory([pid]).pss_anon > before + DATA_MIB * MIB, "the buffers fill")
+        if is_finished:
+            download.finish(tmp_path / "snapshot")
+        else:
+            download.close()
+        wait_until(lambda: bytes_below_peak() > 2 * MIB, "the gateway shrinks")

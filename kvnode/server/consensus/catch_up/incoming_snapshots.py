@@ -29,6 +29,7 @@ from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.counters import APPLIED, SharedCounters
 from kvnode.base.failpoint import hit
 from kvnode.base.integer_types import Index
+from kvnode.base.system import malloc
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.frames import Frame, Install
 from kvnode.net.peers.peer_frames import Chunk, PeerFrame
@@ -200,6 +201,7 @@ class IncomingSnapshots:
                 case FileCompleted(name):
                     self.meters.end_all(succeeded=True)
                     acks = self.receiver.on_finished(name)
+                    malloc.trim()  # or malloc would keep the memory of the chunks
                     log.info(
                         "a snapshot was received, verified and fsynced",
                         extra={"fields": {"index": name.index, "bytes": name.size}},

@@ -30,6 +30,7 @@ from kvnode.base.errors import DiskError
 from kvnode.base.failpoint import hit
 from kvnode.base.integer_types import Index, MemberID
 from kvnode.base.limits import SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX
+from kvnode.base.system import malloc
 from kvnode.base.system.clock import random_u64
 from kvnode.net.frames import Frame, SnapshotMade, SnapshotMake
 from kvnode.net.peers.peer_frames import ChunkAck, PeerFrame
@@ -282,6 +283,7 @@ class OutgoingSnapshots:
         if file in self.files:
             self.files.remove(file)
             file.outgoing.remove()
+            malloc.trim()  # or malloc would keep the memory of the chunks
 
     def clean_up(self) -> None:
         """Delete unused files when they are old or when there are too many."""
