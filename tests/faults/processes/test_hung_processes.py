@@ -13,7 +13,7 @@ import pytest
 
 from kvnode.base.limits import HUNG_SECONDS
 from tests.faults.processes.health import is_blamed, is_live, metric
-from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.cluster import PROBE_SECONDS, Cluster, serving
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 
@@ -37,7 +37,7 @@ def test_a_stopped_process_of_an_idle_follower_is_reported(cluster: Cluster, tit
         for page in ("/livez", "/health?serializable=true"):
             wait_until(partial(is_blamed, node, title, page), f"{page} fails")
         assert metric(node, f'kvnode_process_silence_seconds{{process="{title}"}}') > HUNG_SECONDS
-        assert any(title in error for error in cluster.status(node).errors)
+        assert any(title in error for error in cluster.status(node, PROBE_SECONDS).errors)
         if title != "supervisor":
             wait_until(
                 lambda: any(
