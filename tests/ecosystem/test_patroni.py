@@ -138,7 +138,7 @@ class Patroni(Server):
 
 @pytest.mark.clients(seconds=120)
 def test_postgresql_cluster_starts(store: tuple[str, dict[str, str]]) -> None:
-    program("postgres")
+    program("postgres")  # installs it, or skips the test
     interpreter = Path(str(need(programs.python, "patroni")))
     server, section = store
     begun = time.monotonic()

@@ -201,7 +201,7 @@ class IncomingSnapshots:
                 case FileCompleted(name):
                     self.meters.end_all(succeeded=True)
                     acks = self.receiver.on_finished(name)
-                    malloc.trim()  # or malloc would keep the memory of the chunks
+                    malloc.trim()  # returns the chunks' memory to the system
                     log.info(
                         "a snapshot was received, verified and fsynced",
                         extra={"fields": {"index": name.index, "bytes": name.size}},

@@ -283,7 +283,7 @@ class OutgoingSnapshots:
         if file in self.files:
             self.files.remove(file)
             file.outgoing.remove()
-            malloc.trim()  # or malloc would keep the memory of the chunks
+            malloc.trim()  # returns the chunks' memory to the system
 
     def clean_up(self) -> None:
         """Delete unused files when they are old or when there are too many."""
