@@ -33,7 +33,9 @@ from kvnode._core.mvcc.records cimport (
     Stamp,
     decode_record,
     exists,
+    finish_record,
     key_of_kv,
+    must,
     read_head,
     read_record,
 )
@@ -92,6 +94,19 @@ def read(ReadTxn txn not None, uint64_t main, uint32_t sub=0):
         if not exists(read_record(txn.txn, main, sub, &record, &buf)):
             return None
         return record.flags, record.depth, record.prev_main, record.prev_sub, bytes_of(record.kv)
+    finally:
+        kv_buf_free(&buf)
+
+
+def finish(ReadTxn txn not None, bytes first_chunk not None, uint64_t main):
+    """Returns a record's KeyValue message, as a scan that has found its chunk 0 reads it."""
+    cdef Record record
+    cdef kv_buf buf
+    kv_buf_init(&buf)
+    try:
+        must(decode_record(slice_of(first_chunk), main, sub=0, record=&record))
+        must(finish_record(txn.txn, &record, &buf))
+        return bytes_of(record.kv)
     finally:
         kv_buf_free(&buf)
 

@@ -12,12 +12,16 @@ import pytest
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CorruptionError
-from tests.ext import key_index_probe
+from kvnode.base.limits import ENTRY_BYTES_MAX, GIB, MIB
+from tests.ext import key_index_probe, range_probe
 from tests.ext.memory_store import MemStore
 from tests.fuzz import fuzz_records
 from tests.oracle import records as oracle
+from tests.oracle.requests import Range
+from tests.support.faults.address_space import address_space_for
 
 REVS = 1
+KV_BYTES_AT = 20
 SIZES = [0, 1, 127, 128, 300, 2100, 3000, 4200, 5000, 10_000, 65400, 65500, 65537, 131100, 400_000]
 
 
@@ -169,6 +173,35 @@ def test_invalid_header_with_a_valid_crc_is_corrupt(change: dict) -> None:
                 key_index_probe.decode(with_crc(body + kv), 9)
         else:
             assert key_index_probe.decode(with_crc(body + kv), 9) == (0, 1, 0, 0, len(kv), kv)
+
+
+READERS = {
+    "lookup": lambda txn: key_index_probe.read(txn, 2)[-1],
+    "range": lambda txn: range_probe.execute(txn, Range(b"k").encode(), current=2)[1],
+    "scan": lambda txn: key_index_probe.finish(txn, entries(txn)[0][1], 2),
+}
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_false_length_with_a_valid_crc_is_not_allocated(reader: str) -> None:
+    with MemStore().begin_write() as txn:
+        key_index_probe.write(txn, 2, 0, b"k", noise(200_000))
+        name, first_chunk = entries(txn)[0]
+        changed = bytearray(first_chunk)
+        struct.pack_into("<I", changed, KV_BYTES_AT, 3 * GIB)
+        txn.put(REVS, name, with_crc(bytes(changed[4:])))
+        with address_space_for(128 * MIB), pytest.raises(CorruptionError):
+            READERS[reader](txn)
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_record_may_be_larger_than_any_request(reader: str) -> None:
+    """A snapshot of etcd can bring such a value."""
+    value = b"v" * ENTRY_BYTES_MAX
+    with MemStore().begin_write() as txn:
+        key_index_probe.write(txn, 2, 0, b"k", value)
+        is_intact = oracle.key_value(b"k", 2, 2, 1, value) in READERS[reader](txn)
+        assert is_intact  # pytest would print the whole value
 
 
 @pytest.mark.full
