@@ -136,9 +136,9 @@ class Freeze(Observer):
 
 
 @pytest.mark.slow(seconds=10)
-@pytest.mark.parametrize("clients", [1, 100])
+@pytest.mark.parametrize("clients", [1, 200])
 def test_a_freeze_at_the_end_shows_in_the_percentiles_and_charts(node: Node, clients: int) -> None:
-    """With one client, most of the delayed requests are never sent."""
+    """With one client, most of the delayed requests are never sent. With 200, each has a client."""
     workload = read_workload(
         "range", preload=False, rate=50, clients=clients, warm_up=0, duration=4
     )
