@@ -38,6 +38,16 @@ def binding(router: zmq.Socket[bytes]) -> Iterator[None]:
     router.setsockopt(zmq.ROUTER_RAW, 1)
 
 
+def remove_receive_limit(sock: zmq.Socket[bytes]) -> None:
+    """Lets libzmq queue any number of received messages. Every socket on a network needs this.
+
+    If a connection is reset while its queue is full, libzmq 4.3.5 ends the process in an assertion
+    at the next ZMTP heartbeat, whether its own or the peer's. So the caller must bound the memory
+    in another way. Source: https://github.com/zeromq/libzmq/issues/4364
+    """
+    sock.setsockopt(zmq.RCVHWM, 0)
+
+
 def check_libzmq() -> None:
     """Checks the invariants on two connections, which takes about 2 ms and leaves no thread.
 

@@ -9,9 +9,10 @@ Invariants:
      peer is not connected. Raft tolerates lost frames.
   2. A refused frame (sender_check.py) is not delivered. The reason goes to its sender and is
      logged once.
-  3. Queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
+  3. Send queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
      BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
      it still holds. Both bounds are above Raft's in-flight limit, so a slow link drops no entry.
+     Receive queues can't have a limit (net/router.py). Only that in-flight limit keeps them short.
   4. A peer URL comes from the Raft log, so it must never stop this member. An unusable URL
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added or moved meanwhile, because each PING
@@ -66,7 +67,7 @@ from kvnode.net.peers.peer_frames import PeerFrame, Ping, Pong
 from kvnode.net.peers.peer_header import PeerHeader, ReceivedFrame, split_reply
 from kvnode.net.peers.sender_check import FrameRefusal, SenderCheck
 from kvnode.net.resolver import Resolver, addresses_of
-from kvnode.net.router import binding
+from kvnode.net.router import binding, remove_receive_limit
 from kvnode.net.zmq_library import functions
 
 log = logging.getLogger("peers")
@@ -281,7 +282,7 @@ def _join(parts: list[Any]) -> list[Any]:
 
 def set_common_options(sock: zmq.Socket[bytes]) -> None:
     sock.setsockopt(zmq.LINGER, 0)
-    sock.setsockopt(zmq.RCVHWM, QUEUE_FRAMES)
+    remove_receive_limit(sock)
     sock.setsockopt(zmq.MAXMSGSIZE, MESSAGE_BYTES_MAX)
     sock.setsockopt(zmq.HEARTBEAT_IVL, HEARTBEAT_MS)
     sock.setsockopt(zmq.HEARTBEAT_TIMEOUT, DEAD_MS)

@@ -16,7 +16,7 @@ from kvnode.client.messages import put_request, range_request
 from kvnode.net import native
 from kvnode.net.native import Opcode
 from tests.faults.attacks.probe_client import MIB, Target
-from tests.faults.attacks.zmtp import MORE, Raw, frame
+from tests.faults.attacks.zmtp import COMMAND, MORE, PING, Raw, frame
 from tests.support.servers.node import Node
 
 
@@ -166,6 +166,15 @@ def test_endless_multipart(target: Target) -> None:
     print(f"\nendless message: closed after {sent >> 20} MiB, {target.look() >> 20} MiB held")
     assert target.look() < kept_max
     target.check("an endless multipart message", limit)
+
+
+def test_a_reset_after_a_burst_and_a_zmtp_ping(target: Target) -> None:
+    """libzmq reads these 6 KB at once. With a receive limit, it would abort at the PING."""
+    for _ in range(20):
+        raw = Raw(target.port)
+        raw.send(frame(b"") * 3000 + frame(PING, COMMAND))
+        raw.reset()
+    target.check("20 bursts, each followed by a PING and a reset")
 
 
 def test_silent_connections(target: Target) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import socket
+import struct
 
 from kvnode.net import native
 from kvnode.net.native import Hello, Opcode
 
 GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
 MORE, LONG, COMMAND = 1, 2, 4
+PING = b"\x04PING\0\0"  # a command, with no time to live
 
 
 def frame(body: bytes, flags: int = 0) -> bytes:
@@ -77,6 +79,11 @@ class Raw:
             return ""
         except (ConnectionError, OSError):
             return "closed"
+
+    def reset(self) -> None:
+        """Closes the connection with a TCP reset."""
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.close()
 
     def close(self) -> None:
         self.sock.close()

@@ -159,6 +159,9 @@ NATIVE_PORT = {
         400, native, lambda: message(14, bytes(16384), 64 * MIB) * 130
     ),
     "endless empty frames": Storm(16, native, lambda: frame(b"", MORE) * 16 * MIB),
+    "endless empty messages": Storm(16, native, lambda: frame(b"") * 16 * MIB),
+    "empty messages, many clients": Storm(400, native, lambda: frame(b"") * MIB),
+    "endless pings": Storm(16, native, lambda: message(5, b"") * 4 * MIB),
     "handshake properties": Storm(16, before_zmtp, many_properties),
     "repeated HELLOs": Storm(16, native, lambda: message(1, b"\x08\1\x10\1\x3a\1u") * MIB),
     "many tiny requests": Storm(8, native, lambda: items(Kind.STATUS, b"", 2_000_000)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import multiprocessing
 import random
 import select
 import socket
@@ -31,8 +32,9 @@ from kvnode.net.peers.peer_frames import (
     incarnation_of,
 )
 from kvnode.net.peers.peer_header import PeerHeader, decode_header
-from kvnode.net.peers.peer_sockets import PART_BYTES, PeerSockets
+from kvnode.net.peers.peer_sockets import PART_BYTES, QUEUE_FRAMES, PeerSockets
 from kvnode.net.resolver import DnsAnswer
+from tests.faults.attacks.zmtp import Raw
 from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.process import free_ports
@@ -264,6 +266,32 @@ def test_queues_are_bounded() -> None:
     assert net.dropped == before + 1
     net.close()
     listener.close(0)
+
+
+def reset_a_connection_with_unread_frames(port: int) -> None:
+    def wait_for_heartbeats(peer: Raw) -> None:
+        for _ in range(3):
+            assert peer.read_frame().startswith(b"\x04PING")
+
+    peer_sockets.HEARTBEAT_MS, peer_sockets.DEAD_MS = 50, 60_000
+    with closing(PeerSockets(CLUSTER, 1, FIRST_START, [f"http://127.0.0.1:{port}"])):
+        with Raw(port, timeout=60) as peer:
+            for _ in range(2 * QUEUE_FRAMES):
+                peer.message(b"unread")
+            wait_for_heartbeats(peer)
+            peer.reset()
+        with Raw(port, timeout=60) as later_peer:
+            wait_for_heartbeats(later_peer)  # by now, one was due on the reset connection too
+
+
+def test_a_stalled_member_survives_the_reset_of_a_connection() -> None:
+    """It has a process of its own, because a failure is an assertion in libzmq."""
+    process = multiprocessing.get_context("spawn").Process(
+        target=reset_a_connection_with_unread_frames, args=free_ports(1), daemon=True
+    )
+    process.start()
+    process.join()
+    assert process.exitcode == 0
 
 
 @pytest.mark.parametrize(

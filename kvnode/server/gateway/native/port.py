@@ -5,8 +5,8 @@ messages, `native_connections` sends the responses, and `accepted_sockets` limit
 buffers. `admin` handles the handshake.
 
 The gateway is *overloaded* while too many requests have no result yet.
-Requests then stay unread, which slows their clients down. The gateway's *session* lets it resend
-writes safely. It can't open in a *quarantine*, while a corrupt database is being replaced.
+Requests then stay unread, and their clients stop at their credit. The gateway's *session* lets it
+resend writes safely. It can't open in a *quarantine*, while a corrupt database is being replaced.
 
 Invariants:
   1. No client is read before the gateway's session is open, except to be refused in quarantine.
@@ -30,7 +30,7 @@ from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.failpoint import armed, hit
 from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
 from kvnode.base.system.clock import monotonic_us
-from kvnode.net.router import binding
+from kvnode.net.router import binding, remove_receive_limit
 from kvnode.net.zmq_library import functions
 from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
@@ -97,7 +97,7 @@ class NativePort:
         sock = context.socket(zmq.ROUTER)
         sock.setsockopt(zmq.LINGER, 200)
         sock.setsockopt(zmq.SNDHWM, 256)  # the pieces of a response leave room for other messages
-        sock.setsockopt(zmq.RCVHWM, 1024)
+        remove_receive_limit(sock)  # `accepted_sockets` limits the bytes instead
         sock.setsockopt(zmq.MAXMSGSIZE, ENTRY_BYTES_MAX)
         sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
         sock.setsockopt(zmq.BACKLOG, 1024)
