@@ -218,7 +218,8 @@ class NativeLoadConnection(LoadConnection):
         self._ping_at = time.monotonic() + PING_SECONDS
         dealer: zmq.Socket[bytes] = _zmq_context(os.getpid()).socket(zmq.DEALER)
         self._socket = dealer
-        dealer.linger = dealer.sndhwm = 0  # the credit bounds the queue
+        dealer.linger = 0
+        dealer.sndhwm = dealer.rcvhwm = 0  # the open requests bound both queues
         dealer.reconnect_ivl = -1
         dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)
         use_curve(dealer, self._target.curve_keys.current())

@@ -31,9 +31,10 @@ export class Connection {
   constructor(curve, isBusy) {
     this.#isBusy = isBusy;
     // libzmq must not reconnect by itself (-1), because the new connection would lack a HELLO. It
-    // needs no high-water mark (0), because the credit limits what we send.
+    // needs no high-water marks (0), because the credit and the streams' windows bound both queues.
     this.#socket = new Dealer({
-      reconnectInterval: -1, sendHighWaterMark: 0, sendTimeout: 0, linger: 1000, ...curve,
+      reconnectInterval: -1, sendHighWaterMark: 0, receiveHighWaterMark: 0, sendTimeout: 0,
+      linger: 1000, ...curve,
     });
     this.#socket.events.on('close', () => this.close()); // Nothing is listening at the endpoint.
     this.#socket.events.on('disconnect', () => this.close());
