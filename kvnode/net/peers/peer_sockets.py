@@ -12,7 +12,8 @@ Invariants:
   3. Send queues are bounded. A connection holds QUEUE_FRAMES frames. A peer's large frames exceed
      BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
      it still holds. Both bounds are above Raft's in-flight limit, so a slow link drops no entry.
-     Receive queues can't have a limit (net/router.py). Only that in-flight limit keeps them short.
+     Receive queues can't have a limit (net/router.py), so senders limit their unanswered frames.
+     Heartbeats and PINGs are the exception: each takes 8 KB for as long as this process hangs.
   4. A peer URL comes from the Raft log, so it must never stop this member. An unusable URL
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added or moved meanwhile, because each PING
