@@ -199,7 +199,8 @@ def test_a_generation_that_cannot_be_removed_delays_nothing(
             builder.open()
             retired = builder.switch()
             make_immutable(patch, old / name)
-            assert not delete(retired) and retired.poll()
+            wait_until(retired.poll)  # no removal is tried until the copier has exited
+            assert old.exists()
         assert f"can't remove {old}" in caplog.text
         open_for_write(tmp_path).close()
     open_for_write(tmp_path).close()
