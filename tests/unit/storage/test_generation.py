@@ -12,9 +12,9 @@ import pytest
 from kvnode.base.errors import DiskError
 from kvnode.base.trees import TREE_KEYS
 from kvnode.storage.disk import disk_space
-from kvnode.storage.disk.files import DiskFullError
+from kvnode.storage.disk.files import DiskFullError, lock_file
 from kvnode.storage.generation import GenerationBuilder
-from kvnode.storage.layout import CURRENT, current_generation, generations, set_current
+from kvnode.storage.layout import CURRENT, USE_LOCK, current_generation, generations, set_current
 from kvnode.storage.store import open_database, open_for_write
 from tests.support.files.copiers import copiers
 from tests.support.files.generations import delete, make_immutable
@@ -199,8 +199,10 @@ def test_a_generation_that_cannot_be_removed_delays_nothing(
             builder.open()
             retired = builder.switch()
             make_immutable(patch, old / name)
-            wait_until(retired.poll)  # no removal is tried until the copier has exited
-            assert old.exists()
+            # No removal is tried until the copier has exited, so wait until the lock is free.
+            retired.old.close_database()
+            lock_file(old / USE_LOCK, exclusive=True, wait_seconds=60).close()
+            assert not delete(retired) and retired.poll()
         assert f"can't remove {old}" in caplog.text
         open_for_write(tmp_path).close()
     open_for_write(tmp_path).close()
