@@ -226,7 +226,7 @@ class Member:
         """Starts a gateway, unless it is running."""
         if number not in self.gateways and not self.is_stopping:
             self.gateways[number] = gateway = Gateway(self, self.start_parameters(number))
-            gateway.run()
+            gateway.guard(gateway.run)
 
     def lose_gateway(self, gateway: Gateway) -> None:
         """Kills only this gateway, and later starts its successor."""
