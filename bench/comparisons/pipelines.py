@@ -1,8 +1,8 @@
 """Measures `kvnode import`: its speed and memory, and how long a publication holds up others.
 
 The import reads random keys from JSONL, and its time includes the start of its process, parsing and
-the comparison with the store. The Go feeder has none of these costs. It sends the same keys to etcd
-and to kvnode, in transactions of 100 puts from 50 clients.
+the comparison with the store. The Go feeder has none of these costs. It sends the same keys to the
+baseline and to kvnode, in transactions of 100 puts from 50 clients.
 """
 
 from __future__ import annotations
@@ -17,15 +17,14 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from bench.harness.rows import Options, Row
 from bench.harness.servers import SIDES, Side, run_rounds, running
 from kvnode.base.limits import PUBLISH_BYTES_MAX, PUBLISH_CHANGES_MAX
-from tests.support.servers.etcd import QUOTA_BYTES, Etcd, find
+from tests.support.servers.etcd import find
 from tests.support.servers.node import Node
 
 KEY_BYTES, VALUE_BYTES = 32, 256
@@ -87,19 +86,10 @@ def run_import(node: Node, path: Path, writes: int, *flags: str) -> Run:
     return Run(seconds, int(peak_kib) * 1024 / 1e6)
 
 
-def run_feeder(server: Etcd | Node, path: str) -> float:
+def run_feeder(server: Node, path: str) -> float:
     """Returns the keys per second at which the Go feeder loads a file."""
     flags = f"-endpoints={server.address}", f"-file={path}", "-clients=50", "-batch=100"
     return float(json.loads(subprocess.check_output([str(find("feeder")), *flags]))["keys_per_s"])
-
-
-@contextmanager
-def _empty_node(folder: Path) -> Iterator[Node]:
-    with (
-        TemporaryDirectory(dir=folder) as data,
-        Node(Path(data, "node"), f"--quota-backend-bytes={QUOTA_BYTES}") as node,
-    ):
-        yield node
 
 
 def import_rows(options: Options) -> Iterator[Row]:
@@ -112,16 +102,16 @@ def import_rows(options: Options) -> Iterator[Row]:
         lengths = struct.pack("<II", KEY_BYTES, VALUE_BYTES)
         feed.writelines(lengths + key + value for key, value in records(keys, VALUE_BYTES))
     os.sync()
-    fed_etcd, fed_kvnode, first, same, changed = [], [], [], [], []
+    fed_baseline, fed_kvnode, first, same, changed = [], [], [], [], []
     for _ in range(options.rounds):
-        with TemporaryDirectory(dir=folder) as data, Etcd(Path(data, "etcd")) as etcd:
-            fed_etcd.append(run_feeder(etcd, feed.name))
-        with _empty_node(folder) as node:
-            fed_kvnode.append(run_feeder(node, feed.name))
-        with _empty_node(folder) as node:
-            first.append(run_import(node, original, keys, "--no-atomic"))
-            same.append(run_import(node, original, 0))
-            changed.append(run_import(node, edited, edits))
+        with running(options, "baseline") as side:
+            fed_baseline.append(run_feeder(side.node, feed.name))
+        with running(options, "kvnode") as side:
+            fed_kvnode.append(run_feeder(side.node, feed.name))
+        with running(options, "kvnode") as side:
+            first.append(run_import(side.node, original, keys, "--no-atomic"))
+            same.append(run_import(side.node, original, 0))
+            changed.append(run_import(side.node, edited, edits))
 
     def speed_row(name: str, baseline: list[float], runs: list[Run]) -> Row:
         return Row(
@@ -133,8 +123,8 @@ def import_rows(options: Options) -> Iterator[Row]:
         )
 
     first_rates = [keys / run.seconds for run in first]
-    yield Row(f"the Go feeder with {keys:,} keys", "keys/s", fed_etcd, fed_kvnode)
-    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed_etcd, first)
+    yield Row(f"the Go feeder with {keys:,} keys", "keys/s", fed_baseline, fed_kvnode)
+    yield speed_row(f"first import of {keys:,} keys, against the Go feeder", fed_baseline, first)
     yield speed_row("again, 0 keys written, against the first", first_rates, same)
     yield speed_row(f"again, {edits:,} keys written, against the first", first_rates, changed)
     yield Row(
@@ -154,8 +144,8 @@ def table_rows(options: Options) -> Iterator[Row]:
     runs: dict[Path, list[Run]] = {path: [] for path in (baseline, *tables)}
     for _, path in itertools.product(range(options.rounds), runs):
         flags = [] if path == baseline else ["--key-template={region}/{sku}"]
-        with _empty_node(options.folder) as node:
-            runs[path].append(run_import(node, path, options.keys, "--no-atomic", *flags))
+        with running(options, "kvnode") as side:
+            runs[path].append(run_import(side.node, path, options.keys, "--no-atomic", *flags))
     for path in tables:
         table = f"a {path.suffix[1:].upper()} table of {options.keys:,} rows"
         for measure, field, unit in (

@@ -27,7 +27,7 @@ from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import storm_rows
 from bench.storm.trial import Outcome
 from bench.summary import FAILOVERS, FEEDER, PAGE_TABLES, PEAK_MEMORY, PROTOCOLS, README_TABLE
-from tests.support.servers.etcd import require
+from tests.support.servers.etcd import Etcd, require
 from tests.support.waiting import wait_until
 
 QUIET_PUT = "quiet", "Put: p50"
@@ -305,9 +305,19 @@ def test_a_restored_snapshot_is_read(tmp_path: Path) -> None:
 @pytest.mark.slow(seconds=40)
 @pytest.mark.parametrize(
     ("name", "count"),
-    [("builds", 6), ("bulk", 1), ("single_list", 10), ("publication", 1), ("cached_gets", 6)],
+    [
+        ("builds", 6),
+        ("bulk", 1),
+        ("single_list", 10),
+        ("import", 5),
+        ("publication", 1),
+        ("cached_gets", 6),
+    ],
 )
-def test_two_builds_are_compared(tmp_path: Path, name: str, count: int) -> None:
+def test_two_builds_are_compared(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, count: int
+) -> None:
+    monkeypatch.setattr(Etcd, "__init__", Mock(side_effect=AssertionError("etcd was started")))
     options = Options(10_000, 0.5, 1, tmp_path / "files", other_build=ROOT)
     assert len(rows_of({name: GROUPS[name]}, options)) == count
 
