@@ -24,6 +24,7 @@ SERVERS = "etcd", "kvnode"
 GATEWAYS = 4
 LEFT_OUT = {"e2e/TestEtcdPeerLocalAddr"}  # it needs a route to the internet
 RUN_ALONE = (
+    "common/",  # its limits of about 10 s include the start of three members with TLS
     "e2e/TestWatchDelay",
     "e2e/TestGracefulShutdown",
     "e2e/TestCtlV3AuthCertCNWithWithConcurrentOperation",
