@@ -29,6 +29,9 @@ RUN_ALONE = (
     "e2e/TestGracefulShutdown",
     "e2e/TestCtlV3AuthCertCNWithWithConcurrentOperation",
     "e2e/TestEtcdHealthyWithTinySnapshotCatchupEntries",
+    # These give a learner only the start-up time of etcdctl to learn of its promotion.
+    "e2e/TestRuntimeReconfigGrowClusterSize",
+    "e2e/TestRuntimeReconfigRollingUpgrade",
 )
 """Prefixes of the tests with tight time limits. On two cores, they fail beside other tests."""
 SETTINGS = {
