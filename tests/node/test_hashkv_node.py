@@ -10,6 +10,7 @@ import pytest
 
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
+from tests.support.clients.watch_stream import OWN_CONNECTION
 from tests.support.servers.node import Node
 
 KEYS, VERSIONS = 2_000, 6
@@ -17,7 +18,8 @@ SECONDS = 30
 
 
 def hash_kv(node: Node, revision: int) -> pb.HashKVResponse:
-    with grpc.insecure_channel(f"127.0.0.1:{node.port}") as channel:
+    """Opens a new connection, because that of the last call may lead to a killed gateway."""
+    with grpc.insecure_channel(node.address, [OWN_CONNECTION]) as channel:
         call = channel.unary_unary(
             "/etcdserverpb.Maintenance/HashKV",
             request_serializer=pb.HashKVRequest.SerializeToString,
