@@ -18,7 +18,7 @@ SECONDS = 30
 
 
 def hash_kv(node: Node, revision: int) -> pb.HashKVResponse:
-    """Opens a new connection, because that of the last call may lead to a killed gateway."""
+    """Uses its own connection, because a shared one may belong to a gateway that was killed."""
     with grpc.insecure_channel(node.address, [OWN_CONNECTION]) as channel:
         call = channel.unary_unary(
             "/etcdserverpb.Maintenance/HashKV",

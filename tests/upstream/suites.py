@@ -29,11 +29,11 @@ RUN_ALONE = (
     "e2e/TestGracefulShutdown",
     "e2e/TestCtlV3AuthCertCNWithWithConcurrentOperation",
     "e2e/TestEtcdHealthyWithTinySnapshotCatchupEntries",
-    # These give a learner only the start-up time of etcdctl to learn of its promotion.
+    # These query a learner right after its promotion, and don't retry if it refuses.
     "e2e/TestRuntimeReconfigGrowClusterSize",
     "e2e/TestRuntimeReconfigRollingUpgrade",
 )
-"""Prefixes of the tests with tight time limits. On two cores, they fail beside other tests."""
+"""Prefixes of the tests with tight time limits. On two cores, they can fail beside others."""
 SETTINGS = {
     "EXPECT_DEBUG": "1",  # print the output of the programs that a test starts
     "E2E_TEST_MINIMAL": "true",  # `common` leaves out its cluster with self-signed certificates
