@@ -32,6 +32,7 @@ cdef enum:
     OP_LEAVING = 13
     OP_PIECE = 14
     OP_RECEIVING = 15
+    OP_PROOF = 16
 
 cdef enum:
     RESPONSE_EXECUTED = 0

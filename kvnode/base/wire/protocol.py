@@ -103,6 +103,7 @@ class Opcode(IntEnum):
     LEAVING = 13
     PIECE = 14
     RECEIVING = 15
+    PROOF = 16
 
 
 MESSAGES: dict[Opcode, tuple[str, str]] = {
@@ -121,6 +122,7 @@ MESSAGES: dict[Opcode, tuple[str, str]] = {
     Opcode.LEAVING: ("gateway", "nothing; the gateway is stopping: see The end of a connection"),
     Opcode.PIECE: ("both", "the next bytes of a message of `count` bytes; see Long messages"),
     Opcode.RECEIVING: ("gateway", "nothing; see Long messages and Heartbeats"),
+    Opcode.PROOF: ("both", "from the client nothing, from the gateway the client's routing id"),
 }
 """The sender of each message, and the content after its header."""
 
