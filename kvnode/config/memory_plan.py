@@ -172,8 +172,6 @@ class GatewayBudget:
         self.websocket_response = client // 4
         # A native client's waiting requests. Above its credit, they are mostly bookkeeping.
         self.native_waiting = client * 3 // 2
-        # A native client's unparsed messages. Only one that ignores its credit gets this far.
-        self.native_input = client * 3
         # A native client's responses of one turn. One long read may exceed the client's limit.
         self.native_buffer = client * 4
         # A response up to this size is small. It costs about as much as a connection.

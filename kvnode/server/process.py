@@ -67,6 +67,10 @@ class NodeLayout:
         self.applier_socket = os.path.join(run, "applier")
         self.copier_socket = os.path.join(run, "copier")
 
+    def native_socket(self, gateway: int) -> str:
+        """Returns where the ROUTER of a gateway's native port listens."""
+        return os.path.join(self.run, f"native-{gateway}")
+
 
 def run_folder(data: str) -> str:
     """Returns the directory for the node's sockets."""
@@ -104,8 +108,8 @@ class ProcessContext:
     number: int
     """Which gateway this is, counted from 0."""
     status_fd: int
-    listeners: dict[str, int]
-    """The descriptor for each URL of the native protocol."""
+    listeners: dict[str, list[int]]
+    """The descriptors for each URL of the native protocol."""
     client_listeners: dict[str, list[int]]
     http_listeners: dict[str, list[int]]
     metrics_listeners: dict[str, list[int]]

@@ -381,18 +381,18 @@ cdef class MemoryAccounts:
 
     # --- connections that wait ------------------------------------------------------------------
 
-    def can_connect(self, int accepted_fd=-1) -> bool:
-        """Returns whether there is room for another connection, and reports it if not."""
+    def can_connect(self, int files=1) -> bool:
+        """Returns whether there is room for a connection and `files` descriptors. Logs if not."""
         if self.fixed_bytes >= self.limits.connections or self.exhausted:
             log.warning("new connections have to wait for memory: raise --max-all-clients-bytes")
-        elif has_room_for_client(accepted_fd):
+        elif has_room_for_client(files):
             return True
         metrics.ACCEPTS_DELAYED.add()
         return False
 
-    def make_room(self) -> bool:
+    def make_room(self, int files=1) -> bool:
         """Closes idle connections if a new one would not fit. Returns whether it has closed any."""
-        cdef bint has_closed = not has_room_for_client() and self.close_idle()
+        cdef bint has_closed = not has_room_for_client(files) and self.close_idle()
         while self.fixed_bytes >= self.limits.connections and self.close_idle():
             has_closed = True
         return has_closed

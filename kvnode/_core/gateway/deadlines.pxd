@@ -6,7 +6,7 @@ cimport cython
 @cython.final
 cdef class Deadlines:
     cdef:
-        object clock, call_later
+        object clock, call_later, has_delayed_input
         double timeout
         double stall_seconds_max
         double long_stall_end  # when the gateway continued after its last long stall

@@ -32,7 +32,7 @@ STANDSTILL_SECONDS = 2.0  # a running gateway calls `tick` twice in this time
 cdef double TIMEOUT_SECONDS_MAX = 1e9
 
 cdef enum:
-    BACKLOG_SECONDS_MIN = 1  # libzmq's thread, and the clients' kernels, deliver what they hold
+    BACKLOG_SECONDS_MIN = 1  # the clients' kernels deliver what they hold
     BACKLOG_SECONDS_MAX = 10  # a saturated gateway is never idle, and must take writes again
     IDLE_ITERATIONS = 20  # of the event loop; a new connection needs a few until its first request
 
@@ -50,7 +50,12 @@ cdef class Deadlines:
         self.stall_seconds_max = stall_seconds_max
         self.running_at = clock()
         self.long_stall_end = -INFINITY
+        self.has_delayed_input = lambda: False
         self.set_timeout(timeout)
+
+    def attach(self, *, has_delayed_input) -> None:
+        """`has_delayed_input()` says whether a socket is unread although the gateway has time."""
+        self.has_delayed_input = has_delayed_input
 
     def set_timeout(self, double timeout) -> None:
         self.timeout = min(timeout, TIMEOUT_SECONDS_MAX)
@@ -112,7 +117,8 @@ cdef class Deadlines:
         """
         self.tick()
         cdef double seconds = self.running_at - self.backlog_since
-        idle_iterations = idle_iterations + 1 if work_done() == work_before else 0
+        cdef bint is_idle = work_done() == work_before and not self.has_delayed_input()
+        idle_iterations = idle_iterations + 1 if is_idle else 0
         if self.running_at < self.backlog_since + BACKLOG_SECONDS_MIN:  # a new backlog has begun
             self.call_later(BACKLOG_SECONDS_MIN - seconds, self.maybe_end_backlog, work_done(), 0)
         elif idle_iterations < IDLE_ITERATIONS and seconds < BACKLOG_SECONDS_MAX:

@@ -8,7 +8,7 @@ from libcpp.vector cimport vector
 from kvnode._core.admission.request_reports cimport RequestReports
 from kvnode._core.bytes.buf cimport kv_buf
 from kvnode._core.admission.memory_accounts cimport Account, AccountHolder, RequestHandle
-from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket, AcceptedSockets
+from kvnode._core.gateway.native_sockets cimport NativeSocket, NativeSockets
 from kvnode._core.gateway.responses cimport ResponseWriter
 from kvnode._core.net.zmq_functions cimport Zmq, zmq_msg
 from kvnode._core.shared.codes cimport Code
@@ -26,7 +26,6 @@ cdef cppclass ClientConnection:
     bint blocked  # the socket did not accept its responses; each turn retries
     bint active  # in NativeConnections.active
     Account *account
-    int64_t queued  # bytes of large messages that libzmq holds
     int64_t charged  # response bytes charged to the account
     uint32_t user
     uint64_t session  # of its HELLO; 0 if it has none
@@ -34,7 +33,7 @@ cdef cppclass ClientConnection:
     uint64_t credit  # the limit for `inflight`
     uint64_t blocked_us  # when it was last able to send
     uint64_t receiving_us  # when RECEIVING was last sent
-    uint64_t seen_us  # when a message or the backlog of its client was last handled
+    uint64_t seen_us  # when a message of its client was last handled
     uint32_t streams  # open streams (native_streams)
     uint32_t held  # requests that wait for a rate limit
     uint32_t responses  # in `out`
@@ -67,8 +66,8 @@ cdef class NativeConnections(ResponseWriter):
         vector[ClientConnection *] unused
         unordered_map[uint32_t, ClientConnection *] by_routing_id
         vector[ClientConnection *] active  # connections with responses in `out` or in libzmq
-        AcceptedSockets sockets
-        list socket_of  # the AcceptedSocket of each connection, by number
+        NativeSockets sockets
+        list socket_of  # the NativeSocket of each connection, by number
         list login_of  # likewise the Login of its token, or None
         list holder_of  # likewise its AccountHolder
         uint64_t now_us
@@ -82,8 +81,10 @@ cdef class NativeConnections(ResponseWriter):
     cdef inline void start_reading(self, uint64_t now_us) noexcept:
         self.now_us = now_us
     cdef int add_event(self, tuple event) except -1
-    cdef ClientConnection *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL
+    cdef NativeSocket sender_of(self, zmq_msg *ident, zmq_msg *body)
+    cdef ClientConnection *conn_of(self, NativeSocket socket) except NULL
     cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept
+    cdef int64_t queued_bytes(self, ClientConnection *conn) noexcept
     cdef bint charge(self, ClientConnection *conn) noexcept
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, Code code, int state, size_t n
@@ -92,12 +93,15 @@ cdef class NativeConnections(ResponseWriter):
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept
     cdef bint send_ident(self, ClientConnection *conn) noexcept
-    cdef bint send_counted(
+    cdef int send_message(
+        self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
+    ) noexcept
+    cdef bint send_batch(
         self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
     ) noexcept
     cdef bint send_pieces(self, ClientConnection *conn) noexcept
     cdef bint send_responses(self, ClientConnection *conn) noexcept
-    cdef bint send_plain(self, ClientConnection *conn, int op, bytes body) noexcept
+    cdef void send_plain(self, ClientConnection *conn, int op, bytes body) noexcept
     cdef int fail(self, ClientConnection *conn, Code code, bytes text) except -1
     cdef int drop_with_error(self, ClientConnection *conn, Code code, bytes text) except -1
     cdef void drop(self, ClientConnection *conn) noexcept

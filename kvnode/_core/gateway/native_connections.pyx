@@ -6,9 +6,10 @@ connection is a routing id of the ROUTER socket. Its responses are batched into 
 turn. The socket belongs to pyzmq, whose libzmq functions are called by address (`net/zmq_library`).
 It is not thread-safe.
 
-ZeroMQ can't stop reading from one client. So each client gets a *credit*: the bytes of unanswered
-requests that it may have. A connection's *number* is its index in the table, and is reused. Its
-*generation* rises with each reuse, so that a late response never reaches the next client.
+A client's *credit* is the bytes of unanswered requests that it may have. A connection's *number* is
+its index in the table, and is reused. Its *generation* rises with each reuse, so that a late
+response never reaches the next client. A connection ends with ERROR or GOODBYE, but its socket
+(`native_sockets`) stays open, and the client's next message starts a new one.
 
 Invariants:
   1. A connection whose unanswered requests exceed its credit is closed.
@@ -23,12 +24,10 @@ Invariants:
 docs/reference/protocol.md specifies the messages.
 """
 
-import asyncio
 from functools import partial
 
-from libc.errno cimport EAGAIN, EINTR
+from libc.errno cimport EAGAIN, EINTR, ENOMEM
 from libc.stdint cimport uintptr_t
-from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy
 
 from kvnode._core.admission.memory_accounts cimport NODE_ACCOUNT, REFUSE, client_of
@@ -67,21 +66,12 @@ from kvnode._core.shared import metrics, refusals
 from kvnode.base.codes import STATUS
 from kvnode.base.connections.authors import NO_CLIENT, author_of
 
-cdef extern from *:
-    """
-    /* Updates ClientConnection.queued, which libzmq's I/O thread decrements. */
-    static inline int64_t kv_count(int64_t *p, int64_t n) {
-      return __atomic_add_fetch(p, n, __ATOMIC_RELAXED);
-    }
-    """
-    int64_t kv_count(int64_t *p, int64_t n) noexcept nogil
-
 cdef enum:
     CHARGE_BYTES = 16384  # a larger batch is charged before the end of the turn
-    COUNTED_BYTES = 4096  # the socket's high-water mark bounds smaller messages
+    COUNTED_BYTES = 4096  # less output in libzmq is not charged, which saves a turn to refund it
     OUT_KEEP_BYTES = 65536
     STREAMS_BYTES = 1048576  # a connection's streams pause above this much unsent output
-    QUEUED_MAX = 1572864  # bytes in libzmq per connection; less than the high-water mark
+    QUEUED_MAX = 1572864  # bytes in libzmq per connection
     FAULTS_MAX = 100  # a client is disconnected after this many errors
     IDENT_BYTES = 5  # a zero byte and the routing id
     KINDS = 256
@@ -91,43 +81,11 @@ cdef Counter HANDLED = metrics.NATIVE_HANDLED
 cdef Counter SENT_BYTES = metrics.NATIVE_SENT_BYTES
 cdef size_t[KINDS] first_series = [metrics.native_series(kind) for kind in range(KINDS)]
 
-# Precedes the data of a message that libzmq holds, and says where it is counted.
-cdef struct QueuedMessage:
-    int64_t *queued
-    int64_t n
-
-
-cdef inline int64_t queued_bytes(ClientConnection *conn) noexcept:
-    return kv_count(&conn.queued, 0)
-
 
 cdef int count_handled(uint8_t kind, Code code) except -1:
     cdef size_t status = 0 if code == CODE_OK else STATUS[code][0]
     HANDLED.add(1, first_series[kind] + status)
     return 0
-
-
-cdef void free_data(void *data, void *hint) noexcept nogil:
-    cdef QueuedMessage *sent = <QueuedMessage *> hint
-    kv_count(sent.queued, -sent.n)
-    free(sent)  # the data follows it in the same block
-
-
-cdef bint allocate_counted(
-    NativeConnections connections, ClientConnection *conn, zmq_msg *message, size_t n
-) noexcept:
-    """Creates a message for a header and n bytes. Returns False if there is no memory."""
-    if n < COUNTED_BYTES:
-        return connections.zmq.init_size(message, HEADER_BYTES + n) == 0
-    cdef QueuedMessage *sent = <QueuedMessage *> malloc(sizeof(QueuedMessage) + HEADER_BYTES + n)
-    if sent == NULL:
-        return False
-    sent[0] = QueuedMessage(&conn.queued, HEADER_BYTES + n)
-    if connections.zmq.init_data(message, sent + 1, sent.n, free_data, sent) < 0:
-        free(sent)
-        return False
-    kv_count(&conn.queued, sent.n)
-    return True
 
 
 cdef void free_buffers(ClientConnection *conn) noexcept:
@@ -141,7 +99,7 @@ cdef class NativeConnections(ResponseWriter):
     """`functions` maps the names of libzmq's functions to their addresses. `socket` is the address
     of a bound ROUTER socket (pyzmq's `underlying`)."""
 
-    def __cinit__(self, functions, uintptr_t socket, AcceptedSockets sockets not None):
+    def __cinit__(self, functions, uintptr_t socket, NativeSockets sockets not None):
         zmq_load(&self.zmq, functions)
         self.sock = <void *> socket
         self.sockets = sockets
@@ -177,22 +135,20 @@ cdef class NativeConnections(ResponseWriter):
             if conn.responses or conn.long_out.n:
                 assert conn.active, "no flush will send these responses"
 
-    cdef ClientConnection *conn_of(self, zmq_msg *ident, zmq_msg *body) except? NULL:
-        """Returns the connection of a message, creating it if necessary.
-
-        Returns NULL instead of creating one for a client that is gone.
-        """
-        cdef ClientConnection *conn
+    cdef NativeSocket sender_of(self, zmq_msg *ident, zmq_msg *body):
+        """Returns the socket that a message came from, or None if its client is gone."""
         assert self.zmq.size(ident) == IDENT_BYTES  # invariant 4
         cdef uint32_t routing_id = kv_load_u32(<const uint8_t *> self.zmq.data(ident) + 1)
+        return self.sockets.by_routing_id.get(routing_id) or self.sockets.identify(
+            routing_id, self.zmq.get(body, ZMQ_SRCFD_), self.zmq.gets(body, b"Identity")
+        )
+
+    cdef ClientConnection *conn_of(self, NativeSocket socket) except NULL:
+        """Returns the connection of a socket, creating it if necessary."""
+        cdef ClientConnection *conn
+        cdef uint32_t routing_id = socket.routing_id
         if self.by_routing_id.count(routing_id):
             return self.by_routing_id[routing_id]
-        # The routing id is new. Find its TCP connection by the descriptor that the message came
-        # from.
-        self.sockets.poll()
-        cdef AcceptedSocket socket = self.sockets.open.get(self.zmq.get(body, ZMQ_SRCFD_))
-        if socket is None or socket.ended:
-            return NULL
         if self.unused.empty():
             conn = new ClientConnection()
             conn.number = <uint32_t> self.conns.size()
@@ -203,11 +159,11 @@ cdef class NativeConnections(ResponseWriter):
         else:
             conn = self.unused.back()
             self.unused.pop_back()
-        # A reused connection keeps `queued` and `active`. libzmq may still hold messages for the
-        # previous client, and subtracts them from `queued` when it frees them.
+        # A reused connection keeps `active`, because it may still be in that list.
         conn.phase = AWAITING_HELLO
         conn.blocked = False
         holder = AccountHolder(self.accounts, partial(self.evict, conn.number))
+        holder.set_peer(socket.peer, author_of(socket.peer))
         self.holder_of[conn.number] = holder
         self.socket_of[conn.number] = socket
         conn.account = holder.account
@@ -222,6 +178,7 @@ cdef class NativeConnections(ResponseWriter):
         conn.held = 0
         conn.responses = 0
         self.by_routing_id[routing_id] = conn
+        socket.call_when_closed(partial(self._on_socket_closed, conn.number, conn.generation))
         return conn
 
     cdef ClientConnection *find(self, uint32_t number, uint32_t generation) noexcept:
@@ -233,9 +190,14 @@ cdef class NativeConnections(ResponseWriter):
     cdef bint alive(self, const RequestHandle *ref) noexcept:
         return self.find(ref.conn, ref.generation) != NULL
 
+    cdef int64_t queued_bytes(self, ClientConnection *conn) noexcept:
+        """Returns the bytes that libzmq holds for the client, or 0 if they are few."""
+        cdef int64_t queued = (<NativeSocket> self.socket_of[conn.number]).queued_bytes()
+        return queued if queued >= COUNTED_BYTES else 0
+
     cdef bint charge(self, ClientConnection *conn) noexcept:
         """Charges the unsent responses to the account. Returns whether libzmq holds any."""
-        cdef int64_t queued = queued_bytes(conn)
+        cdef int64_t queued = self.queued_bytes(conn)
         cdef int64_t unsent = <int64_t> (conn.out.n + conn.long_out.n) + queued
         self.accounts.count_out(conn.account, unsent - conn.charged)
         conn.charged = unsent
@@ -288,7 +250,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept:
         """Returns the bytes that the connection's streams may send now. If <= 0, they must wait."""
         cdef int64_t unsent = conn.out.n + conn.long_out.n - conn.long_sent
-        return STREAMS_BYTES - unsent - queued_bytes(conn)
+        return STREAMS_BYTES - unsent - self.queued_bytes(conn)
 
     def respond_to_request(
         self,
@@ -382,27 +344,38 @@ cdef class NativeConnections(ResponseWriter):
         kv_store_u32(dst + 1, conn.routing_id)
         return self.send_frame(&message, ZMQ_SNDMORE_)
 
-    cdef bint send_counted(
+    cdef int send_message(
         self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
     ) noexcept:
-        """Sends a header and a copy of n bytes, which count in `queued` while libzmq holds them.
-        Returns False if the socket is full, there is no memory, or the client is gone."""
+        """Sends a header and a copy of n bytes. Returns 0, EAGAIN if the client's queue in libzmq
+        is full, ENOMEM, or another errno if the client is gone."""
         cdef zmq_msg message
-        if queued_bytes(conn) > QUEUED_MAX or not allocate_counted(self, conn, &message, n):
-            return False
-        if not self.send_ident(conn):
-            # EAGAIN means that the client's queue in libzmq is full, so a later turn retries.
-            is_gone = self.zmq.err() != EAGAIN
-            self.zmq.close(&message)
-            if is_gone:
-                self.drop(conn)
-            return False
+        if self.zmq.init_size(&message, HEADER_BYTES + n) < 0:
+            return ENOMEM
+        cdef int error = 0
         memcpy(write_header(<uint8_t *> self.zmq.data(&message), op, count), p, n)
-        SENT_BYTES.add(HEADER_BYTES + n)
-        conn.blocked_us = self.now_us
-        if not self.send_frame(&message, flags=0):
+        if not self.send_ident(conn):
+            error = self.zmq.err()
+            self.zmq.close(&message)
+        elif self.send_frame(&message, flags=0):
+            SENT_BYTES.add(HEADER_BYTES + n)
+            (<NativeSocket> self.socket_of[conn.number]).count_sent(HEADER_BYTES + n)
+        else:
+            error = self.zmq.err()
+        return error
+
+    cdef bint send_batch(
+        self, ClientConnection *conn, int op, uint32_t count, const uint8_t *p, size_t n
+    ) noexcept:
+        """Sends responses. Returns False if a later turn must retry, or if the client is gone."""
+        if self.queued_bytes(conn) > QUEUED_MAX:
+            return False
+        cdef int error = self.send_message(conn, op, count, p, n)
+        if error == 0:
+            conn.blocked_us = self.now_us
+        elif error != EAGAIN and error != ENOMEM:
             self.drop(conn)
-        return in_use(conn)
+        return error == 0
 
     cdef bint send_pieces(self, ClientConnection *conn) noexcept:
         """Sends the rest of `long_out`. Returns False if the socket is full or the client gone."""
@@ -411,7 +384,7 @@ cdef class NativeConnections(ResponseWriter):
         while conn.long_sent < conn.long_out.n:
             n = min(conn.long_out.n - conn.long_sent, <size_t> PIECE_BYTES)
             piece = conn.long_out.p + conn.long_sent
-            if not self.send_counted(conn, OP_PIECE, conn.long_out.n, piece, n):
+            if not self.send_batch(conn, OP_PIECE, conn.long_out.n, piece, n):
                 return False
             conn.long_sent += n
         kv_buf_free(&conn.long_out)
@@ -436,7 +409,7 @@ cdef class NativeConnections(ResponseWriter):
             conn.responses = 0
             return self.send_pieces(conn)
         if conn.responses:
-            if not self.send_counted(
+            if not self.send_batch(
                 conn,
                 OP_RESPONSES,
                 conn.responses,
@@ -448,45 +421,34 @@ cdef class NativeConnections(ResponseWriter):
         conn.responses = 0
         return True
 
-    cdef bint send_plain(self, ClientConnection *conn, int op, bytes body) noexcept:
-        """Sends a message without items at once. It is lost if the socket is full or there is no
-        memory. Returns False if the client is gone."""
-        cdef zmq_msg message
-        if self.zmq.init_size(&message, HEADER_BYTES + len(body)) < 0:
-            return True
-        if not self.send_ident(conn):
-            is_full = self.zmq.err() == EAGAIN
-            self.zmq.close(&message)
-            return is_full
-        memcpy(write_header(<uint8_t *> self.zmq.data(&message), op, 0), <char *> body, len(body))
-        SENT_BYTES.add(HEADER_BYTES + len(body))
-        return self.send_frame(&message, flags=0)
+    cdef void send_plain(self, ClientConnection *conn, int op, bytes body) noexcept:
+        """Sends a message without items at once. It is lost if that is not possible."""
+        self.send_message(conn, op, 0, body, len(body))
 
     # --- connections ----------------------------------------------------------------------------
 
-    def on_hello(self, uint32_t number, uint32_t generation, peer, bytes name not None) -> tuple:
+    def on_hello(self, uint32_t number, uint32_t generation, bytes name not None) -> tuple:
         """Records and returns a client's identity, even if its HELLO will be rejected."""
         cdef ClientConnection *conn = self.find(number, generation)
         if conn == NULL:
             return NO_CLIENT
         holder = self.holder_of[number]
-        holder.set_peer(peer, author_of(peer))
+        socket = <NativeSocket> self.socket_of[number]
         holder.set_name(name)
-        holder.count_as_client(peer, is_connection=True)
+        holder.count_as_client(socket.peer, is_connection=True)
         holder.count_read()
-        socket = <AcceptedSocket> self.socket_of[number]
-        socket.holder.set_peer(peer)
         socket.holder.end_if_idle = partial(self._end_if_idle, number, generation, socket)
         return client_of(conn.account, USER_NOBODY)
 
-    def _end_if_idle(self, uint32_t number, uint32_t generation, socket) -> bool:
+    def _end_if_idle(self, uint32_t number, uint32_t generation, NativeSocket socket) -> bool:
         cdef ClientConnection *conn = self.find(number, generation)
         if conn != NULL and (conn.inflight or conn.streams or conn.active or conn.long_in.n):
             return False
-        # `end` polls the monitor. This may run inside such a poll, which makes room for a new
-        # client.
-        asyncio.get_running_loop().call_soon(socket.end)
-        return True
+        return socket.end_if_idle()
+
+    def _on_socket_closed(self, uint32_t number, uint32_t generation) -> None:
+        if self.find(number, generation) != NULL:
+            self.drop(self.conns[number])
 
     def accept_hello(
         self,
@@ -509,6 +471,7 @@ cdef class NativeConnections(ResponseWriter):
             self.accounts.load.learn_name(user)
             self.accounts.load.bind(&conn.account.client, user)
             conn.credit = credit
+            (<NativeSocket> self.socket_of[number]).on_hello_accepted()
             self.send_plain(conn, OP_HELLO_OK, body)
 
     def reject(self, uint32_t number, uint32_t generation, Code code, bytes text) -> None:
@@ -518,27 +481,20 @@ cdef class NativeConnections(ResponseWriter):
             self.fail(conn, code, text)
 
     cdef int fail(self, ClientConnection *conn, Code code, bytes text) except -1:
-        cdef AcceptedSocket socket = self.socket_of[conn.number]
+        cdef NativeSocket socket = self.socket_of[conn.number]
         self.accounts.load.count_error(&conn.account.client, conn.user)
         count_handled(NO_KIND, code)
         self.reports.report(conn.account, conn.user, NO_KIND, kv_slice(NULL, 0), code)
-        remote = self.remote(conn.number)
-        # A closed connection's last messages carry a descriptor that may have a new owner. So a
-        # fault counts only if the ROUTER still knows the sender.
-        if self.drop_with_error(conn, code, text):
-            socket.count_fault()
-        if socket.faults > FAULTS_MAX and not socket.ended:
-            refusals.report_ended_client("it has ignored too many errors", remote)
-            socket.end()
+        self.drop_with_error(conn, code, text)
+        socket.count_fault()
+        if socket.faults > FAULTS_MAX:
+            socket.end_for("it has ignored too many errors")
         return 0
 
     cdef int drop_with_error(self, ClientConnection *conn, Code code, bytes text) except -1:
-        """Returns whether the client was still connected."""
-        cdef bint connected = self.send_plain(
-            conn, OP_ERROR, int(code).to_bytes(4, "little") + text
-        )
+        self.send_plain(conn, OP_ERROR, int(code).to_bytes(4, "little") + text)
         self.drop(conn)
-        return connected
+        return 0
 
     cdef void drop(self, ClientConnection *conn) noexcept:
         """Forgets a connection. The client can send a new HELLO over the same TCP connection."""
@@ -555,11 +511,9 @@ cdef class NativeConnections(ResponseWriter):
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests
             self.add_event(("closed", conn.number, conn.generation))
-        cdef AcceptedSocket socket = self.socket_of[conn.number]
-        if queued_bytes(conn) > STREAMS_BYTES and not socket.ended:
-            socket.end()  # no account is left to charge for these bytes
-            if socket.fd >= 0:
-                refusals.report_ended_client(refusals.NOT_READING, holder.remote)
+        if self.queued_bytes(conn) > STREAMS_BYTES:
+            # No account is left to charge for these bytes.
+            (<NativeSocket> self.socket_of[conn.number]).end_for(refusals.NOT_READING)
         holder.close()
 
     cdef int disconnect_for(self, ClientConnection *conn, str reason) except -1:
@@ -569,7 +523,7 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     cdef void disconnect(self, ClientConnection *conn) noexcept:
-        """Drops a connection and shuts down its TCP socket, so that libzmq frees its buffers."""
+        """Drops a connection and closes its socket, so that libzmq frees its buffers."""
         if in_use(conn):
             self.socket_of[conn.number].end()
         self.drop(conn)
@@ -590,33 +544,31 @@ cdef class NativeConnections(ResponseWriter):
         return self.accounts.for_request(conn.account) != REFUSE
 
     def remote(self, uint32_t number) -> str:
-        """Returns the address of an open connection for the server log, or "" before its HELLO."""
+        """Returns the address of an open connection for the server log."""
         return self.holder_of[number].remote
 
-    def descriptor(self, uint32_t number, uint32_t generation) -> int:
-        """Returns the client's TCP socket, or -1 if it is gone. Use it at once."""
-        cdef AcceptedSocket client = self.socket_of[number]
-        self.sockets.poll()
-        return client.fd if self.conns[number].generation == generation else -1
+    def peer(self, uint32_t number, uint32_t generation):
+        """Returns the client's address, or None if the connection is closed."""
+        return self.socket_of[number].peer if self.is_open(number, generation) else None
 
     def evict(self, uint32_t number) -> None:
         """Disconnects a client, because the gateway is out of memory."""
         self.disconnect(self.conns[number])
 
     def expire(self, uint64_t now_us) -> int:
-        """Closes connections that have lost their socket, have no HELLO after HELLO_MS, or have
-        been silent or blocked for SILENT_MS. Returns how many."""
+        """Closes connections that have no HELLO after HELLO_MS, or have been silent or blocked for
+        SILENT_MS. Returns how many."""
         cdef size_t before = self.by_routing_id.size()
         cdef uint64_t timeout_us
         for conn in self.conns:
+            if not in_use(conn):
+                continue
             timeout_us = 1000 * (SILENT_MS if conn.phase == ACCEPTED else HELLO_MS)
-            # A closed socket (fd -1) may have left messages in the ROUTER. `emptied` means that
-            # they have all been read.
-            if self.sockets.emptied and (<AcceptedSocket> self.socket_of[conn.number]).fd < 0:
-                self.drop(conn)
-            elif in_use(conn) and conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
+            if (<NativeSocket> self.socket_of[conn.number]).has_waiting_input():
+                conn.seen_us = now_us  # it is not silent
+            if conn.blocked and now_us > conn.blocked_us + 1000 * SILENT_MS:
                 self.disconnect_for(conn, refusals.NOT_READING)
-            elif in_use(conn) and not conn.inflight and now_us > conn.seen_us + timeout_us:
+            elif not conn.inflight and now_us > conn.seen_us + timeout_us:
                 # Without the error, a client that only reads a stream would never notice.
                 if conn.phase == ACCEPTED:
                     self.drop_with_error(conn, CODE_TIMEOUT, b"silent for too long")
@@ -663,5 +615,5 @@ cdef class NativeConnections(ResponseWriter):
         return [
             event
             for event in events
-            if event[0] == "closed" or not (<AcceptedSocket> self.socket_of[event[1]]).ended
+            if event[0] == "closed" or not (<NativeSocket> self.socket_of[event[1]]).ended
         ]

@@ -10,9 +10,10 @@ it may have. The client is told that number, and loses the connection if it send
 *account* counts the bytes that the gateway holds for it, including responses
 (admission/memory_accounts). An `AccountHolder` adds bytes to an account, and subtracts them again.
 
-One message can hold a million requests, its *items*. Other clients must not wait for all of them.
-So after QUEUE_WORK units of work (shared/work), the remaining items wait in a *backlog*, and so do
-the later messages of their connection. The connections with a backlog take turns.
+`drain` always empties the ROUTER, so that libzmq holds nothing for long. But one message can hold a
+million requests, its *items*, and other clients must not wait for all of them. So after QUEUE_WORK
+units of work (shared/work), the remaining items and messages wait in the *backlog* of their socket
+(`native_sockets`). In an overload, all messages do. The sockets with a backlog take turns.
 
 A rate limit holds single requests back, so pings and keep-alives overtake them.
 
@@ -22,14 +23,13 @@ unanswered requests. A message that is too long to send at once arrives as sever
 docs/reference/protocol.md specifies the messages.
 """
 
-from collections import deque
 from functools import partial
 from weakref import WeakValueDictionary
 
 from libc.errno cimport EINTR
-from libc.stdint cimport INT64_MAX, int64_t, uint8_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
-from kvnode._core.admission.memory_accounts cimport REFUSE, AccountHolder, client_of
+from kvnode._core.admission.memory_accounts cimport REFUSE, client_of
 from kvnode._core.bytes.buf cimport (
     kv_buf,
     kv_buf_free,
@@ -47,6 +47,7 @@ from kvnode._core.codec.native cimport (
     OP_HELLO,
     OP_PING,
     OP_PONG,
+    OP_PROOF,
     OP_REQUESTS,
     PIECE_BYTES,
     PING_BYTES,
@@ -67,7 +68,7 @@ from kvnode._core.gateway.native_connections cimport (
     in_use,
     key_of,
 )
-from kvnode._core.gateway.accepted_sockets cimport AcceptedSocket
+from kvnode._core.gateway.native_sockets cimport NativeSocket
 from kvnode._core.gateway.native_streams cimport NativeStreams
 from kvnode._core.gateway.responses cimport RequestHandle
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, zmq_msg
@@ -75,6 +76,7 @@ from kvnode._core.shared.codes cimport *
 from kvnode._core.shared.kind_properties cimport is_known_kind, is_write, needs_login
 from kvnode._core.shared.meters cimport Counter, meter_now_ns
 from kvnode._core.shared.work cimport (
+    BYTES_PER_WORK,
     DECODED_PER_WORK,
     QUEUE_WORK,
     WORK_PYTHON,
@@ -87,9 +89,9 @@ from kvnode._core.shared import connection_errors, metrics
 from kvnode._core.shared.refusals import NO_MEMORY
 
 cdef enum:
-    DRAIN_BYTES = 4194304
-    MESSAGE_BYTES = 64  # the cost of a message in a backlog, besides its bytes
-    HELD_BYTES = 1024  # the same for a request that waits for a rate limit
+    WORK_MESSAGE = 64  # besides the work for its requests
+    BACKLOG_WORK_MIN = 1024  # the least share of a backlog, however many there are
+    HELD_BYTES = 1024  # the cost of a request that waits for a rate limit, besides its bytes
     CHECK_ITEMS = 1024  # memory is checked after this many items of a message
     RECEIVING_US = 100000  # the shortest time between two RECEIVING messages
     COSTLY_BYTES = 262144  # open requests of this size are too costly to resend on a guess
@@ -132,47 +134,16 @@ cdef class HeldRequest:
     cdef object __weakref__
 
 
-cdef class Backlog:
-    """The rest of a REQUESTS message, and the messages that have arrived after it.
+cdef class RemainingItems:
+    """The rest of a REQUESTS message. It waits in a backlog, in place of that message."""
 
-    It has its own account, like the messages that wait in libzmq. In the connection's account, it
-    would put a client that uses its whole credit over the limit.
-    """
-
+    cdef uint64_t key  # of its connection
     cdef NativeHeader header  # its `count` is the number of items left
-    cdef bytes items  # None once all have been taken
+    cdef bytes items
     cdef size_t at  # of the next item
-    cdef object later  # a deque of whole messages
-    cdef AccountHolder holder
 
-    cdef int start(self, AccountHolder holder, NativeHeader header, bytes items) except -1:
-        self.holder = holder
-        self.header = header
-        self.items = items
-        self.later = deque()
-        holder.add(len(items))
-        return 0
-
-    cdef int drop_items(self) except -1:
-        self.holder.add(-len(self.items))
-        self.items = None
-        return 0
-
-    cdef int push_message(self, bytes message) except -1:
-        self.later.append(message)
-        self.holder.add(MESSAGE_BYTES + len(message))
-        return 0
-
-    cdef bytes pop_message(self):
-        message = self.later.popleft()
-        self.holder.add(-MESSAGE_BYTES - len(message))
-        return message
-
-    cdef int take_over(self, Backlog earlier) except -1:
-        """Takes the messages of the backlog that this one replaces."""
-        self.later = earlier.later
-        self.holder.add(earlier.holder.size)
-        return 0
+    def __len__(self):
+        return len(self.items)
 
 
 cdef class NativeRequests:
@@ -190,7 +161,7 @@ cdef class NativeRequests:
         NativeStreams streams
         uint64_t max_request_bytes
         object leader, is_moving
-        dict backlogs  # by key_of; the first is next
+        dict backlogs  # as keys, the NativeSockets that have one; the first is next
         object held_reads  # the HeldRequests that can be cancelled, by (key_of, id)
 
     def __cinit__(
@@ -228,11 +199,13 @@ cdef class NativeRequests:
 
     @property
     def wants_turn(self) -> bool:
-        """Whether the socket may have input.
+        """Whether `drain` may have something to do.
 
         ZeroMQ's descriptor signals new input only once, and a send can consume that signal. So the
         socket must be read again after each send, even if it was empty before.
         """
+        if self.backlogs or self.conns.sockets.due:
+            return True
         return not self.was_empty or self.sends_when_empty != self.conns.sends
 
     def expect_input(self) -> None:
@@ -247,165 +220,158 @@ cdef class NativeRequests:
     def reassure_writers(self) -> None:
         """Sends RECEIVING to the clients that should wait, whether their requests are read or not.
 
-        Call it while no PING is read. Otherwise the clients would assume a dead member, and resend.
+        Call it while no PING is answered. Otherwise the clients would assume a dead member.
         """
         cdef NativeConnections connections = self.conns
-        cdef AcceptedSocket sock
-        cdef int64_t unread
+        cdef NativeSocket socket
+        cdef int64_t size
         for conn in connections.conns:
             if conn.phase == ACCEPTED:
-                sock = connections.socket_of[conn.number]
-                unread = sock.read - sock.delivered
-                if key_of(conn) in self.backlogs:
-                    unread += (<Backlog> self.backlogs[key_of(conn)]).holder.size
-                if self.should_wait(<int64_t> (conn.inflight + conn.long_in.n) + unread):
+                socket = connections.socket_of[conn.number]
+                size = conn.inflight + conn.long_in.n + socket.backlog_bytes
+                # Nobody knows how much a client has sent whose connection is not read.
+                if self.should_wait(COSTLY_BYTES if socket.is_waiting() else size):
                     connections.send_plain(conn, OP_RECEIVING, b"")
 
-    def drain(self, uint64_t now_us, int count_max=4096, int64_t pending_max=INT64_MAX) -> int:
-        """Processes up to `count_max` messages, or a share of the work, and returns their number.
+    def drain(self, uint64_t now_us, bint may_handle=True) -> int:
+        """Empties the ROUTER, and handles a share of the messages if `may_handle`.
 
-        Afterwards the requests are in the scheduler, the read queue or `conns.take_events()`. A
-        client that would have more than `pending_max` unanswered bytes is disconnected instead.
+        Returns 0 if nothing has happened that needs a turn. Otherwise the requests are now in the
+        scheduler, the read queue or `conns.take_events()`.
         """
         cdef NativeConnections connections = self.conns
-        cdef zmq_msg ident, body, extra
-        cdef int count = 0
-        cdef int64_t size, total = 0
-        cdef bint more
-        cdef ClientConnection *conn
+        cdef zmq_msg ident, body
         connections.start_reading(now_us)
-        # Each call serves one backlog. That counts as a message, so that the caller does not take
-        # the socket for empty.
-        if self.backlogs:
-            count += 1
-            self.serve_backlog(next(iter(self.backlogs)), pending_max)
-        cdef uint64_t until = work_done() + QUEUE_WORK
+        cdef int count = self.serve_backlogs() if may_handle and self.backlogs else 0
+        cdef uint64_t until = work_done() + QUEUE_WORK if may_handle else 0
         connections.zmq.init(&ident)
         connections.zmq.init(&body)
-        connections.zmq.init(&extra)
-        while count < count_max and total < DRAIN_BYTES and work_done() < until:
-            if connections.zmq.recv(&ident, connections.sock, ZMQ_DONTWAIT_) < 0:
-                if connections.zmq.err() == EINTR:
-                    continue
-                connections.sockets.on_router_empty()
-                break
-            # The ROUTER puts the routing id before the client's frames. Further frames are received
-            # only to discard them, and `on_frames` then refuses the message.
-            size = self.next_frame(&body)
-            more = connections.zmq.more(&body)
-            while more:  # the protocol allows only one frame
-                size += self.next_frame(&extra)
-                more = connections.zmq.more(&extra)
-            count += 1
-            total += size
-            conn = connections.conn_of(&ident, &body)
-            if conn != NULL and <int64_t> (conn.inflight + conn.long_in.n) + size > pending_max:
-                connections.disconnect_for(conn, NO_MEMORY)
-            elif conn != NULL:
-                try:
-                    self.on_frames(conn, &body, size)
-                except Exception as error:
-                    # An unexpected error ends only this client's connection, not the gateway.
-                    connection_errors.report(error)
-                    connections.disconnect(conn)
+        while self.receive(&ident):
+            self.receive(&body)  # the ROUTER puts the routing id before the client's frames
+            count += self.on_frames(connections.sender_of(&ident, &body), &body, until)
         connections.zmq.close(&ident)
         connections.zmq.close(&body)
-        connections.zmq.close(&extra)
+        return count + connections.sockets.on_router_empty()
+
+    cdef bint receive(self, zmq_msg *frame) noexcept:
+        """Returns False if the ROUTER is empty. libzmq delivers only whole messages."""
+        while self.conns.zmq.recv(frame, self.conns.sock, ZMQ_DONTWAIT_) < 0:
+            if self.conns.zmq.err() != EINTR:
+                return False
+        return True
+
+    cdef int on_frames(self, NativeSocket socket, zmq_msg *frame, uint64_t until) except -1:
+        """Receives the rest of a message. Returns 1 if it was handled, and 0 if it was not."""
+        cdef NativeConnections connections = self.conns
+        cdef size_t size = connections.zmq.size(frame)
+        cdef bint is_multipart = connections.zmq.more(frame)
+        RECEIVED_BYTES.add(size)
+        while True:
+            if socket is not None:
+                socket.on_delivered(connections.zmq.size(frame))
+            if not connections.zmq.more(frame):
+                break
+            self.receive(frame)
+        if socket is None or socket.ended:
+            return 0
+        if is_multipart:
+            self.refuse_multipart(connections.conn_of(socket), first_bytes=size)
+            return 1
+        cdef const uint8_t *p = <const uint8_t *> connections.zmq.data(frame)
+        # A message must not overtake the backlog of its socket.
+        if len(socket.backlog) or work_done() >= until:
+            self.postpone(socket, p[:size])
+            return 0
+        if (rest := self.handle(socket, p, size, work_done() + QUEUE_WORK)) is not None:
+            self.postpone(socket, rest)
+        return 1
+
+    cdef int refuse_multipart(self, ClientConnection *conn, size_t first_bytes) except -1:
+        if first_bytes:
+            return self.conns.fail(conn, CODE_MALFORMED, b"a message must be exactly one frame")
+        # A REQ socket discards the ERROR, because the ROUTER can't send an empty frame first.
+        connection_errors.log.warning("a native client must use a DEALER socket, not REQ")
+        return self.conns.fail(
+            conn,
+            CODE_MALFORMED,
+            b"a message must be exactly one frame: use a DEALER socket, "
+            b"not REQ, and send no empty frame first",
+        )
+
+    cdef int postpone(self, NativeSocket socket, message) except -1:
+        self.backlogs[socket] = None
+        return socket.push_backlog(message)
+
+    cdef int serve_backlogs(self) except -1:
+        """Gives equal shares of QUEUE_WORK to the next backlogs. Returns how many it has served."""
+        cdef uint64_t share = max(QUEUE_WORK // len(self.backlogs), BACKLOG_WORK_MIN)
+        cdef uint64_t until = work_done() + QUEUE_WORK
+        cdef int count = 0
+        cdef NativeSocket socket
+        while self.backlogs and work_done() < until:
+            socket = next(iter(self.backlogs))
+            del self.backlogs[socket]
+            self.serve_backlog(socket, min(work_done() + share, until))
+            if socket.backlog:
+                self.backlogs[socket] = None
+            count += 1
         return count
 
-    cdef int serve_backlog(self, uint64_t key, int64_t pending_max) except -1:
-        cdef NativeConnections connections = self.conns
-        cdef Backlog backlog = self.backlogs.pop(key)
-        cdef ClientConnection *conn = connections.find(<uint32_t> key, key >> 32)
-        if conn == NULL:
-            return backlog.holder.close()
-        conn.seen_us = connections.now_us
-        if (<AcceptedSocket> connections.socket_of[conn.number]).ended:
-            connections.drop(conn)
-        elif backlog.holder.size > pending_max:
-            connections.disconnect_for(conn, NO_MEMORY)
-        else:
-            try:
-                self.resume(conn, backlog)
-            except Exception as error:
-                connection_errors.report(error)
-                connections.disconnect(conn)
-        # Unless `resume` has put it back, this backlog is finished, replaced or abandoned.
-        if self.backlogs.get(key) is not backlog:
-            backlog.holder.close()
+    cdef int serve_backlog(self, NativeSocket socket, uint64_t until) except -1:
+        cdef RemainingItems rest
+        while socket.backlog and work_done() < until:
+            message = socket.backlog[0]
+            if type(message) is bytes:
+                rest = self.handle(socket, <bytes> message, len(message), until)
+            else:
+                rest = self.resume(message, until)
+            socket.replace_first(rest)
         return 0
 
-    cdef int resume(self, ClientConnection *conn, Backlog backlog) except -1:
-        """Handles part of a backlog that was taken from `backlogs`, and puts the rest back."""
-        cdef uint64_t until = work_done() + QUEUE_WORK
-        cdef bytes message
-        cdef bytes items = backlog.items
-        if items is not None:
-            if not self.take_items(conn, &backlog.header, items, len(items), &backlog.at):
-                backlog.drop_items()
-        while in_use(conn) and backlog.items is None and backlog.later and work_done() < until:
-            message = backlog.pop_message()
-            count_work(WORK_REQUEST)
-            self.on_message(conn, message, len(message))
-            if key_of(conn) in self.backlogs:  # this message has a rest too
-                return (<Backlog> self.backlogs[key_of(conn)]).take_over(backlog)
-        if in_use(conn) and (backlog.items is not None or backlog.later):
-            self.backlogs[key_of(conn)] = backlog
+    cdef RemainingItems handle(
+        self, NativeSocket socket, const uint8_t *p, size_t n, uint64_t until
+    ):
+        """Handles a message. Returns the items that are left when the work reaches `until`."""
+        cdef ClientConnection *conn = self.conns.conn_of(socket)
+        conn.seen_us = self.conns.now_us
+        try:
+            return self.on_message(conn, p, n, until)
+        except Exception as error:
+            self.on_bug(conn, error)
+            return None
+        finally:
+            count_work(WORK_MESSAGE + n // BYTES_PER_WORK)
+
+    cdef RemainingItems resume(self, RemainingItems rest, uint64_t until):
+        """The same for the rest of a message, which ends with its connection."""
+        cdef ClientConnection *conn = self.conns.find(<uint32_t> rest.key, rest.key >> 32)
+        try:
+            if conn != NULL and self.take_items(
+                conn, &rest.header, rest.items, len(rest.items), &rest.at, until
+            ):
+                return rest
+        except Exception as error:
+            self.on_bug(conn, error)
+        return None
+
+    cdef int on_bug(self, ClientConnection *conn, error) except -1:
+        """An unexpected error ends only this client's connection, not the gateway."""
+        connection_errors.report(error)
+        self.conns.disconnect(conn)
         return 0
 
-    cdef int postpone(self, ClientConnection *conn, bytes message) except -1:
-        """Adds a message to the connection's backlog."""
-        cdef Backlog backlog = self.backlogs[key_of(conn)]
-        backlog.push_message(message)
-        if backlog.holder.size > self.conns.accounts.budget.native_input:
-            self.conns.fail(conn, CODE_TOO_MANY_REQUESTS, b"credit exceeded")
-        return 0
-
-    cdef int64_t next_frame(self, zmq_msg *frame) except -1:
-        """Receives a further frame of a message. Returns its size with the shortest ZMTP header."""
-        while self.conns.zmq.recv(frame, self.conns.sock, ZMQ_DONTWAIT_) < 0:
-            assert self.conns.zmq.err() == EINTR  # libzmq delivers only whole messages
-        return 2 + self.conns.zmq.size(frame)
-
-    cdef int on_frames(self, ClientConnection *conn, zmq_msg *first, int64_t size) except -1:
-        """Handles a message whose frames have `size` bytes together."""
-        cdef NativeConnections connections = self.conns
-        cdef AcceptedSocket socket = connections.socket_of[conn.number]
-        conn.seen_us = connections.now_us
-        socket.on_message(size)
-        RECEIVED_BYTES.add(connections.zmq.size(first))
-        if socket.ended:
-            # The gateway has disconnected this client, so what libzmq still delivers is ignored.
-            connections.drop(conn)
-        elif not connections.zmq.more(first):
-            self.on_message(
-                conn, <const uint8_t *> connections.zmq.data(first), connections.zmq.size(first)
-            )
-        elif connections.zmq.size(first) == 0:
-            # A REQ socket discards the ERROR, because the ROUTER can't send an empty frame first.
-            connection_errors.log.warning("a native client must use a DEALER socket, not REQ")
-            connections.fail(
-                conn,
-                CODE_MALFORMED,
-                b"a message must be exactly one frame: use a DEALER socket, "
-                b"not REQ, and send no empty frame first",
-            )
-        else:
-            connections.fail(conn, CODE_MALFORMED, b"a message must be exactly one frame")
-        return 0
-
-    cdef int on_message(self, ClientConnection *conn, const uint8_t *p, size_t n) except -1:
+    cdef RemainingItems on_message(
+        self, ClientConnection *conn, const uint8_t *p, size_t n, uint64_t until
+    ):
         cdef NativeConnections connections = self.conns
         cdef const NativeHeader *header = read_header(p, n)
-        # A message must not overtake the backlog of its connection.
-        if self.backlogs and key_of(conn) in self.backlogs:
-            return self.postpone(conn, p[:n])
         if header == NULL:
-            return connections.fail(
+            connections.fail(
                 conn,
                 CODE_MALFORMED,
                 b"a message must start with the 32-byte header, whose first bytes are KVN1",
             )
+            return None
         p += HEADER_BYTES
         n -= HEADER_BYTES
         if is_too_large(header.opcode, n):
@@ -415,12 +381,17 @@ cdef class NativeRequests:
         elif header.opcode == OP_HELLO:
             count_work(WORK_PYTHON)
             connections.add_event(("hello", conn.number, conn.generation, p[:n]))
+        elif header.opcode == OP_PROOF:
+            # Under CURVE, only the holder of the server's key could read the client's routing id.
+            socket = <NativeSocket> connections.socket_of[conn.number]
+            connections.send_plain(conn, OP_PROOF, socket.announced_id)
         elif conn.phase != ACCEPTED:
             connections.fail(conn, CODE_MALFORMED, b"the first message must be HELLO")
         elif header.opcode == OP_REQUESTS:
-            self.on_requests(conn, header, p, n)
+            return self.on_requests(conn, header, p, n, until)
         elif header.opcode == OP_PIECE:
-            self.on_piece(conn, header.count, p, n)
+            if self.add_piece(conn, header.count, p, n):
+                return self.on_last_piece(conn, until)
         elif header.opcode == OP_PING:
             # A client concludes that a request is lost if later PINGs are answered before it.
             # RECEIVING shows that the gateway is alive, and does not make the client resend.
@@ -439,7 +410,7 @@ cdef class NativeRequests:
             self.on_cancel(conn, kv_load_u32(p))
         else:
             connections.send_plain(conn, OP_UNKNOWN, int(header.opcode).to_bytes(4, "little"))
-        return 0
+        return None
 
     cdef int on_cancel(self, ClientConnection *conn, uint32_t id) except -1:
         cdef HeldRequest held = self.held_reads.get((key_of(conn), id)) if conn.held else None
@@ -450,10 +421,10 @@ cdef class NativeRequests:
             self.dispatcher.reads.longs.cancel(self.conns.number, conn.number, conn.generation, id)
         return 0
 
-    cdef int on_piece(
+    cdef bint add_piece(
         self, ClientConnection *conn, uint32_t size, const uint8_t *p, size_t n
     ) except -1:
-        """Collects n more bytes of a message of `size` bytes, and handles it when it is whole."""
+        """Collects n more bytes of a message of `size` bytes. Returns whether it is whole."""
         cdef NativeConnections connections = self.conns
         if conn.long_in.n == 0:
             conn.long_in_size = size
@@ -477,39 +448,46 @@ cdef class NativeRequests:
         if connections.now_us > conn.receiving_us + RECEIVING_US:
             conn.receiving_us = connections.now_us
             connections.send_plain(conn, OP_RECEIVING, b"")
-        if conn.long_in.n < size:
-            return 0
+        return conn.long_in.n == size
+
+    cdef RemainingItems on_last_piece(self, ClientConnection *conn, uint64_t until):
         cdef kv_buf whole = conn.long_in  # it must outlive a connection that is dropped
         kv_buf_init(&conn.long_in)
-        connections.holder_of[conn.number].add(-<int64_t> size)
-        cdef const NativeHeader *header = read_header(whole.p, size)
+        self.conns.holder_of[conn.number].add(-<int64_t> whole.n)
+        cdef const NativeHeader *header = read_header(whole.p, whole.n)
         try:
             if header == NULL or header.opcode != OP_REQUESTS:
-                return connections.fail(
-                    conn, CODE_MALFORMED, b"pieces must add up to a REQUESTS message"
-                )
-            return self.on_requests(conn, header, whole.p + HEADER_BYTES, size - HEADER_BYTES)
+                self.conns.fail(conn, CODE_MALFORMED, b"pieces must add up to a REQUESTS message")
+                return None
+            return self.on_requests(
+                conn, header, whole.p + HEADER_BYTES, whole.n - HEADER_BYTES, until
+            )
         finally:
             kv_buf_free(&whole)
 
-    cdef int on_requests(
-        self, ClientConnection *conn, const NativeHeader *header, const uint8_t *p, size_t n
-    ) except -1:
-        cdef NativeConnections connections = self.conns
+    cdef RemainingItems on_requests(
+        self,
+        ClientConnection *conn,
+        const NativeHeader *header,
+        const uint8_t *p,
+        size_t n,
+        uint64_t until,
+    ):
         cdef size_t at = 0
-        cdef NativeHeader rest = header[0]
+        cdef NativeHeader left = header[0]
         # Session 0 means that these requests use no session.
         if header.session != 0 and header.session != conn.session:
-            return connections.fail(
+            self.conns.fail(
                 conn, CODE_OUTCOME_UNKNOWN, b"not the session of this connection's HELLO"
             )
-        if not self.take_items(conn, &rest, p, n, &at):
-            return 0
-        cdef Backlog backlog = Backlog()
-        holder = AccountHolder(connections.accounts, connections.socket_of[conn.number].end)
-        backlog.start(holder, rest, p[at:n])
-        self.backlogs[key_of(conn)] = backlog
-        return 0
+            return None
+        if not self.take_items(conn, &left, p, n, &at, until):
+            return None
+        cdef RemainingItems rest = RemainingItems()
+        rest.key = key_of(conn)
+        rest.header = left
+        rest.items = p[at:n]
+        return rest
 
     cdef bint take_items(
         self,
@@ -518,13 +496,13 @@ cdef class NativeRequests:
         const uint8_t *p,
         size_t n,
         size_t *position,
+        uint64_t until,
     ) except -1:
         """Takes items from *position on. Returns True if header.count more must wait for a turn.
 
         `connections.fail` drops the connection and returns 0, so nothing waits after an error.
         """
         cdef NativeConnections connections = self.conns
-        cdef uint64_t until = work_done() + QUEUE_WORK
         cdef size_t at = position[0]
         cdef uint32_t i
         cdef const Item *item

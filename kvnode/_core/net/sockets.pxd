@@ -20,6 +20,7 @@ cdef extern from "<sys/socket.h>" nogil:
     ctypedef uint32_t socklen_t
     struct sockaddr
     int accept4(int fd, sockaddr *address, socklen_t *size, int flags)
+    int getpeername(int fd, sockaddr *address, socklen_t *size)
     int setsockopt(int fd, int level, int name, const void *value, socklen_t size)
     ssize_t recv(int fd, void *data, size_t size, int flags)
     ssize_t send(int fd, const void *data, size_t size, int flags)

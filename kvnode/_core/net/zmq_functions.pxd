@@ -24,6 +24,7 @@ cdef struct Zmq:
     int (*recv)(zmq_msg *, void *, int) noexcept nogil
     int (*send)(zmq_msg *, void *, int) noexcept nogil
     int (*get)(zmq_msg *, int) noexcept nogil
+    const char *(*gets)(zmq_msg *, const char *) noexcept nogil
     int (*option)(void *, int, void *, size_t *) noexcept nogil
     int (*err)() noexcept nogil
 
@@ -41,6 +42,7 @@ cdef inline zmq_load(Zmq *z, address_of):
         "msg_recv",
         "msg_send",
         "msg_get",
+        "msg_gets",
         "getsockopt",
         "errno",
     )

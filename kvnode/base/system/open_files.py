@@ -1,11 +1,11 @@
-"""The limit on open files. Each connection of a client takes one file descriptor.
+"""The limit on open files. A client's connection takes one descriptor, or three on the native port.
 
 A login shell has a soft limit of 1,024, for the sake of programs that call select(2). Like Go's
 runtime, a node raises it to the hard limit.
 
 Invariant: clients don't keep the last descriptors. A gateway needs those to open a new database,
-to import a module, or to reach a process that has restarted. libzmq accepts connections without
-asking, so native clients can hold them for a moment, until the gateway disconnects those clients.
+to import a module, or to reach a process that has restarted. And libzmq ends the process if it has
+no descriptor to accept a connection on a Unix socket.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import os
 import resource
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from kvnode.base.system.repeats import Repeats
 
@@ -31,19 +31,16 @@ def raise_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def has_room_for_client(accepted_fd: int = -1) -> bool:
-    """Returns whether a descriptor is free, beside the reserve. If not, warns once a minute.
-
-    If libzmq has accepted the client already, its `accepted_fd` must be outside the reserve too.
-    Otherwise one free descriptor would admit every client of a burst.
-    """
+def has_room_for_client(files: int = 1) -> bool:
+    """Returns whether so many descriptors are free, beside the reserve. Warns once a minute."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     reserved = min(RESERVED_MAX, limit // 8)
-    with suppress(OSError):
-        # The kernel hands out the lowest free number, so one call replaces counting the files.
-        lowest_free = os.open("/", os.O_PATH)
-        os.close(lowest_free)
-        if max(lowest_free, accepted_fd) < limit - reserved:
+    with suppress(OSError), ExitStack() as opened:
+        # The kernel hands out the lowest free number, so a few calls replace counting the files.
+        for _ in range(files):
+            highest = os.open("/", os.O_PATH)
+            opened.callback(os.close, highest)
+        if highest < limit - reserved:
             return True
     if _repeats.should_log():
         log.warning(

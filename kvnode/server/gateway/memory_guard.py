@@ -19,19 +19,16 @@ import time
 from collections.abc import Callable
 
 from kvnode._core.admission.memory_accounts import MemoryAccounts
-from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.shared import metrics
 from kvnode._core.shared.connection_errors import log
-from kvnode.base.limits import GIB, KIB, MIB
+from kvnode.base.limits import KIB, MIB
 from kvnode.base.system import malloc
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 TICK_SECONDS = 0.01  # while clients hold much memory, and for BUSY_SECONDS after that
 BUSY_SECONDS = 1.0
-FILL_BYTES_PER_SECOND = 1.5 * GIB  # libzmq's thread can buffer this much without waking the loop
 ROUND_SECONDS = 0.02  # evicted clients have this long to free their memory
 RELEASED_SECONDS = 1.0  # memory that clients have released is returned after this long
-GROWTH_BYTES = 4 * MIB  # after so much growth, what libzmq buffers for each client is counted again
 SMALL_BYTES = 256 * KIB
 PATIENCE_SECONDS = 0.25  # clients below SMALL_BYTES are spared for this long
 GIVE_UP_SECONDS = 10.0  # if evictions have not helped by then, the memory is not the clients'
@@ -55,28 +52,23 @@ class ProcessMemory:
 
 
 class MemoryGuard:
-    """Evicts clients once the process has grown by its budget. `discard` frees unread native
-    messages. `request_turn` schedules a turn, which frees memory or uses the freed memory."""
+    """Evicts clients once the process has grown by its budget. `request_turn` schedules a turn,
+    which frees memory or uses the freed memory."""
 
     def __init__(
         self,
         accounts: MemoryAccounts,
-        sockets: AcceptedSockets,
-        discard: Callable[[], None],
         request_turn: Callable[[], None],
         memory: ProcessMemory,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self.accounts = accounts
         self.budget = accounts.budget
-        self.sockets = sockets
-        self.discard = discard
         self.request_turn = request_turn
         self.memory = memory
         self.now = now
         self.base = memory.size()
         self.used = 0  # the growth of the process above `base`
-        self.used_at_recount = 0
         self.used_at_collect = 0
         self.fine_at = 0.0  # when memory was last below the limit
         self.evicted_at = 0.0
@@ -105,51 +97,26 @@ class MemoryGuard:
         self.schedule = schedule
 
     def pause_seconds(self) -> float:
-        """Return the time between ticks.
-
-        An idle gateway should sleep. But libzmq's thread buffers the input of native clients
-        without waking the loop, so the pause must be too short for it to fill the free memory. With
-        150 MiB free, that is at most 0.1 s.
-        """
-        if self.now() < self.busy_until:
-            return TICK_SECONDS
-        if not self.sockets.count:
-            return QUIET_SECONDS
-        seconds = QUIET_SECONDS
-        free_bytes = self.budget.total - self.used
-        while seconds * FILL_BYTES_PER_SECOND > free_bytes and seconds > TICK_SECONDS:
-            seconds /= 2
-        return max(seconds, TICK_SECONDS)
-
-    def hurry(self) -> None:
-        """Bring the next tick forward if the pause has become shorter."""
-        if self.pause_seconds() < self.planned_seconds:
-            self.schedule()
+        """Return the time between ticks. An idle gateway should sleep."""
+        return TICK_SECONDS if self.now() < self.busy_until else QUIET_SECONDS
 
     def stay_busy(self) -> None:
+        """Tick often for a while, and bring the next tick forward."""
         self.busy_until = self.now() + BUSY_SECONDS
-        self.hurry()
+        if self.planned_seconds > TICK_SECONDS:
+            self.schedule()
 
     def measure(self) -> None:
-        """Update `exhausted`. This also runs in the middle of long turns, during which libzmq goes
-        on reading. Only its connections can safely be ended there."""
+        """Update `exhausted`. This also runs in the middle of long turns."""
         size = self.memory.size()
         self.base = min(self.base, size)
         self.used = size - self.base
-        self.used_at_recount = min(self.used_at_recount, self.used)
         self.used_at_collect = min(self.used_at_collect, self.used)
         accounts = self.accounts
         accounts.on_measured(exhausted=self.used > self.budget.evict_at)
         charged = accounts.in_bytes + accounts.out_bytes + accounts.shared_bytes
         if charged > self.budget.busy or accounts.overloaded or accounts.exhausted:
             self.stay_busy()
-        if self.used > self.used_at_recount + GROWTH_BYTES:
-            self.used_at_recount = self.used
-            self.sockets.recount()
-            # The next tick may come too late, because libzmq goes on reading until then
-            # (test_libzmq_is_stopped_above_the_limit).
-            if self.used > self.budget.total:
-                self.sockets.end_above(SMALL_BYTES)
 
     def tick(self) -> None:
         """Resume the clients that wait, return free memory, or evict clients."""
@@ -158,9 +125,6 @@ class MemoryGuard:
         if self.accounts.has_waiting_requests:
             self.request_turn()
         self.measure()
-        if self.accounts.exhausted:
-            self.sockets.recount()
-            self.discard()
         if not self.accounts.exhausted:
             self.fine_at = self.now()
             self.maybe_collect()

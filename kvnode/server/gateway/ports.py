@@ -59,9 +59,9 @@ class ClientPorts:
         self.native = self._create_native_port(pump)
         for source in (paths.writers.slow, paths.http2, self.native.conns):
             source.reports.start(member.request_log, member.request_log.wants_all)
-        listener = self._create_listener()
+        self.listener = self._create_listener()
         turns.when_serving(services.start)
-        self.http = HttpSite(context, turns, member, paths.proposer, watches.hub, listener)
+        self.http = HttpSite(context, turns, member, paths.proposer, watches.hub, self.listener)
 
     def _create_native_port(self, pump: Callable[[], None]) -> NativePort:
         config = self.context.config
@@ -69,7 +69,7 @@ class ClientPorts:
         if config.zmq_key_file:
             curve = CurveAuthenticator(config.zmq_key_file, config.zmq_allowed_keys_file)
         return NativePort(
-            self.context.listeners,
+            self.context.layout.native_socket(self.context.number),
             self.turns,
             self.paths,
             pump=pump,
@@ -107,9 +107,14 @@ class ClientPorts:
             self.paths.accounts.budget.connections,
         )
         listener = ClientListener(
-            self.turns.loop, self.paths.http2, balancer, certificates=certificates
+            self.turns.loop,
+            self.paths.http2,
+            balancer,
+            certificates=certificates,
+            native=self.native.connector,
         )
         self.turns.while_serving(partial(listener.listen_all, self.context.client_listeners))
+        self.turns.when_serving(partial(listener.listen_native, self.context.listeners))
         self.turns.when_serving(listener.start)
         self.turns.when_draining(listener.drain)
         return listener
@@ -118,12 +123,9 @@ class ClientPorts:
         """Start the timers. Clients are read only once the gateway is serving."""
         guard = MemoryGuard(
             self.paths.accounts,
-            self.native.sockets,
-            discard=self.native.discard,
             request_turn=self.turns.soon,
             memory=ProcessMemory(spare=self.paths.accounts.budget.slack),
         )
-        self.native.run(on_connections=guard.hurry)
         guard.run(self.turns.loop)
         self.turns.every(FLUSH_SECONDS, self._flush_logs)
 

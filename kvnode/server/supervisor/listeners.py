@@ -15,12 +15,10 @@ from dataclasses import replace
 from kvnode.base.connections.ports import has_tls, parse_url
 from kvnode.base.errors import ConfigError
 from kvnode.config.node_config import Config
-from kvnode.net.listening_sockets import open_sockets, real_url, remedy
+from kvnode.net.listening_sockets import listen_all, open_sockets, real_url, remedy
 from kvnode.net.peers.peer_endpoints import open_requests
 
 log = logging.getLogger("supervisor")
-
-NATIVE_BACKLOG = 1024
 
 SocketsByUrl = dict[str, list[socket.socket]]
 
@@ -72,7 +70,7 @@ def _all_sockets(*groups: SocketsByUrl) -> list[socket.socket]:
 
 
 def _open_native(config: Config) -> SocketsByUrl:
-    """Opens one listening socket for each URL of the native protocol.
+    """Opens the listening sockets for each URL of the native protocol.
 
     If the default port is busy, this logs an error and the node runs without the native protocol.
     """
@@ -80,17 +78,8 @@ def _open_native(config: Config) -> SocketsByUrl:
     for url in config.listen_zmq_urls:
         address = parse_url(url, ("tcp",))
         try:
-            family, *_, place = socket.getaddrinfo(
-                address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-            )[0]
-            sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.bind(place)
-            sock.listen(NATIVE_BACKLOG)
-            # All gateways wake up for a connection. Those that don't get it must not wait in
-            # `accept`, because that thread of libzmq also carries their links to other processes.
-            sock.setblocking(False)
-            opened[real_url(url, address, sock)] = [sock]
+            socks = listen_all(address)
+            opened[real_url(url, address, socks[0])] = socks
         except OSError as error:
             text = f"can't listen on {url}: {error.strerror or error}"
             if config.listen_zmq_explicit:

@@ -11,7 +11,7 @@ import subprocess
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import grpc
@@ -260,9 +260,10 @@ def test_a_small_native_client_survives_a_greedy_client(tmp_path: Path) -> None:
         storm.native(node) as greedy_client,
     ):
         small.hello()
-        with overloaded(node), suppress(ConnectionError):
+        with overloaded(node):
             small.send(storm.message(5, b"ping"))
-            for _ in range(100):
-                greedy_client.sendall(frame(bytes(MIB)))
-            greedy_client.recv(1)
+            greedy_client.settimeout(0.5)
+            with pytest.raises(TimeoutError):  # it is no longer read
+                for _ in range(100):
+                    greedy_client.sendall(frame(bytes(MIB)))
         assert small.read_frame().endswith(b"ping")

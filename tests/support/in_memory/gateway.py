@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import uvloop
 
 from kvnode._core.mvcc.range_reader import RangeReader
 from kvnode._core.shared import meters
@@ -99,7 +100,7 @@ def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> 
     """Creates the gateway of one of three members. An indirect parameter is its Config."""
     # The request timeout grows with this timer. On a busy machine, a test can outlast the default.
     config = replace(getattr(request, "param", Config()), election_timeout=50_000)
-    loop = asyncio.new_event_loop()
+    loop = uvloop.new_event_loop()
     counters = memfd_create("counters")
     layout = NodeLayout(str(tmp_path), str(tmp_path), counters)
     os.makedirs(layout.state)
@@ -109,7 +110,7 @@ def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> 
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"tcp://127.0.0.1:{listener.getsockname()[1]}"
     context = ProcessContext(
-        config, layout, 1, 9, INITIAL_MEMBERS, False, 1, 0, told, {url: listener.detach()},
+        config, layout, 1, 9, INITIAL_MEMBERS, False, 1, 0, told, {url: [listener.detach()]},
         {}, {}, {}, ["kvnode"],
     )  # fmt: skip
     process = GatewayProcess(context, loop)
@@ -120,6 +121,7 @@ def gateway(tmp_path: Path, store: MemStore, request: pytest.FixtureRequest) -> 
     loop.run_until_complete(asyncio.sleep(0))
     if tasks := asyncio.all_tasks(loop):
         loop.run_until_complete(asyncio.wait(tasks, timeout=60))
+    made.ports.listener.drain()
     process.close()
     loop.close()
     for fd in (counters, status, told):

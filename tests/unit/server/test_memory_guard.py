@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from contextlib import closing
-from unittest.mock import Mock
 
 import pytest
 
 from kvnode._core.admission.memory_accounts import AccountHolder, MemoryAccounts
-from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.shared.connection_errors import rate_limit
 from kvnode.base.limits import KIB, MIB
 from kvnode.config.memory_plan import GatewayBudget
-from kvnode.server.gateway.memory_guard import FILL_BYTES_PER_SECOND, MemoryGuard, ProcessMemory
+from kvnode.server.gateway.memory_guard import TICK_SECONDS, MemoryGuard, ProcessMemory
 from kvnode.server.gateway.turns import QUIET_SECONDS
 
 LIMIT = 100 * MIB
@@ -27,13 +24,7 @@ class Process(ProcessMemory):
         self.costs: dict[str, int] = {}
         self.seconds = 1.0
         self.accounts = MemoryAccounts(GatewayBudget(LIMIT))
-        self.events: list[tuple[int, bool]] = []
-        sockets = AcceptedSockets(
-            self.accounts, lambda: [self.events.pop()] if self.events else [], False
-        )
-        self.guard = MemoryGuard(
-            self.accounts, sockets, lambda: None, lambda: None, self, lambda: self.seconds
-        )
+        self.guard = MemoryGuard(self.accounts, lambda: None, self, lambda: self.seconds)
         self.run(1)
 
     def size(self) -> int:
@@ -87,32 +78,6 @@ def test_a_leak_does_not_lock_clients_out_for_ever() -> None:
     assert not process.accounts.exhausted
 
 
-def test_a_greedy_native_client_is_disconnected_in_the_middle_of_a_turn() -> None:
-    process = Process()
-    with (
-        socket.create_server(("127.0.0.1", 0)) as server,
-        socket.create_connection(server.getsockname(), 10) as client,
-        server.accept()[0] as own,
-    ):
-        process.events.append((own.fileno(), True))
-        client.sendall(bytes(20 * KIB))
-        own.recv(20 * KIB, socket.MSG_WAITALL)
-        process.costs["handshake"] = 10 * MIB
-        process.accounts.maybe_measure()
-        with pytest.raises(ConnectionResetError):
-            client.recv(1)
-
-
-@pytest.mark.parametrize("cost", [LIMIT, LIMIT + 1])
-def test_libzmq_is_stopped_above_the_limit(cost: int) -> None:
-    """Its thread goes on reading during a long turn, in which no tick can evict anybody."""
-    process = Process()
-    process.guard.sockets = sockets = Mock()
-    process.costs["frames"] = cost
-    process.guard.measure()
-    assert sockets.end_above.called == (cost > LIMIT)
-
-
 def test_idle_connections_make_nobody_wait() -> None:
     accounts = MemoryAccounts(GatewayBudget(LIMIT))
     while accounts.can_connect():
@@ -161,17 +126,13 @@ def test_memory_that_is_in_use_causes_only_one_collection() -> None:
     assert "garbage" in process.costs
 
 
-def test_a_small_limit_is_checked_often_only_while_libzmq_has_connections() -> None:
+def test_memory_is_checked_often_only_while_clients_hold_much() -> None:
     process = Process()
     guard = process.guard
-    with socket.socket() as own, closing(asyncio.new_event_loop()) as loop:
+    with closing(asyncio.new_event_loop()) as loop:
         guard.run(loop)
         loop.run_until_complete(asyncio.sleep(0))
         assert guard.planned_seconds == QUIET_SECONDS
-        process.events.append((own.fileno(), True))
-        guard.sockets.poll()
-        guard.hurry()
-        assert guard.planned_seconds * FILL_BYTES_PER_SECOND <= LIMIT
-        process.events.append((own.fileno(), False))
-        guard.sockets.poll()
-    assert guard.pause_seconds() == QUIET_SECONDS
+        process.connect("large", LIMIT // 4, LIMIT // 4)
+        guard.measure()
+        assert guard.planned_seconds == TICK_SECONDS

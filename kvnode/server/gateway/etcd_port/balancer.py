@@ -1,9 +1,9 @@
-"""Spreads the connections of etcd clients evenly over the gateways of a node.
+"""Spreads the connections of clients evenly over the gateways of a node.
 
 All gateways accept from the same listening sockets, and the first to wake up would take a whole
 burst. So a gateway *defers* while another has fewer connections: it leaves the new one in the
 kernel's queue, and looks again after DEFER_SECONDS. Connections are compared by the memory that is
-charged for them. That includes native connections, although libzmq accepts those without asking.
+charged for them.
 
 Invariants:
   1. The gateway with the fewest connections never defers.

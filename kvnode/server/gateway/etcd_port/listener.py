@@ -1,8 +1,9 @@
-"""The ports for etcd clients: gRPC and HTTP, with or without TLS.
+"""Accepts the connections of all clients, on the supervisor's sockets.
 
-The listener accepts connections on the supervisor's sockets and inspects their first bytes. HTTP/2
-goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`. As in etcd, HTTP/2 requests that
-are not gRPC calls are served only with TLS.
+The ports for etcd clients serve gRPC and HTTP, with or without TLS. There the listener inspects a
+connection's first bytes. HTTP/2 goes to `_core/http2/connection` and HTTP/1.1 to `api/http/server`.
+As in etcd, HTTP/2 requests that are not gRPC calls are served only with TLS. A connection to the
+native port goes to `native/connector`.
 
 Memory is *charged* to an *account* for each client. The gateway's *session* lets it resend writes
 safely. It can't open in a *quarantine*, while a corrupt database is being replaced.
@@ -36,10 +37,16 @@ from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
 from kvnode.base.connections.ports import has_tls
 from kvnode.base.connections.source_address import host_of
-from kvnode.base.limits import CONNECTION_BYTES, RESERVED_CONNECTIONS, TLS_CONNECTION_BYTES
+from kvnode.base.limits import (
+    CONNECTION_BYTES,
+    NATIVE_CONNECTION_FILES,
+    RESERVED_CONNECTIONS,
+    TLS_CONNECTION_BYTES,
+)
 from kvnode.base.system.repeats import Repeats
 from kvnode.net.listening_sockets import peek
 from kvnode.server.gateway.etcd_port.balancer import DEFER_SECONDS, ConnectionBalancer
+from kvnode.server.gateway.native.connector import RouterConnector
 from kvnode.server.gateway.turns import QUIET_SECONDS, seconds_to_next
 
 if TYPE_CHECKING:
@@ -72,12 +79,13 @@ def no_http1(transport: asyncio.Transport, first: bytes) -> None:
 
 class ListeningPort(NamedTuple):
     sock: socket.socket
-    certificates: Certificates | None
+    certificates: Certificates | None = None
     """None for a port without TLS."""
-    http1_only: Http1Handler | None
+    http1_only: Http1Handler | None = None
     """If set, it gets all connections, and the port does not serve HTTP/2."""
-    has_reserve: bool
+    has_reserve: bool = False
     """It accepts RESERVED_CONNECTIONS even if the gateway is full. The metrics port does."""
+    is_native: bool = False
 
 
 def shut_down(sock: socket.socket) -> None:
@@ -228,7 +236,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
 
 
 class ClientListener:
-    """The gRPC and HTTP ports of one process. The owner must flush `http2` on its `on_work`."""
+    """The client ports of one process. The owner must flush `http2` on its `on_work`."""
 
     def __init__(
         self,
@@ -237,12 +245,14 @@ class ClientListener:
         balancer: ConnectionBalancer,
         http1: Http1Handler = no_http1,
         certificates: Certificates | None = None,
+        native: RouterConnector | None = None,
     ) -> None:
         self.loop = loop
         self.http2 = http2
         self.balancer = balancer
         self.http1 = http1
         self.certificates = certificates
+        self.native = native
         self.sniffers: set[ProtocolSniffer] = set()
         self.ports: list[ListeningPort] = []
         self.reserve: list[socket.socket] = []
@@ -275,6 +285,16 @@ class ClientListener:
     ) -> None:
         """Accept connections on a socket that is already listening."""
         assert self.certificates is not None or not tls
+        self._add(ListeningPort(sock, self.certificates if tls else None, http1_only, has_reserve))
+
+    def listen_native(self, urls: dict[str, list[int]]) -> None:
+        """Accept connections on the listening descriptors of the native port."""
+        for descriptors in urls.values():
+            for descriptor in descriptors:
+                self._add(ListeningPort(socket.socket(fileno=descriptor), is_native=True))
+
+    def _add(self, port: ListeningPort) -> None:
+        sock = port.sock
         if sock.family != socket.AF_UNIX:
             # Accepted sockets inherit these options.
             with suppress(OSError):  # a sandbox may lack this one
@@ -282,7 +302,6 @@ class ClientListener:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_SECONDS)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
-        port = ListeningPort(sock, self.certificates if tls else None, http1_only, has_reserve)
         sock.setblocking(False)
         self.ports.append(port)
         self._resume(port)
@@ -297,21 +316,30 @@ class ClientListener:
 
     def _accept(self, port: ListeningPort) -> None:
         """Accept waiting clients. A full gateway first closes idle connections to make room."""
+        accounts = self.http2.accounts
+        native = self.native if port.is_native else None
         for accepted in range(ACCEPT_MAX):
-            if self.balancer.defer(self.http2.accounts.fixed_bytes):
+            if (native and native.is_busy) or self.balancer.defer(accounts.fixed_bytes):
                 self._pause(port, DEFER_SECONDS)
                 return
-            has_closed = not accepted and self.http2.accounts.make_room()
-            is_full = not self.http2.accounts.can_connect()
+            files = NATIVE_CONNECTION_FILES if native else 1
+            files += self.native.opening if self.native else 0
+            has_closed = not accepted and accounts.make_room(files)
+            is_full = not accounts.can_connect(files)
             if is_full and (accepted or has_closed):
                 # Only the first client is known to wait, and a closed connection may not have freed
-                # its room yet. So close no more. The loop calls again if a client waits.
+                # its room yet. So close no more for a moment.
+                self._pause(port, DEFER_SECONDS)
                 return
             if is_full and not port.has_reserve:
                 self._pause(port)
                 return
             try:
-                sock, _ = port.sock.accept()
+                sock, peer = port.sock.accept()
+                if native:
+                    spawn(native.open(sock, peer))
+                else:
+                    spawn(ProtocolSniffer(self, port, sock).connect())
             except (BlockingIOError, ConnectionError):
                 return
             except OSError as error:
@@ -326,7 +354,6 @@ class ClientListener:
                 ]
                 if len(self.reserve) > RESERVED_CONNECTIONS:
                     shut_down(self.reserve.pop(0))
-            spawn(ProtocolSniffer(self, port, sock).connect())
             self.balancer.report_progress()
 
     @cached_property

@@ -29,7 +29,7 @@ from kvnode.base.codes import NEEDS, REQUESTS, Code, Kind, Need
 from kvnode.base.connections.authors import ClientIdentity
 from kvnode.base.system.clock import monotonic_us
 from kvnode.server.gateway.member import LocalMember
-from kvnode.server.gateway.native.hello import HelloExchange, guard_connection, peer_of
+from kvnode.server.gateway.native.hello import HelloExchange, guard_connection
 from kvnode.server.gateway.native.waiting_requests import (
     WAITING_KINDS,
     ConnectionKey,
@@ -145,7 +145,7 @@ class NativeAdmin:
                 is_wanted = partial(self.conns.is_open, conn, generation)
                 self.leases.submit(kind, body, respond, user, is_wanted)
             elif kind in NATIVE_HANDLERS:
-                peer = partial(peer_of, self.conns, conn, generation)
+                peer = partial(self.conns.peer, conn, generation)
                 reply = serve_native(self.member, kind, body, respond, client, peer)
                 if kind in WAITING_KINDS and reply.open:
                     self.charges.add((conn, generation), request, len(body), reply.on_disconnected)

@@ -2,7 +2,8 @@
 
 libzmq encrypts the connection and verifies that the client owns its key. It then sends a ZAP
 request (ZeroMQ RFC 27), and this module checks the key against --zmq-allowed-keys-file. The file is
-reloaded when it changes, which does not affect connected clients.
+reloaded when it changes, which does not affect connected clients. libzmq doesn't know the client's
+address, so `_core/gateway/native_sockets` logs a refusal.
 
 A request has seven frames: version, id, domain, address, identity, "CURVE", and the 32-byte key.
 A response has six: version, id, 200 or 400, reason, user, and metadata.
@@ -47,14 +48,9 @@ class CurveAuthenticator:
     def on_requests(self) -> None:
         """Handle all pending requests, because the descriptor is edge-triggered."""
         while int(self.zap.EVENTS) & zmq.POLLIN:
-            version, number, _, address, _, _, *key = self.zap.recv_multipart()
+            version, number, _, _, _, _, *key = self.zap.recv_multipart()
             self._maybe_reload()
             known = len(key) == 1 and z85.encode(key[0]).decode() in self.allowed
-            if not known:
-                log.warning(
-                    "a client was refused: its key is not in --zmq-allowed-keys-file",
-                    extra={"fields": {"remote-addr": address.decode()}},
-                )
             verdict = (b"200", b"OK") if known else (b"400", b"unknown key")
             self.zap.send_multipart([version, number, *verdict, b"", b""])
 

@@ -9,7 +9,6 @@ To wait for a *read index* is to wait until this member has applied all acknowle
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -45,16 +44,6 @@ def guard_connection(
     return guarded(work, partial(conns.reject, conn, generation, Code.UNAVAILABLE, text))
 
 
-def peer_of(conns: NativeConnections, conn: int, generation: int) -> SocketAddress:
-    """Return a client's address, or None if it is gone."""
-    descriptor = conns.descriptor(conn, generation)
-    try:
-        with socket.fromfd(descriptor, socket.AF_INET6, socket.SOCK_STREAM) as copy:
-            return tuple(copy.getpeername())
-    except OSError:
-        return None
-
-
 @dataclass(eq=False)
 class HelloExchange(Caller):
     """Handles one HELLO: checks the version, logs the user in, and resumes or opens a session.
@@ -84,7 +73,7 @@ class HelloExchange(Caller):
     token: str = field(init=False)
 
     def peer(self) -> SocketAddress:
-        return peer_of(self.conns, self.conn, self.generation)
+        return self.conns.peer(self.conn, self.generation)
 
     def reject(self, code: int, detail: str = "") -> None:
         self.conns.reject(self.conn, self.generation, code, detail.encode())
@@ -99,7 +88,7 @@ class HelloExchange(Caller):
             self.reject(Code.MALFORMED, "the bytes after HELLO's header must be a kvnodepb.Hello")
             return
         name = hello.client_name.encode()
-        self.client = self.conns.on_hello(self.conn, self.generation, self.peer(), name)
+        self.client = self.conns.on_hello(self.conn, self.generation, name)
         if not hello.version_min <= VERSION <= hello.version_max:
             self.reject(
                 Code.MALFORMED,

@@ -1,55 +1,52 @@
 """The native port of a gateway: the ROUTER socket of --listen-zmq-urls and its connections.
 
-This module decides when the socket is read. In `_core/gateway`, `native_requests` parses the
-messages, `native_connections` sends the responses, and `accepted_sockets` limits what libzmq
-buffers. `admin` handles the handshake.
+This module decides when the socket is read. In `_core/gateway`, `native_sockets` carries each TCP
+connection to the ROUTER, `native_requests` parses the messages, and `native_connections` sends the
+responses. `admin` handles the handshake. `etcd_port/listener` accepts the connections.
 
 The gateway is *overloaded* while too many requests have no result yet.
-Requests then stay unread, and their clients stop at their credit. The gateway's *session* lets it
-resend writes safely. It can't open in a *quarantine*, while a corrupt database is being replaced.
 
 Invariants:
-  1. No client is read before the gateway's session is open, except to be refused in quarantine.
-  2. No client is read while the gateway is overloaded, except to free memory.
+  1. Only the gateway connects to the ROUTER. It listens in the node's private folder.
+  2. No message is handled while the gateway is overloaded. Clients that go on sending get ahead,
+     and are then no longer read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from pathlib import Path
 
 import zmq
-from zmq.utils.monitor import parse_monitor_message
 
-from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
+from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.native_streams import NativeStreams
-from kvnode._core.net.zmq_io import SocketIO
 from kvnode._core.shared import metrics
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import ENTRY_BYTES_MAX, PROPOSAL_BYTES_SOFT
+from kvnode.base.limits import PROPOSAL_BYTES_SOFT
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.router import binding, remove_receive_limit
 from kvnode.net.zmq_library import functions
 from kvnode.server.gateway.native.admin import NativeAdmin
+from kvnode.server.gateway.native.connector import RouterConnector
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.requests.paths import RequestPaths
-from kvnode.server.gateway.turns import Hook, TurnScheduler
+from kvnode.server.gateway.turns import TurnScheduler
 
 SWEEP_SECONDS = 1.0
-SILENT_SECONDS = 0.001  # a handshake costs libzmq up to 30 times its size, so look often
-SILENT_BATCH = 200  # each batch of silent connections adds SILENT_SECONDS to the pause
+REASSURE_SECONDS = 0.1  # a binding's ZMTP heartbeats may have a timeout of well below a second
+REASSURE_BATCH = 500  # each batch of connections adds REASSURE_SECONDS to the pause
 DRAINS_MAX = 8
-DRAIN_MESSAGES_MAX = 2048
-SPARED_BYTES = 16384  # a client with at most this much pending is served even without memory
 LEAVE_SECONDS = 0.1
 
 
 class NativePort:
     def __init__(
         self,
-        listeners: dict[str, int],
+        path: str,
         turns: TurnScheduler,
         paths: RequestPaths,
         *,
@@ -59,7 +56,7 @@ class NativePort:
         leader: Callable[[], int],
         create_admin: Callable[[NativeConnections], NativeAdmin],
     ) -> None:
-        """`listeners` maps URLs to descriptors. `pump` runs a turn without reading this socket.
+        """The ROUTER listens at `path`. `pump` runs a turn without reading that socket.
         Native streams are local calls of HTTP/2. Without `curve`, any client may connect."""
         self.turns = turns
         self.loop = turns.loop
@@ -68,13 +65,11 @@ class NativePort:
         self.proposals = paths.proposals
         self.serving = False
         self.curve = curve
-        self.socket = self._bind(listeners)
+        self.socket = self._bind(Path(path))
         self.accounts = paths.accounts
-        self.sockets = AcceptedSockets(
-            self.accounts, self.socket_events, encrypted=curve is not None
-        )
-        self.polls_silent = False
-        self.on_connections: Hook = lambda: None
+        self.sockets = NativeSockets(self.accounts, self.loop, curve is not None, turns.soon)
+        self.connector = RouterConnector(self.sockets, path)
+        self.is_reassuring = False
         self.conns = NativeConnections(functions(), self.socket.underlying, self.sockets)
         paths.writers.add(self.conns)
         streams = NativeStreams(paths.http2, self.conns)
@@ -88,44 +83,29 @@ class NativePort:
             is_moving=paths.proposals.is_moving,
         )
         self.admin = create_admin(self.conns)
+        # After a freeze, a write may be queued after thousands of ZMTP heartbeats.
+        paths.deadlines.attach(has_delayed_input=lambda: bool(self.sockets.flooding))
         turns.when_serving(self.serve)
         turns.when_draining(self.leave)
-        turns.drain_while(lambda: self.serving)
+        turns.drain_while(lambda: self.serving or self.sockets.has_output)
 
-    def _bind(self, listeners: dict[str, int]) -> zmq.Socket[bytes]:
-        context: zmq.Context[zmq.Socket[bytes]] = zmq.Context.instance()
-        sock = context.socket(zmq.ROUTER)
-        sock.setsockopt(zmq.LINGER, 200)
+    def _bind(self, path: Path) -> zmq.Socket[bytes]:
+        sock: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.ROUTER)
+        sock.setsockopt(zmq.LINGER, 0)
         sock.setsockopt(zmq.SNDHWM, 256)  # the pieces of a response leave room for other messages
-        remove_receive_limit(sock)  # `accepted_sockets` limits the bytes instead
-        sock.setsockopt(zmq.MAXMSGSIZE, ENTRY_BYTES_MAX)
-        sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
-        sock.setsockopt(zmq.BACKLOG, 1024)
-        sock.setsockopt(zmq.IPV6, 1)
-        monitor = sock.get_monitor_socket(zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED)
-        self.monitor = SocketIO(functions(), monitor)
+        remove_receive_limit(sock)  # `native_sockets` limits the input instead
         if self.curve is not None:
             self.curve.protect(sock, self.loop)
         with binding(sock):
-            for url, fd in listeners.items():
-                # libzmq takes over the supervisor's listening socket.
-                sock.setsockopt(zmq.USE_FD, fd)
-                sock.bind(url)
+            sock.bind(f"ipc://{path}")  # libzmq replaces the file of an earlier gateway
+        path.chmod(0o600)
         return sock
-
-    def run(self, on_connections: Hook) -> None:
-        """Start monitoring the connections.
-
-        `on_connections` is called soon after one has opened, and possibly more often.
-        """
-        self.on_connections = on_connections
-        self.loop.add_reader(self.monitor.socket.FD, self.on_monitor)
-        self.turns.every(SWEEP_SECONDS, self.sweep)
 
     def serve(self) -> None:
         """Start reading requests."""
         self.serving = True
         self.loop.add_reader(self.socket.FD, self.on_socket)
+        self.turns.every(SWEEP_SECONDS, self.sweep)
         self.on_socket()
 
     @property
@@ -133,23 +113,20 @@ class NativePort:
         return self.proposals.is_full()
 
     def on_socket(self, pumped: bool = False) -> None:
-        """Read until the socket is empty or too much is pending. `pumped`: a turn has just ended.
+        """Empty the socket, and handle a share of the messages. `pumped`: a turn has just ended.
 
         The descriptor is edge-triggered, and a send consumes the edge of input that has arrived in
         the meantime. The socket must therefore be read again after every send.
         """
-        if not self.serving:
-            return
         proposer = self.proposer
         self.messages.expect_input()
         until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
-            if self.overloaded:
-                self.pump()
-                if self.overloaded:  # results will start the next turn
-                    return
             sends = self.conns.sends
-            count = self.messages.drain(monotonic_us(), DRAIN_MESSAGES_MAX)
+            is_overloaded = self.overloaded
+            count = self.messages.drain(monotonic_us(), self.serving and not is_overloaded)
+            if (is_overloaded or self.sockets.waiting) and not self.is_reassuring:
+                self.reassure_later()
             if armed:
                 hit("drain")
             if count == 0:
@@ -167,45 +144,24 @@ class NativePort:
                 break
         self.turns.soon()  # a flood must not keep the loop from its other work
 
-    def sweep(self) -> None:
-        self.sockets.recount()
-        if self.overloaded:
-            self.messages.reassure_writers()
-        self.on_monitor()
+    def reassure_later(self) -> None:
+        self.is_reassuring = True
+        batches = 1 + self.sockets.count // REASSURE_BATCH
+        self.loop.call_later(batches * REASSURE_SECONDS, self.reassure)
 
-    def on_monitor(self) -> None:
-        """Follow new connections, and drop those that have closed or gone silent."""
-        self.sockets.poll()
-        self.on_socket(pumped=True)
+    def reassure(self) -> None:
+        """Show the clients that wait that the gateway is alive, for as long as there are any."""
+        self.is_reassuring = False
+        if self.overloaded or self.sockets.waiting:
+            self.messages.reassure_writers()
+            self.turns.soon()  # it reads the socket after these sends, and sets the timer again
+
+    def sweep(self) -> None:
+        """Close the connections that have missed a deadline."""
+        self.sockets.sweep()
         if self.conns.expire(monotonic_us()):
             self.turns.soon()
         metrics.NATIVE_CONNECTIONS.set(self.conns.connections)
-
-    def socket_events(self) -> Iterator[tuple[int, bool]]:
-        """Yield each descriptor that libzmq has accepted (True) or is closing (False)."""
-        while parts := self.monitor.receive():
-            event = parse_monitor_message(parts)
-            yield int(event["value"]), event["event"] == zmq.EVENT_ACCEPTED
-            if not self.polls_silent:
-                self.polls_silent = True
-                self.loop.call_soon(self.poll_silent)
-
-    def poll_silent(self) -> None:
-        """Check the connections that have got no message yet, for as long as there are any."""
-        self.sockets.check_silent()
-        self.on_connections()
-        count = len(self.sockets.silent)
-        self.polls_silent = count > 0
-        if count:
-            self.loop.call_later(SILENT_SECONDS * (1 + count // SILENT_BATCH), self.poll_silent)
-
-    def discard(self) -> None:
-        """Free the messages that wait in libzmq, for as long as memory is exhausted."""
-        if self.overloaded or not self.serving:
-            # libzmq frees whole messages only when they are read, even if their client is gone.
-            most = SPARED_BYTES if self.serving else 0
-            while self.accounts.exhausted and self.messages.drain(monotonic_us(), pending_max=most):
-                self.accounts.maybe_measure()
 
     def leave(self) -> None:
         """Announce the shutdown. Requests that are already in transit are still served."""
@@ -217,14 +173,10 @@ class NativePort:
 
     def stop(self) -> None:
         """Detach from the loop."""
-        self.loop.remove_reader(self.monitor.socket.FD)
         self.loop.remove_reader(self.socket.FD)
         if self.curve is not None:
             self.curve.stop(self.loop)
 
     def close(self) -> None:
-        """Close the socket. Blocking: until queued responses are sent, at most the linger time."""
-        self.socket.disable_monitor()
-        self.monitor.close()
         self.socket.close()
         zmq.Context.instance().destroy(0)

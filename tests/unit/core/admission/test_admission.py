@@ -10,13 +10,12 @@ from kvnode._core.admission.admission import Login
 from kvnode.api.rpc_table import RPCS
 from kvnode.base.codes import NEEDS, REQUESTS, STATUS, USER_UNRESOLVED, Code, Kind, Need
 from kvnode.proto import auth_pb2 as authpb
-from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
 from kvnode.server.gateway.gateway import Gateway
 from tests.ext.codec_probe import parse_batch
 from tests.ext.memory_store import MemStore
-from tests.support.clients.binding import HELLO, HELLO_OK, Binding
 from tests.support.in_memory.gateway import Applier, Call, applier, gateway, quarantine, store
+from tests.support.in_memory.native_client import NativeClient
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
 
@@ -112,14 +111,11 @@ class Native:
 
     def __init__(self, gateway: Gateway) -> None:
         self.server = gateway.ports.native
-        self.binding = Binding(*gateway.ports.context.listeners)
-        self.binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
-        self.turn()
-        assert self.binding.receive()[0] == HELLO_OK
+        self.binding = NativeClient(gateway)
 
     def turn(self) -> None:
         """Lets the gateway process the messages that have arrived."""
-        assert self.server.socket.poll(20_000)
+        self.binding.wait_for_router()
         self.server.on_socket()
 
     def ask(self, kinds: Iterable[int], applier: Applier) -> dict[int, int]:

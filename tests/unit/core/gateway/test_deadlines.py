@@ -52,6 +52,21 @@ def test_a_backlog_lasts_while_the_gateway_is_busy_but_not_for_ever() -> None:
     assert round(loop.now) == 130
 
 
+def test_a_backlog_lasts_while_input_is_delayed() -> None:
+    member = TimedMember()
+    delayed = [b"a write that is queued after many heartbeats"]
+    member.deadlines.attach(has_delayed_input=lambda: bool(delayed))
+    member.loop.advance(20)
+    member.deadlines.tick()
+    for _ in range(300):
+        member.loop.now += 0.01
+        member.loop.timers.pop().run()
+    assert member.deadlines.current() < member.loop.now
+    delayed.clear()
+    member.wait(1)
+    assert member.deadlines.current() > member.loop.now
+
+
 def test_a_wait_counts_only_without_results() -> None:
     member = TimedMember()
     member.wait(20, with_results=True)

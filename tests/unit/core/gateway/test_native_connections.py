@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+import socket
+from pathlib import Path
 
+import uvloop
 import zmq
-from zmq.utils.monitor import recv_monitor_message
 
-from kvnode._core.gateway.accepted_sockets import AcceptedSockets
 from kvnode._core.gateway.native_connections import NativeConnections
 from kvnode._core.gateway.native_requests import NativeRequests
+from kvnode._core.gateway.native_sockets import NativeSockets
 from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode.base.codes import Kind
 from kvnode.net.native import Opcode, encode_message, encode_requests, encode_stream
 from kvnode.net.router import binding
 from kvnode.net.zmq_library import functions
 from kvnode.proto import rpc_pb2 as pb
+from kvnode.server.gateway.native.connector import RouterConnector
+from tests.support.in_memory.native_client import run_until
 from tests.unit.core.gateway.one_member import OneMember
 
 CREDIT_BYTES = 30_000
@@ -46,14 +49,17 @@ MESSAGES = [
 class NativeMember(OneMember):
     """Serves the native protocol on a loopback port, and accepts every HELLO."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]]) -> None:
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], path: str) -> None:
         super().__init__()
+        self.loop = uvloop.new_event_loop()
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.port = self.listener.getsockname()[1]
         self.router = context.socket(zmq.ROUTER)
-        self.monitor = self.router.get_monitor_socket(zmq.EVENT_ACCEPTED)
         with binding(self.router):
-            self.port = self.router.bind_to_random_port("tcp://127.0.0.1")
-        sockets = AcceptedSockets(self.sinks.accounts, self.socket_events, encrypted=False)
-        self.conns = NativeConnections(functions(), self.router.underlying, sockets)
+            self.router.bind(f"ipc://{path}")
+        self.sockets = NativeSockets(self.sinks.accounts, self.loop, False, lambda: None)
+        self.connector = RouterConnector(self.sockets, path)
+        self.conns = NativeConnections(functions(), self.router.underlying, self.sockets)
         streams = NativeStreams(self.http2, self.conns)
         self.sinks.add(self.conns)
         self.sinks.add(streams)
@@ -66,17 +72,15 @@ class NativeMember(OneMember):
             is_moving=lambda: True,
         )
 
-    def socket_events(self) -> Iterator[tuple[int, bool]]:
-        while self.monitor.poll(0):
-            yield int(recv_monitor_message(self.monitor)["value"]), True
+    def accept(self) -> None:
+        self.loop.run_until_complete(self.connector.open(*self.listener.accept()))
 
     def check(self) -> None:
         super().check()
         self.conns.check()
 
     def receive(self) -> None:
-        assert self.router.poll(60_000)
-        self.requests.drain(now_us=1)
+        run_until(self.loop, lambda: self.requests.drain(now_us=1))
         for _, number, generation, *_ in self.conns.take_events():
             self.conns.accept_hello(
                 number, generation, session=0, user=0, login=None, credit=CREDIT_BYTES, body=b""
@@ -84,14 +88,17 @@ class NativeMember(OneMember):
         self.check()
 
 
-def test_random_messages_keep_the_invariants() -> None:
+def test_random_messages_keep_the_invariants(tmp_path: Path) -> None:
     source = random.Random(1)
     context = zmq.Context()
-    member = NativeMember(context)
+    member = NativeMember(context, str(tmp_path / "router"))
     clients = [context.socket(zmq.DEALER) for _ in range(3)]
     try:
         for client in clients:
             client.connect(f"tcp://127.0.0.1:{member.port}")
+            member.accept()
+            client.send(HELLO)  # until then, it may send only a few bytes
+            member.receive()
         for _ in range(300):
             source.choice(clients).send(source.choice(MESSAGES))
             member.receive()
@@ -106,3 +113,9 @@ def test_random_messages_keep_the_invariants() -> None:
         assert member.sinks.accounts.out_bytes == 0
     finally:
         context.destroy(linger=0)
+        run_until(
+            member.loop, lambda: not (member.requests.drain(now_us=1) or member.sockets.count)
+        )
+        member.loop.close()
+        member.listener.close()
+    assert member.sinks.accounts.fixed_bytes == member.sinks.accounts.in_bytes == 0

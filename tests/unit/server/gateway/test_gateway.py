@@ -18,15 +18,15 @@ from kvnode.client.messages import put_batch
 from kvnode.config.node_config import Config
 from kvnode.net.frames import DatabaseHead, Frame
 from kvnode.net.link import LinkMessage
-from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.health_pb2 import HealthCheckResponse as Health
 from kvnode.server.gateway.gateway import Gateway
 from tests.ext.memory_store import MemStore
 from tests.oracle.requests import Group, UserChange
-from tests.support.clients.binding import HELLO, HELLO_OK, MALFORMED, PING, PONG, Binding, put
+from tests.support.clients.binding import MALFORMED, PING, PONG, put
 from tests.support.faults.corruption import REFUSAL
 from tests.support.in_memory.gateway import Applier, Call, applier, gateway, quarantine, store
+from tests.support.in_memory.native_client import NativeClient
 from tests.support.in_memory.state_machine import encode_entry
 
 __all__ = ["applier", "gateway", "store"]  # fixtures
@@ -252,15 +252,12 @@ def test_a_request_is_checked_against_users_that_changed_in_this_turn(
 @pytest.mark.usefixtures("applier")
 def test_a_silent_native_client_must_repeat_the_handshake(gateway: Gateway) -> None:
     native = gateway.ports.native
-    binding = Binding(*gateway.ports.context.listeners)
+    binding = NativeClient(gateway)
 
     def turn() -> None:
-        assert native.socket.poll(20_000)
+        binding.wait_for_router()
         native.on_socket()
 
-    binding.send(HELLO, kvnodepb.Hello(version_min=1, version_max=1).SerializeToString())
-    turn()
-    assert binding.receive()[0] == HELLO_OK
     seconds = 1_000_000
     assert native.conns.expire(monotonic_us() + 59 * seconds) == 0
     binding.send(PING)
