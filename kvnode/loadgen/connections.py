@@ -25,7 +25,7 @@ from kvnode._core.loadgen.send_loop import PolledConnection
 from kvnode.base.errors import DecodeError, SettingError
 from kvnode.base.wire.protocol import VERSION, Opcode
 from kvnode.client.links.grpc_channel import describe_failure
-from kvnode.client.links.native_connection import use_curve
+from kvnode.client.links.native_curve import PROOF_REQUEST, check_proof, use_curve
 from kvnode.loadgen.target import CLIENT_NAME, Target
 from kvnode.net import native
 
@@ -210,7 +210,10 @@ class GrpcLoadConnection(LoadConnection):
 
 
 class NativeLoadConnection(LoadConnection):
-    """One DEALER. Any use of it may consume its descriptor's signal, so `flush` looks for input."""
+    """One DEALER. Any use of it may consume its descriptor's signal, so `flush` looks for input.
+
+    With CURVE, it sends HELLO only after the server's proof (client/links/native_curve).
+    """
 
     def _open(self) -> None:
         self.calls = NativeCalls()
@@ -222,7 +225,10 @@ class NativeLoadConnection(LoadConnection):
         dealer.sndhwm = dealer.rcvhwm = 0  # the open requests bound both queues
         dealer.reconnect_ivl = -1
         dealer.ipv6 = ":" in self.endpoint.host or bool(self._lap % 2)
-        use_curve(dealer, self._target.curve_keys.current())
+        curve_keys = self._target.curve_keys.current()
+        self._awaits_proof = curve_keys is not None
+        if curve_keys is not None:
+            use_curve(dealer, curve_keys)
         self._monitor = dealer.get_monitor_socket(
             zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}"
         )
@@ -230,17 +236,21 @@ class NativeLoadConnection(LoadConnection):
         dealer.connect(self.endpoint.url)
 
     def _present_token(self) -> None:
+        if self._awaits_proof:
+            self._send(PROOF_REQUEST)  # `receive` calls this method again after the proof
+            return
         hello = native.Hello(
             version_min=VERSION, version_max=VERSION, client_name=CLIENT_NAME, token=self._token
         )
         self._send(native.encode_hello(hello))
 
     def _close_socket(self) -> None:
-        with suppress(zmq.Again):
-            self._socket.send(native.encode_message(Opcode.GOODBYE), zmq.DONTWAIT)
+        if not self._awaits_proof:
+            with suppress(zmq.Again):
+                self._socket.send(native.encode_message(Opcode.GOODBYE), zmq.DONTWAIT)
         self._socket.disable_monitor()
         self._monitor.close(linger=0)
-        self._socket.close(linger=100)
+        self._socket.close(linger=0 if self._awaits_proof else 100)
 
     def _send(self, message: bytes) -> None:
         try:
@@ -262,6 +272,9 @@ class NativeLoadConnection(LoadConnection):
     def receive(self) -> None:
         """Reads one message, and adds the outcomes of calls to `events`."""
         try:
+            if self._awaits_proof:
+                self._receive_proof()
+                return
             message = None
             while message is None:
                 if not _readable(self._socket):
@@ -283,6 +296,12 @@ class NativeLoadConnection(LoadConnection):
                     self.drop(text)
         except (DecodeError, ValueError) as error:
             self.drop(error)
+
+    def _receive_proof(self) -> None:
+        if _readable(self._socket):
+            check_proof(self._socket, self._socket.recv())
+            self._awaits_proof = False
+            self._present_token()
 
     def flush(self) -> None:
         """Sends the requests that the credit allows."""

@@ -11,6 +11,8 @@ Invariants:
   3. Nothing is delivered after `on_lost`.
   4. Each connection has its own context. Ending it delivers the last messages and leaves no thread
      behind. The program's own use of ZeroMQ is not affected.
+  5. With CURVE, none of the owner's messages is sent, and nothing is delivered, until the server
+     has proved that it has its key (native_curve).
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from kvnode.base.errors import DecodeError
 from kvnode.base.text.phrases import PLAIN_HANDSHAKE_FAILED
 from kvnode.client.endpoints import Endpoint
 from kvnode.client.links.link import ConnectionLost
+from kvnode.client.links.native_curve import PROOF_REQUEST, check_proof, use_curve
 from kvnode.net import native
 
 READ_MESSAGES_MAX = 64
@@ -52,6 +55,7 @@ _FAILURES: dict[int, str] = {
 
 class _SocketState(Enum):
     CONNECTING = auto()  # until ZeroMQ's own handshake has succeeded
+    AWAITING_PROOF = auto()  # only with CURVE
     CONNECTED = auto()
     CLOSED = auto()
 
@@ -82,7 +86,7 @@ class NativeConnection:
         self._on_message = on_message
         self._on_lost = on_lost
         self._state = _SocketState.CONNECTING
-        self._unsent: list[bytes] = []  # messages that wait for ZeroMQ's handshake
+        self._unsent: list[bytes] = []  # messages that wait for the state CONNECTED
         try:
             self._socket = _new_dealer(curve_keys)
             events = sum(_FAILURES) | zmq.EVENT_HANDSHAKE_SUCCEEDED  # each event is one bit
@@ -106,9 +110,12 @@ class NativeConnection:
     def send(self, message: bytes) -> None:
         """Queues a message without blocking."""
         self.last_sent = self._loop.time()
-        if self._state is not _SocketState.CONNECTED:
+        if self._state is _SocketState.CONNECTED:
+            self._write(message)
+        else:
             self._unsent.append(message)
-            return
+
+    def _write(self, message: bytes) -> None:
         with suppress(zmq.Again):  # the connection is gone, which the monitor reports
             for piece in native.split(message):
                 self._socket.send(piece, zmq.DONTWAIT)
@@ -125,6 +132,10 @@ class NativeConnection:
             self.last_received = self._loop.time()
             self.silent_heartbeats = 0
             try:
+                if self._encrypted and self._state is not _SocketState.CONNECTED:
+                    check_proof(self._socket, message)
+                    self._on_connected()
+                    continue
                 whole = self._joiner.add(message)
             except DecodeError as error:
                 self._lose(str(error))
@@ -159,14 +170,20 @@ class NativeConnection:
         while self._state is not _SocketState.CLOSED and _readable(self._monitor):
             event = parse_monitor_message(self._monitor.recv_multipart())["event"]
             may_lack_keys = self._state is _SocketState.CONNECTING and not self._encrypted
-            if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
-                self._state = _SocketState.CONNECTED
-                while self._unsent:
-                    self.send(self._unsent.pop(0))
+            if event == zmq.EVENT_HANDSHAKE_SUCCEEDED and self._encrypted:
+                self._state = _SocketState.AWAITING_PROOF
+                self._write(PROOF_REQUEST)
+            elif event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                self._on_connected()
             elif event == zmq.EVENT_CONNECT_RETRIED or not may_lack_keys:
                 self._fail(_FAILURES[event])
             else:
                 self._fail(PLAIN_HANDSHAKE_FAILED)
+
+    def _on_connected(self) -> None:
+        self._state = _SocketState.CONNECTED
+        while self._unsent:
+            self.send(self._unsent.pop(0))
 
     def _fail(self, reason: str) -> None:
         while self._state is not _SocketState.CLOSED and _readable(self._socket):
@@ -187,17 +204,9 @@ def _new_dealer(curve_keys: tuple[str, str] | None) -> zmq.Socket[bytes]:
     socket.setsockopt(zmq.RCVHWM, 0)
     socket.setsockopt(zmq.RECONNECT_IVL, _NEVER_MS)
     socket.setsockopt(zmq.IPV6, 1)
-    use_curve(socket, curve_keys)
-    return socket
-
-
-def use_curve(socket: zmq.Socket[bytes], curve_keys: tuple[str, str] | None) -> None:
-    """Encrypts a socket's connections, if `Credentials.curve_keys` has returned keys."""
     if curve_keys is not None:
-        secret, server = (key.encode() for key in curve_keys)
-        socket.setsockopt(zmq.CURVE_SECRETKEY, secret)
-        socket.setsockopt(zmq.CURVE_PUBLICKEY, zmq.curve_public(secret))
-        socket.setsockopt(zmq.CURVE_SERVERKEY, server)
+        use_curve(socket, curve_keys)
+    return socket
 
 
 def _destroy(socket: zmq.Socket[bytes], linger_ms: int) -> None:

@@ -17,6 +17,7 @@ from kvnode.base.text.phrases import PLAIN_HANDSHAKE_FAILED
 from kvnode.client.concurrency.futures import resolve
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.client.links.native_connection import NativeConnection
+from kvnode.client.links.native_curve import PROOF_REQUEST
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 
 KEY_REFUSED = "CURVE keys were refused"
@@ -72,14 +73,13 @@ class Port:
         )
         loop.add_reader(int(self.socket.FD), self._look, ended)
         try:
-            client.send(b"x")
             return await asyncio.wait_for(ended, 20.0)
         finally:
             client.close()
 
     def _look(self, ended: Any) -> None:
         if self.socket.getsockopt(zmq.EVENTS) & zmq.POLLIN:  # type: ignore[operator]
-            assert self.socket.recv_multipart()[1] == b"x"
+            assert self.socket.recv_multipart()[1] == PROOF_REQUEST
             resolve(ended, "")
 
 
