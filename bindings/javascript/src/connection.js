@@ -1,21 +1,27 @@
 // One connection to one member: its socket, handshake, heartbeats and credit. It resends nothing.
 
+import { randomBytes } from 'node:crypto';
 import { Dealer } from 'zeromq';
 import { KvnodeError } from './errors.js';
 import {
-  Opcode, REQUEST_HEAD_BYTES, decodeResponses, encodeFrame, encodeRequest, encodeUint32, joiner,
-  split,
+  Opcode, REQUEST_HEAD_BYTES, decodeResponses, encodeFrame, encodeRequest, encodeUint32, isProof,
+  joiner, split,
 } from './frames.js';
 import { decode, encode } from './messages.js';
 
 // The limits of "Heartbeats" in docs/reference/protocol.md.
 const SILENT_HEARTBEATS = 3, LATE_PONGS = 2, BYTES_PER_PONG = 2 << 20;
 const IDLE_HEARTBEATS = 10; // An idle connection uses only one in so many.
+// A gateway sends long messages in pieces. An impostor's frame could exhaust memory.
+const CURVE_FRAME_BYTES = 64 << 10;
+const NO_PROOF = 'the server did not prove that it has the CURVE key; '
+  + 'if it runs kvnode 0.7 or older, upgrade the node first';
 
 export class Connection {
   limits = null; // The latest HelloOk.
   timedOut = false; // HELLO was not answered in time.
   #socket;
+  #awaitsProof = false; // See "The server's proof" in docs/reference/protocol.md.
   #isBusy;
   #leaving = false;
   #askedForSession = false;
@@ -36,6 +42,11 @@ export class Connection {
       reconnectInterval: -1, sendHighWaterMark: 0, receiveHighWaterMark: 0, sendTimeout: 0,
       linger: 1000, ...curve,
     });
+    if (curve) {
+      this.#awaitsProof = true;
+      this.#socket.routingId = randomBytes(16).toString('hex');
+      this.#socket.maxMessageSize = CURVE_FRAME_BYTES;
+    }
     this.#socket.events.on('close', () => this.close()); // Nothing is listening at the endpoint.
     this.#socket.events.on('disconnect', () => this.close());
   }
@@ -46,10 +57,18 @@ export class Connection {
       const address = await nextAddress();
       this.#socket.ipv6 = address.includes('[');
       this.#socket.connect(address);
-      this.send(Opcode.HELLO, [encode('Hello', hello)]);
+      const sendHello = () => this.send(Opcode.HELLO, [encode('Hello', hello)]);
+      if (this.#awaitsProof) this.send(Opcode.PROOF);
+      else sendHello();
       this.#timer = setTimeout(() => { this.timedOut = true; this.close(); }, helloMs);
       const join = joiner();
       for await (const [frame] of this.#socket) {
+        if (this.#awaitsProof) {
+          if (!isProof(frame, this.#socket.routingId)) throw new Error(NO_PROOF);
+          this.#awaitsProof = false;
+          sendHello();
+          continue;
+        }
         this.#silentHeartbeats = 0;
         const message = join(frame);
         if (!message) continue;

@@ -2,7 +2,7 @@
 
 export const Opcode = {
   HELLO: 1, HELLO_OK: 2, REQUESTS: 3, RESPONSES: 4, PING: 5, PONG: 6, GOODBYE: 7, ERROR: 8,
-  CREDIT: 9, CANCEL: 11, TAKEN: 12, LEAVING: 13, PIECE: 14,
+  CREDIT: 9, CANCEL: 11, TAKEN: 12, LEAVING: 13, PIECE: 14, PROOF: 16,
 };
 export const REQUEST_HEAD_BYTES = 24;
 const HEADER_BYTES = 32, RESPONSE_HEAD_BYTES = 16, PIECE_BYTES = 16 << 10;
@@ -41,6 +41,12 @@ export function joiner() {
     bytes = 0;
     return decodeFrame(Buffer.concat(pieces.splice(0)));
   };
+}
+
+/** Whether the frame is a PROOF with this routing id. */
+export function isProof(frame, routingId) {
+  const hasId = frame.subarray(HEADER_BYTES).equals(Buffer.from(routingId));
+  return hasId && decodeFrame(frame).opcode === Opcode.PROOF;
 }
 
 export function encodeRequest({ id, kind, window = 0, sequence, body }) {
