@@ -120,6 +120,8 @@ EXAMPLES = {
     "HELLO_OK": node.encode_hello_ok(
         HelloOk(1, "1.2.3", 7, 8, 9, 4096, 1572864, 67108864, 128, 1000)
     ),
+    "PROOF": native.encode_message(Opcode.PROOF),
+    "PROOF answered": native.encode_message(Opcode.PROOF, b"9f86d081884c7d659a2feaa0c55ad015"),
     "put": native.encode_requests(9, 1, [Request(1, Kind.PUT, 1, PUT)]),
     "its response": node.encode_responses(
         [(1, 0, 0, rpc_pb2.PutResponse(header=HEAD).SerializeToString())]
