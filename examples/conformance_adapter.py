@@ -6,9 +6,12 @@ kvnode conformance -- python examples/conformance_adapter.py
 import asyncio
 import json
 import sys
+import tempfile
 from base64 import b64decode, b64encode
 
 import kvnode
+
+PARTS = ["login", "put_batch", "range", "txn", "lease", "watch", "deadline", "curve"]
 
 
 def reply(id, **fields):
@@ -24,7 +27,7 @@ class Adapter:
 
     async def connect(self, id, endpoints, user, password):
         self.client = kvnode.AsyncClient(endpoints, user=user, password=password, timeout=3600)
-        reply(id, parts=["login", "put_batch", "range", "txn", "lease", "watch", "deadline"])
+        reply(id, parts=PARTS)
 
     async def put(self, id, key, value, lease, prev_kv, timeout=None):
         done = await self.client.put(
@@ -80,6 +83,14 @@ class Adapter:
 
     async def cancel(self, id, watch):
         self.tasks[watch].cancel()
+        reply(id)
+
+    async def curve(self, id, endpoints, server_key, public_key, secret_key, key):
+        with tempfile.NamedTemporaryFile("w") as key_file:
+            print(secret_key, file=key_file, flush=True)
+            keys = kvnode.Credentials(curve_key=key_file.name, curve_server_key=server_key)
+            async with kvnode.AsyncClient(endpoints, credentials=keys, timeout=3600) as client:
+                await client.get(b64decode(key))
         reply(id)
 
     async def close(self, id):

@@ -23,7 +23,7 @@ from kvnode.conformance.transcript import Transcript
 
 LINE_BYTES_MAX = 16 << 20
 EXIT_SECONDS = 1.0
-PARTS = "login", "put_batch", "range", "txn", "lease", "watch", "deadline"
+PARTS = "login", "put_batch", "range", "txn", "lease", "watch", "deadline", "curve"
 """What a binding may leave out. Except for login and deadline, each is the name of an op."""
 Reply = dict[str, Any]
 

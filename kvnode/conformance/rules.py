@@ -52,6 +52,18 @@ class Rule(Enum):
     )
     PAUSE = Quotation("HELLO", "After all endpoints have failed, pause for at least 20 ms")
     LATE_SESSION = Quotation("HELLO", "So set `want_session` only when a write is waiting")
+    RANDOM_ID = Quotation(
+        "The server's proof", "Give each new socket a new random routing id", number=1
+    )
+    PROOF_FIRST = Quotation(
+        "The server's proof", "Send nothing else until the proof has arrived", number=2
+    )
+    PROOF = Quotation(
+        "The server's proof",
+        "If the first message is anything else, or doesn't arrive in time, close the socket and "
+        "try the next endpoint.",
+        number=3,
+    )
     LOGIN = Quotation("Logins", "With authentication on, HELLO sets the connection's user.")
     WRONG_PASSWORD = Quotation("Logins", "A wrong password ends the connection with AUTH_FAILED.")
     LOGIN_AGAIN = Quotation(

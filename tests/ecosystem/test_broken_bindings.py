@@ -111,6 +111,20 @@ BUGS = {
         "failover/killed-member", Rule.RECONNECT, "this.#position++", "0", "command 4"
     ),
     "gives up without a leader": Bug("failover/no-leader", Rule.RETRYABLE, "Code.NO_LEADER,", ""),
+    "asks for no proof": Bug("curve/silence", Rule.PROOF_FIRST, "this.#awaitsProof = true;", ""),
+    "sends HELLO before the proof": Bug(
+        "curve/silence", Rule.PROOF_FIRST, "else sendHello();", "sendHello();"
+    ),
+    "reuses its routing id": Bug(
+        "curve/empty-proof", Rule.RANDOM_ID, "randomBytes(16)", "Buffer.alloc(16)"
+    ),
+    "accepts any proof": Bug("curve/wrong-proof", Rule.PROOF_FIRST, "hasId && ", ""),
+    "believes an ERROR before the proof": Bug(
+        "curve/error",
+        Rule.PROOF,
+        "if (!isProof(",
+        "this.#receive(join(frame)); if (!isProof(",
+    ),
     "ignores LEAVING": Bug("failover/leaving", Rule.LEAVING, "case Opcode.LEAVING:", "case null:"),
     "sends no PING": Bug(
         "failover/heartbeat", Rule.PING, "this.#onHeartbeat(), limits", "{}, limits", "PING"

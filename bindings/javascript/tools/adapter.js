@@ -21,7 +21,7 @@ class TimedClient extends Client {
 const operations = {
   async connect({ endpoints, user, password }) {
     client = new TimedClient(endpoints, { user, password, timeout: 3_600_000 });
-    return { parts: ['login', 'put_batch', 'range', 'txn', 'lease', 'watch', 'deadline'] };
+    return { parts: ['login', 'put_batch', 'range', 'txn', 'lease', 'watch', 'deadline', 'curve'] };
   },
   async put({ key, value, lease, prev_kv }) {
     const put = { key: bytes(key), value: bytes(value), lease, prev_kv };
@@ -66,6 +66,12 @@ const operations = {
   },
   async cancel({ watch }) {
     watches.get(watch).cancel();
+  },
+  async curve({ endpoints, server_key, public_key, secret_key, key }) {
+    const curve = {
+      curveServerKey: server_key, curvePublicKey: public_key, curveSecretKey: secret_key,
+    };
+    await new Client(endpoints, { curve, timeout: 3_600_000 }).get(bytes(key));
   },
   close: () => client.close(),
 };

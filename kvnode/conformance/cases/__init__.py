@@ -27,6 +27,7 @@ GROUPS = (
     "compaction",
     "restore",
     "unknown",
+    "curve",
     "mixed",
 )
 ALL: dict[str, Case] = {

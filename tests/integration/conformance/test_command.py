@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -26,9 +25,9 @@ socket.recv()
 @pytest.mark.smoke
 def test_python_client_passes(capsys: pytest.CaptureFixture[str]) -> None:
     adapter = [sys.executable, str(ROOT / "examples" / "conformance_adapter.py")]
-    cases = "resending/lost-response,watch/resume-after-event"
+    cases = "resending/lost-response,watch/resume-after-event,curve/wrong-proof"
     assert run(["conformance", "--case", cases, "--", *adapter]) == 0, capsys.readouterr()
-    assert capsys.readouterr().out.endswith("2 passed, 0 failed\n")
+    assert capsys.readouterr().out.endswith("3 passed, 0 failed\n")
 
 
 @pytest.mark.slow(seconds=15)
@@ -36,11 +35,13 @@ def test_cases_of_undeclared_parts_are_skipped(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     text = (ROOT / "examples" / "conformance_adapter.py").read_text()
-    (tmp_path / "adapter.py").write_text(re.sub(r"parts=\[.*\]", 'parts=["range"]', text))
+    (tmp_path / "adapter.py").write_text(text.replace("parts=PARTS", 'parts=["range"]'))
     cases = "login/password,login/wrong-password,watch/events,prefixes/empty,unknown/opcode"
+    cases += ",curve/wrong-proof"
     adapter = [sys.executable, str(tmp_path / "adapter.py")]
     assert run(["conformance", "--case", cases, "--", *adapter]) == 0
-    assert capsys.readouterr().out.endswith("2 passed, 0 failed, 3 skipped (no login, watch)\n")
+    summary = "2 passed, 0 failed, 4 skipped (no curve, login, watch)\n"
+    assert capsys.readouterr().out.endswith(summary)
 
 
 @pytest.mark.slow(seconds=20)
