@@ -418,6 +418,9 @@ class Code(IntEnum):
         Grpc.FAILED_PRECONDITION,
         "kvnode: this request needs a newer data format: finish the cluster's upgrade first",
     )
+    # The member was removed, and has executed nothing. etcd's Go client repeats a write only after
+    # this text, which is gRPC's own. Native clients get STOPPED, because older ones know that code.
+    REMOVED = 74, Grpc.UNAVAILABLE, "there is no connection available"
 
 
 STATUS = {code: code.status for code in Code}
@@ -455,6 +458,7 @@ RETRYABLE = frozenset(
         Code.QUARANTINED,
         Code.UNHEALTHY,
         Code.RATE_LIMITED,
+        Code.REMOVED,
     }
 )
 """After these, the request may be sent again. A write must keep its session and sequence."""

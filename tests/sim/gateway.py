@@ -250,6 +250,7 @@ class Gateway:
             ports=None,
             readiness=readiness,
             on_session_lost=self.on_session_lost,
+            on_removed=lambda: self.shutdown.drain(),
         )
         self.real.host = host
         self.clients = LocalClients()

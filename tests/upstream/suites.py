@@ -29,9 +29,6 @@ RUN_ALONE = (
     "e2e/TestGracefulShutdown",
     "e2e/TestCtlV3AuthCertCNWithWithConcurrentOperation",
     "e2e/TestEtcdHealthyWithTinySnapshotCatchupEntries",
-    # These query a learner right after its promotion, and don't retry if it refuses.
-    "e2e/TestRuntimeReconfigGrowClusterSize",
-    "e2e/TestRuntimeReconfigRollingUpgrade",
 )
 """Prefixes of the tests with tight time limits. On two cores, they can fail beside others."""
 SETTINGS = {

@@ -59,7 +59,14 @@ from kvnode._core.codec.native cimport (
     write_header,
 )
 from kvnode._core.net.zmq_functions cimport ZMQ_DONTWAIT_, ZMQ_SNDMORE_, ZMQ_SRCFD_, zmq_load
-from kvnode._core.shared.codes cimport CODE_APPLIED, CODE_OK, CODE_TIMEOUT, USER_NOBODY
+from kvnode._core.shared.codes cimport (
+    CODE_APPLIED,
+    CODE_OK,
+    CODE_REMOVED,
+    CODE_STOPPED,
+    CODE_TIMEOUT,
+    USER_NOBODY,
+)
 from kvnode._core.shared.meters cimport Counter
 
 from kvnode._core.shared import metrics, refusals
@@ -86,6 +93,11 @@ cdef int count_handled(uint8_t kind, Code code) except -1:
     cdef size_t status = 0 if code == CODE_OK else STATUS[code][0]
     HANDLED.add(1, first_series[kind] + status)
     return 0
+
+
+cdef inline Code native_code(Code code) noexcept:
+    """Clients of 0.7 would not know that they may retry after REMOVED."""
+    return CODE_STOPPED if code == CODE_REMOVED else code
 
 
 cdef void free_buffers(ClientConnection *conn) noexcept:
@@ -213,7 +225,7 @@ cdef class NativeConnections(ResponseWriter):
         cdef uint8_t *dst = kv_buf_grow(&conn.out, RESPONSE_BYTES + n)
         if dst == NULL:
             raise MemoryError
-        write_response(dst, id, code, state, n)
+        write_response(dst, id, native_code(code), state, n)
         conn.responses += 1
         if not conn.active:
             conn.active = True
@@ -492,7 +504,7 @@ cdef class NativeConnections(ResponseWriter):
         return 0
 
     cdef int drop_with_error(self, ClientConnection *conn, Code code, bytes text) except -1:
-        self.send_plain(conn, OP_ERROR, int(code).to_bytes(4, "little") + text)
+        self.send_plain(conn, OP_ERROR, int(native_code(code)).to_bytes(4, "little") + text)
         self.drop(conn)
         return 0
 

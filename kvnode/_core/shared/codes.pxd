@@ -143,10 +143,11 @@ cdef enum Code:
     CODE_MESSAGE_TOO_LONG = 71
     CODE_RATE_LIMITED = 72
     CODE_NEEDS_UPGRADE = 73
+    CODE_REMOVED = 74
     CODE_RAISED = -256
 
 cdef enum:
-    CODE_COUNT = 74
+    CODE_COUNT = 75
 # constants: end
 
 # The result of reading the next item of an envelope or a batch.

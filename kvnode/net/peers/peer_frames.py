@@ -16,6 +16,8 @@ Payloads:
     PING, PONG       Ping, Pong
     MEMBER_REQUEST   ChangeMember (net/frames)
     MEMBER_RESPONSE  MemberChanged
+    CHANGE_NOTICE    ChangeNotice, from the leader (server/consensus/membership/notices)
+    CHANGE_PREPARED  the same ChangeNotice, in response
     REMOVED          text. The receiver was removed from the cluster.
     OLD_COPY         text. The receiver runs on a stale copy of its data directory.
     JOIN_REQUEST     ChangeMember, from a node that is not a member yet (server/bootstrap/auto_join)
@@ -69,6 +71,8 @@ class PeerFrame(IntEnum):
     REMOVED = 22
     OLD_COPY = 23
     JOIN_REQUEST = 24
+    CHANGE_NOTICE = 25
+    CHANGE_PREPARED = 26
     REPORT = 30
     HASH_MISMATCH = 31
     DISK_FULL = 32

@@ -32,6 +32,8 @@ class ClusterView:
         self.format = FORMAT_FIRST  # the format in force
         self.has_format = False  # the cluster has chosen it
         self.is_learner = False
+        self.awaits_promotion = False
+        """It is a learner only until it has caught up (--auto-promote)."""
         self.is_joining = True
         """This member is waiting to become a voter, or does not know its role yet."""
         self.stall_us = context.config.stall_seconds * 1e6
@@ -80,6 +82,6 @@ class ClusterView:
         self.has_peers = len(table.members) > 1
         own_row = next((row for row in table.members if row.id == self.member), None)
         self.is_learner = own_row is not None and own_row.learner
-        awaits_vote = own_row is None or (own_row.learner and own_row.promote)
+        self.awaits_promotion = own_row is not None and own_row.learner and own_row.promote
         # Until the first entry is applied, the table reflects the flags and not who can vote.
-        self.is_joining = not members.applied_index or awaits_vote
+        self.is_joining = not members.applied_index or own_row is None or self.awaits_promotion

@@ -17,7 +17,7 @@ cdef class Gateway:
     cdef LinearizableReads _reads
     cdef OpenProposals _proposals
     cdef object _own_responses, _lease_calls, _native
-    cdef public object cluster, paths, watches, ports, readiness, on_session_lost
+    cdef public object cluster, paths, watches, ports, readiness, on_session_lost, on_removed
     cdef public bint quarantined, applier_ready, waiting, will_flush
 
     cpdef pump(self)

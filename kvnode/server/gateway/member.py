@@ -229,7 +229,7 @@ class LocalMember:
             db_used_bytes=stored.used_bytes,
             quota_bytes=self.context.config.quota_backend_bytes,
             leader=self.cluster.leader(),
-            learner=self.cluster.is_learner,
+            learner=self.cluster.is_learner and not self.availability.expects_promotion,
             auth_revision=auth_revision,
             committed_index=counters.get(COMMIT) & ~SOLE,
             applied_index=counters.get(APPLIED),
@@ -269,7 +269,7 @@ class LocalMember:
         self, kind: int, body: bytes, caller: Caller, done: Done, user: int, author: bytes = b""
     ) -> None:
         if self.availability.closed:
-            done(Code.QUARANTINED, b"")
+            done(self.availability.closed_code, b"")
         else:
             token = self.requests.propose(kind, body, done, user, author, caller)
             if self.cluster.has_peers:

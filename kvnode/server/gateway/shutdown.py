@@ -10,6 +10,7 @@ from typing import Any
 
 from kvnode._core.shared import connection_errors
 from kvnode.server.gateway.turns import TurnScheduler
+from kvnode.server.process import EXIT_REMOVED
 
 log = logging.getLogger("gateway")
 
@@ -30,6 +31,11 @@ class Shutdown:
             self.draining = True
             self.turns.start_draining()
             self._stop_when_drained(deadline=self.turns.loop.time() + DRAIN_SECONDS)
+
+    def leave_cluster(self) -> None:
+        """Drain because the member was removed. The exit status makes the whole node stop."""
+        self.exit_status = EXIT_REMOVED
+        self.drain()
 
     def _stop_when_drained(self, deadline: float) -> None:
         loop = self.turns.loop

@@ -20,10 +20,11 @@ def unscheduled_work(gateway: Gateway) -> list[str]:
     if gateway.turns.due is not None:
         return []
     paths, reads = gateway.paths, gateway.paths.reads.queue
+    must_hold_writes = paths.proposer.own_open_count > OWN_OPEN_MAX or paths.proposals.is_paused
     work = {
         "HTTP/2 input or output": paths.http2.needs_flush,
         "responses to its own requests": paths.own.responses.wants_turn,
-        "writes": paths.proposer.queued_bytes and paths.proposer.own_open_count <= OWN_OPEN_MAX,
+        "writes": paths.proposer.queued_bytes and not must_hold_writes,
     }
     if gateway.view.reader is not None:
         work |= {

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from functools import partial
 
 from kvnode.base.errors import PeerError
+from kvnode.net.frames import Frame
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
 from kvnode.net.peers.sender_check import WAS_REMOVED, older_copy_text
@@ -30,7 +31,7 @@ from kvnode.server.process import EXIT_FATAL, EXIT_REMOVED, ProcessContext
 
 log = logging.getLogger("consensus")
 
-GOODBYE_SECONDS = 1.0  # time for a removed member to send its last messages
+GOODBYE_SECONDS = 1.0  # a removed node stops when a gateway has drained, or else after this time
 REASON_BYTES_MAX = 300  # of another member's reason to refuse this one
 
 
@@ -45,6 +46,7 @@ class ExclusionHandler:
         members: MemberLinks,
         applied: AppliedTable,
         stale_copy_guard: StaleCopyGuard,
+        send_to_gateways: Callable[[int, bytes], None],
         exit_process: Callable[[int], None],
     ) -> None:
         self.context = context
@@ -53,6 +55,7 @@ class ExclusionHandler:
         self.members = members
         self.applied = applied
         self.stale_copy_guard = stale_copy_guard
+        self.send_to_gateways = send_to_gateways
         self.exit_process = exit_process
         self.exit_reason = ""  # why this member is about to stop
         members.handlers[PeerFrame.REMOVED] = partial(self.on_rejected, EXIT_REMOVED)
@@ -99,13 +102,14 @@ class ExclusionHandler:
             self.fence_off_and_exit(why, status)
 
     def fence_off_and_exit(self, why: str, status: int = EXIT_REMOVED) -> None:
-        """Fence off the directory and exit. A removed member first sends its last messages."""
+        """Fence off the directory and exit. A removed member's gateways drain first."""
         if self.exit_reason:
             return
         self.exit_reason = why
         log.error(f"{why}: it stops. {UNUSABLE}")
         self.stale_copy_guard.files.fence_off(why if why == WAS_REMOVED else f"{why}. {UNUSABLE}")
         if status == EXIT_REMOVED:
+            self.send_to_gateways(Frame.REMOVED, b"")
             self.loop.after(GOODBYE_SECONDS, partial(self.exit_process, status))
         else:
             self.exit_process(status)

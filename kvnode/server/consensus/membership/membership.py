@@ -4,6 +4,7 @@ Each part has one job:
 
     table       holds the member table, and keeps the peer sockets in line with it
     requests    queues changes, and forwards them to the leader, where `proposer` proposes them
+    notices     lets a member prepare for its removal or promotion
     joining     answers nodes that want to join
     promotion   promotes learners that have caught up
     attributes  publishes this member's name, URLs and version
@@ -15,12 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.net.frames import Frame, Members
-from kvnode.net.link import Endpoint
+from kvnode.net.link import Endpoint, Peer
 from kvnode.raft.node import RaftNode
 from kvnode.server.consensus.member_links import MemberLinks
 from kvnode.server.consensus.membership.attributes import AttributePublisher
 from kvnode.server.consensus.membership.exclusion import ExclusionHandler
 from kvnode.server.consensus.membership.joining import JoinHandler
+from kvnode.server.consensus.membership.notices import NoticeReceiver
 from kvnode.server.consensus.membership.promotion import LearnerPromoter
 from kvnode.server.consensus.membership.requests import MemberRequests
 from kvnode.server.consensus.membership.table import AppliedTable
@@ -39,6 +41,7 @@ class Membership:
         loop: Loop,
         node: RaftNode,
         server: Endpoint,
+        gateways: list[Peer],
         send_to_gateways: Callable[[int, bytes], None],
         members: MemberLinks,
         stale_copy_guard: StaleCopyGuard,
@@ -54,11 +57,12 @@ class Membership:
         self.requests = requests = MemberRequests(
             context, loop, node, server, members, applied, stale_copy_guard, upgrade
         )
+        self.notices = NoticeReceiver(server, gateways, members)
         self.joining = JoinHandler(context, node, members, applied, requests)
         self.promotion = LearnerPromoter(loop, node, applied, requests)
         self.attributes = AttributePublisher(context, applied, requests)
         self.exclusion = ExclusionHandler(
-            context, loop, node, members, applied, stale_copy_guard, exit_process
+            context, loop, node, members, applied, stale_copy_guard, send_to_gateways, exit_process
         )
 
     def on_table(self, payload: bytes) -> None:

@@ -36,6 +36,7 @@ from kvnode.raft.errors import (
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import Role
 from kvnode.server.consensus.member_links import MemberLinks
+from kvnode.server.consensus.membership.notices import NoticeSender
 from kvnode.server.consensus.safeguards.stale_copy_guard import StaleCopyGuard
 from kvnode.server.consensus.upgrade import UpgradeRounds
 from kvnode.server.loop import Loop
@@ -60,6 +61,7 @@ class MemberRequest:
     term: int = 0  # of its entry, once it is in the log
     sent_to: int = 0  # the leader to which it was forwarded
     leader_lost_at: float | None = None  # when `sent_to` stopped being the leader
+    has_asked_for_transfer: bool = False  # of the leadership, because it removes the leader
     detail: bytes = b""  # of its refusal
 
     def removes(self, member: int) -> bool:
@@ -96,6 +98,7 @@ class MemberChangeProposer:
         self.upgrade = upgrade
         self.timeout = timeout  # the seconds after which a silent member counts as down
         self.in_log: dict[int, MemberRequest] = {}  # proposed in this term, by index
+        self.notices = NoticeSender(config, loop, members)
         self.term = 0  # the term in which this member leads, or 0
 
     def on_applied(self, applied: int) -> None:
@@ -144,10 +147,18 @@ class MemberChangeProposer:
             code = self.check_removal(table, known, request.since)
             if code != Code.OK:
                 return code
+            is_own = known.id == self.node.id  # it has failed to hand over, or was not asked to
+            if not (is_own or self.notices.may_propose(request, MemberOp.REMOVE, known.id)):
+                return None
             return self.propose(table, request, ChangeType.REMOVE)
         if op == MemberOp.PROMOTE:
             if not known.learner:
                 return Code.MEMBER_NOT_LEARNER
+            if not self.is_caught_up(known.id):
+                return Code.LEARNER_NOT_READY
+            # A learner that is promoted automatically serves already.
+            if not (known.promote or self.notices.may_propose(request, MemberOp.PROMOTE, known.id)):
+                return None
             return self.propose(table, request, ChangeType.PROMOTE)
         assert row is not None  # ChangeMember.decode has checked that
         if op == MemberOp.UPDATE:
@@ -262,6 +273,12 @@ class MemberChangeProposer:
         """Return whether a member has responded within two election timeouts."""
         return member == self.node.id or self.members.seen_within(member, self.timeout)
 
+    def is_caught_up(self, learner: int) -> bool:
+        node = self.node
+        matched = node.progress[MemberID(learner)].match
+        is_close = matched > 0 and node.log.last_index - matched <= node.config.learner_lag_max
+        return is_close and self.is_active(learner)
+
     def propose(
         self,
         table: MemberTable,
@@ -294,12 +311,8 @@ class MemberChangeProposer:
         try:
             index, request.term = node.propose_configuration(change, context)
         except LearnerNotReadyError:
-            # Raft clears `recent_active` at every election timeout, so the refusal may be brief.
-            matched = node.progress[change.member].match
-            caught_up = matched > 0 and node.log.last_index - matched <= node.config.learner_lag_max
-            if caught_up and self.is_active(request.member):
-                return None
-            return Code.LEARNER_NOT_READY
+            # It has caught up. But Raft clears `recent_active` at every election timeout.
+            return None
         except ProposalRefusedError as error:
             log.debug(f"a membership change has to wait: {error}")
             return None

@@ -34,6 +34,7 @@ from kvnode.net.link import Endpoint, Peer
 from kvnode.net.members import MemberOp, decode_author
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
+from kvnode.raft.events import Cause
 from kvnode.raft.node import RaftNode
 from kvnode.raft.types import LEADER
 from kvnode.server.consensus.member_links import MemberLinks
@@ -140,6 +141,8 @@ class MemberRequests:
         if request.op == MemberOp.MOVE_LEADER:
             self.move_leader(request)
             return True
+        if not request.is_from_peer and self.waits_for_transfer(request):
+            return False
         if not self.leads():
             return bool(node.leader) and self.forward(request, node.leader)
         uncommitted = node.pending_configuration_index > node.log.committed
@@ -152,6 +155,27 @@ class MemberRequests:
             if request.op == MemberOp.PROMOTE and code in metrics.PROMOTE_REFUSALS:
                 metrics.PROMOTIONS_REFUSED.add(series=metrics.PROMOTE_REFUSALS.index(code))
             request.reply(code)
+        return True
+
+    def waits_for_transfer(self, request: MemberRequest) -> bool:
+        """Make a leader hand over before it is removed. Return True while that is under way.
+
+        It is then removed like any follower, with a notice. The member of the request's gateway
+        starts the transfer, because only it may pass the request on afterwards (invariant 3).
+        """
+        node = self.node
+        if not request.removes(node.leader):
+            return False
+        others = sorted(set(node.configuration.voters) - {node.leader})
+        is_late = self.loop.now > request.since + self.context.config.election_timeout / 1000
+        if is_late or not (others and node.leader):
+            return False
+        if not request.has_asked_for_transfer:
+            # A follower doesn't know who has caught up, but it knows that it is running itself.
+            own_choice = node.id if node.id in others else others[0]
+            if successor := node.maybe_successor() if self.leads() else own_choice:
+                request.has_asked_for_transfer = True
+                node.transfer_leadership(successor, Cause.LEAVING)
         return True
 
     def forward(self, request: MemberRequest, leader: int) -> bool:

@@ -139,8 +139,7 @@ class NativeAdmin:
             if denied:
                 respond(denied, b"")
             elif self.member.availability.closed and kind != Kind.STATUS:
-                # The database is being replaced, or the gateway is not ready for writes yet.
-                respond(Code.QUARANTINED, b"")
+                respond(self.member.availability.closed_code, b"")
             elif kind in FRAME_OF:  # lease requests that the leader answers from memory
                 is_wanted = partial(self.conns.is_open, conn, generation)
                 self.leases.submit(kind, body, respond, user, is_wanted)

@@ -137,7 +137,7 @@ class HelloExchange(Caller):
         if not hello.session and not hello.want_session:
             self.accept(NO_SESSION)
         elif member.availability.closed:
-            self.reject(Code.QUARANTINED, "no session")
+            self.reject(member.availability.closed_code, "no session")
         elif hello.session and member.has_session(hello.session, user):
             self.accept(hello.session)
         elif member.cluster.has_peers and not member.cluster.reported_leader:

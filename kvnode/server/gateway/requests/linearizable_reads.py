@@ -100,6 +100,15 @@ class LinearizableReads:
         self.queue.refuse_all(code)
         self.view.publish_reading()
 
+    def refuse_unserved(self, code: Code) -> None:
+        """Fail the reads that still need a read index, or wait for it to be applied."""
+        self.requested = False
+        if self.queue.reads_waiting:
+            self.queue.refuse_waiting(code)
+        if self.queue.reads_queued:
+            self.queue.start_read_index()
+            self.queue.refuse_waiting(code)
+
     def tick(self) -> None:
         """Fail the reads that are older than etcd's request timeout. Called once a second."""
         if not self.cluster.has_peers:
@@ -111,9 +120,7 @@ class LinearizableReads:
             metrics.SLOW_READ_INDEXES.add()
             if not self.cluster.leader():
                 metrics.READ_INDEXES_FAILED.add()
-                if self.queue.reads_queued:
-                    self.queue.start_read_index()
-                    self.queue.refuse_waiting(Code.NO_LEADER)
+                self.refuse_unserved(Code.NO_LEADER)
             self.turns.soon()
 
     def check(self) -> None:

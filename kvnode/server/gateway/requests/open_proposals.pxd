@@ -15,7 +15,7 @@ cdef class OpenProposals:  # in the order of the dataclass
     cdef public object log_folder
     cdef public dict open
     cdef public object progress_at, stuck, empty_number, maybe_lost, last_resent
-    cdef public bint is_window_full
+    cdef public bint is_window_full, is_paused, is_stopped
 
     cpdef send_queued(self)
     cpdef on_results(self, results)

@@ -93,12 +93,16 @@ class OpenProposals:
     """The highest number of a proposal that was sent more than once."""
     is_window_full: bool = False
     """The last call of `send_queued` found no room in the deduplication window."""
+    is_paused: bool = False
+    """New writes stay queued, because this member is about to be removed."""
+    is_stopped: bool = False
+    """New writes are refused, because it has been removed."""
 
     def send_queued(self) -> None:
         """Send the queued writes to consensus."""
         have_waited = self.is_window_full
         self.is_window_full = self.proposer.own_open_count > OWN_OPEN_MAX
-        if self.is_window_full:
+        if self.is_paused or (self.is_window_full and not self.is_stopped):
             return
         for number, batch, deadline in self.proposer.take_proposals():
             now = self.turns.loop.time()
@@ -109,10 +113,25 @@ class OpenProposals:
                 # deadline. A write that is late because its gateway was paused gets no more time.
                 deadline = self.proposer.deadlines.after_wait(deadline)
             self.open[number] = OpenProposal(batch, deadline, opened_at=now, sent_at=now)
-            if not (armed and hit("proposal")):
+            if self.is_stopped:
+                self._end(number, Code.REMOVED)
+            elif not (armed and hit("proposal")):
                 self._send(number)
             if armed:
                 hit("proposed")
+
+    def set_paused(self, is_paused: bool) -> None:
+        self.is_paused = is_paused and not self.is_stopped
+        self.turns.soon()
+
+    def stop_sending(self) -> None:
+        self.is_stopped = True
+
+    def end_all(self, code: Code) -> None:
+        """End all open proposals. Their outcome is unknown."""
+        for number in list(self.open):
+            self._end(number, code)
+        self.forget_finished()
 
     def _send(self, number: int) -> None:
         """Send an open proposal, or end it if invariant 2 forbids that."""

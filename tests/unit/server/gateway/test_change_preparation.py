@@ -1,0 +1,113 @@
+"""What a gateway does before and after the removal or the promotion of its member."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import Mock
+
+import pytest
+
+from kvnode.base.codes import STATUS, Code
+from kvnode.net.frames import ChangeNotice, Frame, Members
+from kvnode.net.link import LinkMessage
+from kvnode.net.members import Member, MemberOp, encode_members
+from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.server.gateway.gateway import Gateway
+from tests.support.in_memory.gateway import Applier, Call, applier, gateway, store
+from tests.support.in_memory.native_client import NativeClient, run_until
+
+__all__ = ["applier", "gateway", "store"]  # fixtures
+
+DONE = 0, ""
+LONG_MS = 600_000
+
+
+def put(gateway: Gateway) -> Call:
+    return Call(gateway, "/etcdserverpb.KV/Put", rpcpb.PutRequest(key=b"k").SerializeToString())
+
+
+def tell(gateway: Gateway, kind: Frame, payload: bytes = b"") -> None:
+    gateway.on_consensus(LinkMessage(None, kind, payload))
+
+
+def announce(gateway: Gateway, op: MemberOp, duration_ms: int = LONG_MS) -> Mock:
+    """Returns the function that sends the gateway's confirmation."""
+    link = gateway.paths.preparation.consensus = Mock()
+    tell(gateway, Frame.CHANGE_NOTICE, ChangeNotice(1, op, duration_ms).encode())
+    return link.send
+
+
+def become_learner(gateway: Gateway, promote: bool) -> None:
+    row = Member(gateway.cluster.member, "n1", ("http://a:1",), learner=True, promote=promote)
+    tell(gateway, Frame.MEMBERS, Members(5, encode_members([row])).encode())
+
+
+def test_a_write_is_either_executed_or_never_sent(gateway: Gateway, applier: Applier) -> None:
+    sent = put(gateway)
+    gateway.pump()
+    confirm = announce(gateway, MemberOp.REMOVE)
+    held = put(gateway)
+    gateway.turns.loop.run_until_complete(asyncio.sleep(0.01))
+    assert not confirm.called
+    applier.turn()
+    run_until(gateway.turns.loop, lambda: confirm.called)
+    assert sent.ended == DONE and held.ended is None
+    gateway.on_removed = Mock()
+    tell(gateway, Frame.REMOVED)
+    late = put(gateway)
+    applier.turn()
+    assert held.ended == late.ended == STATUS[Code.REMOVED]
+    assert applier.machine.revision == 2 and gateway.on_removed.called
+
+
+def test_a_write_that_was_sent_is_never_said_to_be_refused(
+    gateway: Gateway, applier: Applier
+) -> None:
+    sent = put(gateway)
+    gateway.pump()
+    gateway.on_removed = Mock()
+    tell(gateway, Frame.REMOVED)
+    run_until(gateway.turns.loop, lambda: sent.ended)
+    assert sent.ended == STATUS[Code.STOPPED]
+
+
+def test_a_native_client_gets_a_code_that_0_7_knows(gateway: Gateway, applier: Applier) -> None:
+    client = NativeClient(gateway)
+    gateway.on_removed = Mock()
+    tell(gateway, Frame.REMOVED)
+    client.request((1, 1, 0, rpcpb.PutRequest(key=b"k").SerializeToString()))
+    client.wait_for_router()
+    gateway.ports.native.on_socket()
+    assert client.answer(1).code == Code.STOPPED
+    client.close()
+
+
+def test_writes_go_on_if_the_removal_is_not_made(gateway: Gateway, applier: Applier) -> None:
+    announce(gateway, MemberOp.REMOVE, duration_ms=1)
+    held = put(gateway)
+    run_until(gateway.turns.loop, lambda: gateway.paths.proposals.open)
+    applier.turn()
+    assert held.ended == DONE
+
+
+@pytest.mark.parametrize("promote", [False, True])
+def test_only_a_learner_that_was_asked_for_refuses(
+    gateway: Gateway, applier: Applier, promote: bool
+) -> None:
+    become_learner(gateway, promote)
+    call = put(gateway)
+    applier.turn()
+    assert call.ended == (DONE if promote else STATUS[Code.NOT_FOR_LEARNER])
+
+
+def test_a_learner_refuses_again_if_its_promotion_is_not_made(
+    gateway: Gateway, applier: Applier
+) -> None:
+    become_learner(gateway, promote=False)
+    assert announce(gateway, MemberOp.PROMOTE, duration_ms=1).called
+    served = put(gateway)
+    applier.turn()
+    run_until(gateway.turns.loop, lambda: gateway.paths.availability.refuses_as_learner)
+    refused = put(gateway)
+    applier.turn()
+    assert (served.ended, refused.ended) == (DONE, STATUS[Code.NOT_FOR_LEARNER])
