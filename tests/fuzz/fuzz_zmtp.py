@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from kvnode._core.net.zmtp import ClientFrames, FrameKind
 from kvnode.base.errors import DecodeError
-from tests.faults.attacks.zmtp import COMMAND, MORE, frame
 from tests.oracle import zmtp as oracle
+from tests.support.clients.zmtp import COMMAND, MORE, frame
 
 MESSAGE_BYTES_MAX = 1000
 

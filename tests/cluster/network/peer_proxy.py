@@ -26,7 +26,7 @@ from kvnode.base.errors import DecodeError
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import HEADER_BYTES, decode_header
 from kvnode.raft.codec import decode_message
-from tests.faults.attacks.zmtp import COMMAND, GREETING, LONG, MORE
+from tests.support.clients.zmtp import COMMAND, GREETING, LONG, MORE
 from tests.support.faults.tcp_proxy import Flow, TcpProxy
 from tests.support.servers.cluster import Cluster
 from tests.support.servers.process import free_ports

@@ -13,8 +13,8 @@ from kvnode.net.peers.peer_frames import Forwarded, PeerFrame
 from kvnode.net.peers.peer_header import HEADER_BYTES, PeerHeader, decode_header
 from kvnode.raft.codec import encode_message
 from kvnode.raft.types import HEARTBEAT, PROPOSE, Entry, Message
-from tests.faults.attacks.zmtp import MORE, Raw
 from tests.support.clients.peer_frames import FIRST_START
+from tests.support.clients.zmtp import MORE, Raw
 from tests.support.servers.cluster import Cluster, serving
 
 SENDER = 77

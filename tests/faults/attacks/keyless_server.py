@@ -11,7 +11,7 @@ import socket
 from contextlib import suppress
 
 from kvnode.net import zmq_library
-from tests.faults.attacks.zmtp import COMMAND, LONG, frame
+from tests.support.clients.zmtp import COMMAND, LONG, frame
 
 ZEROED_HEAP = {"MALLOC_PERTURB_": "255"}
 """With this variable, glibc's malloc fills new memory with the complement of 255."""

@@ -16,7 +16,7 @@ from kvnode.client.messages import put_request, range_request
 from kvnode.net import native
 from kvnode.net.native import Opcode
 from tests.faults.attacks.probe_client import MIB, Target
-from tests.faults.attacks.zmtp import COMMAND, MORE, PING, Raw, frame
+from tests.support.clients.zmtp import COMMAND, MORE, PING, Raw, frame
 from tests.support.servers.node import Node
 
 

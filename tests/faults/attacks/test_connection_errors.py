@@ -15,8 +15,8 @@ from websockets.frames import Opcode
 
 from kvnode._core.shared.connection_errors import LINES_MAX, PERIOD_SECONDS, log
 from kvnode.net import native
-from tests.faults.attacks.zmtp import Raw
 from tests.support.clients import websocket
+from tests.support.clients.zmtp import Raw
 from tests.support.servers.node import Node
 
 

@@ -24,9 +24,10 @@ from kvnode.cli.main import run
 from kvnode.net import native
 from tests.ecosystem import programs
 from tests.ecosystem.suite import need
-from tests.faults.attacks import keyless_server, zmtp
+from tests.faults.attacks import keyless_server
 from tests.faults.attacks.keyless_server import ZEROED_HEAP, KeylessConnection
 from tests.oracle.native import encode_error, encode_hello_ok
+from tests.support.clients import zmtp
 from tests.support.clients.commands import KVNODE
 from tests.support.servers.node import Node
 

@@ -13,9 +13,9 @@ from kvnode.base.codes import Kind
 from kvnode.net import native
 from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.attacks.zmtp import Raw
 from tests.faults.memory import greedy_client
 from tests.support.clients import users
+from tests.support.clients.zmtp import Raw
 from tests.support.servers.node import Node
 
 FIRST_ID = 0x6B8B4567

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from kvnode.base.codes import Kind
 from kvnode.client.messages import range_request
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.attacks.zmtp import Raw, frame
+from tests.support.clients.zmtp import Raw, frame
 
 MIB = 1 << 20
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes.fromhex(

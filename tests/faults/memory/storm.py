@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 from kvnode.base.codes import Kind
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.faults.memory import greedy_client
 from tests.faults.memory.greedy_client import MIB, PREFACE, h2_frame, head, literal
 from tests.support.clients.http_requests import ask
 from tests.support.clients.websocket import upgrade
+from tests.support.clients.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.support.metrics import values
 from tests.support.servers.node import Node
 

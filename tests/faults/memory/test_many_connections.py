@@ -15,11 +15,11 @@ import pytest
 from kvnode.base.codes import Kind
 from kvnode.base.limits import GIB, MIB, RESERVED_CONNECTIONS
 from kvnode.client.client import Client
-from tests.faults.attacks.zmtp import Raw
 from tests.faults.memory.greedy_client import PREFACE, head
 from tests.faults.memory.storm import metric, plain
 from tests.support.clients.binding import Binding, watch
 from tests.support.clients.http_requests import ask
+from tests.support.clients.zmtp import Raw
 from tests.support.faults.cgroups import memory_cgroup
 from tests.support.servers import etcd
 from tests.support.servers.authority import Authority

@@ -21,12 +21,12 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import CLIENT_BYTES_DEFAULT, CLIENTS_BYTES_DEFAULT, MIB
 from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
-from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.faults.memory import greedy_client, storm
 from tests.faults.memory.storm import ETCD_PORT, NATIVE_PORT, metric
 from tests.oracle.requests import Put, PutBatch, Range, Txn
 from tests.support.clients import users
 from tests.support.clients.binding import Binding
+from tests.support.clients.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import find, why_missing
 from tests.support.servers.node import Node

@@ -23,7 +23,6 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import PeerHeader
 from kvnode.raft import types as raft
 from kvnode.raft.codec import decode_message, encode_message
-from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.fuzz.cluster.conversation import (
     FILLER,
     connect,
@@ -35,6 +34,7 @@ from tests.fuzz.cluster.conversation import (
 from tests.fuzz.cluster.requests import hostile_request
 from tests.fuzz.cluster.target import Target
 from tests.support.clients.peer_frames import FIRST_START
+from tests.support.clients.zmtp import COMMAND, GREETING, MORE, Raw, frame
 from tests.support.faults.hostile import MALFORMED_URLS, NUMBERS, PEER_URLS, TEXTS
 
 FIRST_ROUTING_ID = 0x6B8B4567  # libzmq counts up from the first result of rand()

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from kvnode.client.client import Client
-from tests.faults.attacks.zmtp import Raw
+from tests.support.clients.zmtp import Raw
 from tests.support.servers.node import Node
 from tests.support.waiting import wait_until
 

@@ -34,8 +34,8 @@ from kvnode.net.peers.peer_frames import (
 from kvnode.net.peers.peer_header import PeerHeader, decode_header
 from kvnode.net.peers.peer_sockets import PART_BYTES, QUEUE_FRAMES, PeerSockets
 from kvnode.net.resolver import DnsAnswer
-from tests.faults.attacks.zmtp import Raw
 from tests.support.clients.peer_frames import CLUSTER, FIRST_START, SECONDS_MAX, send, wait
+from tests.support.clients.zmtp import Raw
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until

@@ -13,7 +13,7 @@ import zmq
 from kvnode.config.node_config import Config
 from kvnode.net.router import binding
 from kvnode.server.supervisor import supervisor
-from tests.faults.attacks.zmtp import Raw
+from tests.support.clients.zmtp import Raw
 
 
 def test_connections_are_numbered_whatever_id_they_announce() -> None:

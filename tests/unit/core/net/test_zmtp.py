@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from kvnode._core.net.zmtp import ClientFrames, FrameKind, RouterFrames
 from kvnode.base.errors import DecodeError
-from tests.faults.attacks.zmtp import COMMAND, MORE, frame
 from tests.fuzz.fuzz_zmtp import MESSAGE_BYTES_MAX, fuzz, opening, passed_frames, seeds
+from tests.support.clients.zmtp import COMMAND, MORE, frame
 
 
 def box(content_bytes: int) -> bytes:

@@ -11,7 +11,7 @@ import pytest
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.native import Opcode, encode_message
 from kvnode.server.gateway.gateway import Gateway
-from tests.faults.attacks.zmtp import COMMAND, GREETING, MORE, frame
+from tests.support.clients.zmtp import COMMAND, GREETING, MORE, frame
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient
 
