@@ -8,16 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
-
-import zmq
 
 from bench.comparisons.requests import point_name
 from bench.harness.rows import CPU_SUFFIX, Options, Row
 from bench.harness.servers import WARM_UP_PART, Metered, Pair, alternate, rate_row, row, running
-from kvnode.client.credentials import Credentials
 from kvnode.loadgen.results import ALL
+from tests.support.servers.curve_keys import CurveKeys
 
 LOADS = {
     point_name("read", 1): ({"kind": "range"}, 1),
@@ -36,12 +33,12 @@ def rows(options: Options) -> Iterator[Row]:
         side.run(workload(duration=WARM_UP_PART * options.seconds), **protocol)
         return side.run(workload(), **protocol)
 
-    flags, credentials = _curve_keys(options.folder)
-    with running(options, "kvnode", 3, flags, mutual_tls=True) as side:
+    keys = CurveKeys(options.folder)
+    with running(options, "kvnode", 3, keys.flags, mutual_tls=True) as side:
         pair = Pair(options.scaled(0.1), [side])
         for name, load in LOADS.items():
             pair.compact()
-            zeromq = {"urls": side.native_urls(), "credentials": credentials}
+            zeromq = {"urls": side.native_urls(), "credentials": keys.credentials}
             results = alternate(options.rounds, [{}, zeromq], partial(measure, *load))
             yield rate_row(name, results)
             yield row(name + CPU_SUFFIX, "ms", results, _cpu_ms_per_request, higher=False)
@@ -49,20 +46,3 @@ def rows(options: Options) -> Iterator[Row]:
 
 def _cpu_ms_per_request(metered: Metered) -> float:
     return 1000 * metered.cpu_seconds / metered.measurement.operations[ALL].count
-
-
-def _curve_keys(folder: Path) -> tuple[list[str], Credentials]:
-    """Writes new keys. Returns the members' flags, and the client's credentials."""
-
-    def write(name: str, key: bytes) -> str:
-        (folder / name).write_bytes(key)
-        return str(folder / name)
-
-    server_public, server_secret = zmq.curve_keypair()
-    client_public, client_secret = zmq.curve_keypair()
-    flags = [
-        f"--zmq-key-file={write('server.curve', server_secret)}",
-        f"--zmq-allowed-keys-file={write('allowed-keys', client_public)}",
-    ]
-    client_file = write("client.curve", client_secret)
-    return flags, Credentials(curve_key=client_file, curve_server_key=server_public.decode())

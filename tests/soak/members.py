@@ -6,8 +6,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
-import zmq
-
 from kvnode.base.errors import PeerError, RequestError
 from kvnode.client.client import Client
 from kvnode.client.credentials import Credentials
@@ -15,6 +13,7 @@ from tests.soak.evidence import Evidence, Log
 from tests.support.faults.tcp_proxy import TcpProxy
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import SETTLE_SECONDS, Cluster, MemberNode
+from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import CLI, ROLES, Node
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
@@ -51,13 +50,7 @@ class Members(Cluster):
         keys.mkdir()
         self.authority = Authority(keys)
         server = self.authority.server()
-        (server_key, server_secret), (client_key, client_secret) = (
-            zmq.curve_keypair(),
-            zmq.curve_keypair(),
-        )
-        (keys / "server.curve").write_bytes(server_secret)
-        (keys / "client.curve").write_bytes(client_secret)
-        (keys / "allowed").write_bytes(client_key)
+        curve = CurveKeys(keys)
         super().__init__(
             evidence.folder,
             3,
@@ -66,15 +59,12 @@ class Members(Cluster):
             f"--key-file={server.key}",
             "--client-cert-auth",
             f"--trusted-ca-file={self.authority.root.cert}",
-            f"--zmq-key-file={keys}/server.curve",
-            f"--zmq-allowed-keys-file={keys}/allowed",
+            *curve.flags,
             *flags,
             env=SMALL_LOG,
             scheme="https",
         )
-        self._curve = Credentials(
-            curve_key=f"{keys}/client.curve", curve_server_key=server_key.decode()
-        )
+        self._curve = curve.credentials
         self._tls = self.certificate("nobody")  # so the password decides who the user is
 
         self._links: dict[str, TcpProxy] = {}  # by address
