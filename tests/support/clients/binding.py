@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict, deque
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import zmq
@@ -37,13 +38,23 @@ class Response(NamedTuple):
 class Binding:
     """A DEALER socket that sends exactly the messages that a test specifies."""
 
-    def __init__(self, endpoint: str, messages_max: int = 1000) -> None:
-        """Up to `messages_max` unread messages are queued here. The rest wait at the gateway."""
+    def __init__(
+        self,
+        endpoint: str,
+        messages_max: int = 1000,
+        options: Mapping[int, int | bytes] | None = None,
+    ) -> None:
+        """Up to `messages_max` unread messages are queued here. The rest wait at the gateway.
+
+        `options` are further options of the socket.
+        """
         self.socket: zmq.Socket[bytes] = zmq.Context.instance().socket(zmq.DEALER)
         self.socket.setsockopt(zmq.LINGER, 0)
         self.socket.setsockopt(zmq.RCVTIMEO, TIMEOUT_MS)
         self.socket.setsockopt(zmq.RCVHWM, messages_max)
         self.socket.setsockopt(zmq.RECONNECT_IVL, -1)
+        for option, value in (options or {}).items():
+            self.socket.setsockopt(option, value)
         self.monitor = self.socket.get_monitor_socket(zmq.EVENT_DISCONNECTED)
         self.socket.connect(endpoint)
         self.session = 0

@@ -1,4 +1,4 @@
-"""A native client that can violate the protocol. It speaks ZMTP 3.0 over a plain TCP socket."""
+"""A native client that can violate the protocol. It speaks ZMTP 3.0 over a TCP socket."""
 
 from __future__ import annotations
 
@@ -7,10 +7,15 @@ import struct
 
 from kvnode.net import native
 from kvnode.net.native import Hello, Opcode
+from tests.support.clients.curve import HIDDEN_COMMAND, HIDDEN_MORE, CurveSession
+from tests.support.servers.curve_keys import CurveKeys
 
 GREETING = b"\xff" + bytes(8) + b"\x7f" + b"\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
+CURVE_GREETING = GREETING.replace(b"NULL\0", b"CURVE")
 MORE, LONG, COMMAND = 1, 2, 4
-PING = b"\x04PING\0\0"  # a command, with no time to live
+READY = b"\x05READY"
+PONG = b"\x04PONG"
+PING = b"\x04PING\0\0"  # its time to live is 0, which means none
 
 
 def frame(body: bytes, flags: int = 0) -> bytes:
@@ -20,24 +25,58 @@ def frame(body: bytes, flags: int = 0) -> bytes:
     return bytes((flags | LONG,)) + len(body).to_bytes(8, "big") + body
 
 
+def properties(routing_id: bytes = b"") -> bytes:
+    """Encodes what a DEALER says about itself in READY or INITIATE."""
+    return b"\x0bSocket-Type\0\0\0\x06DEALER\x08Identity" + len(routing_id).to_bytes(4) + routing_id
+
+
 class Raw:
-    """A connection that sends arbitrary bytes. `handshake=False` skips the ZMTP greeting."""
+    """A connection that sends arbitrary bytes. `handshake=False` skips the ZMTP greeting.
+
+    With `keys`, it uses CURVE. `source` is its own address.
+    """
 
     def __init__(
-        self, port: int, handshake: bool = True, timeout: float = 5.0, routing_id: bytes = b""
+        self,
+        port: int,
+        handshake: bool = True,
+        timeout: float = 5.0,
+        routing_id: bytes = b"",
+        *,
+        keys: CurveKeys | None = None,
+        source: str = "",
     ) -> None:
-        self.sock = socket.create_connection(("127.0.0.1", port), timeout=timeout)
+        own_address = (source, 0) if source else None
+        self.sock = socket.create_connection(("127.0.0.1", port), timeout, own_address)
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.rest = b""
+        self.curve = CurveSession(keys.server_public, keys.client_secret) if keys else None
         if handshake:
-            self.handshake(routing_id)
+            try:
+                self.handshake(routing_id)
+            except OSError:
+                self.close()
+                raise
 
-    def handshake(self, routing_id: bytes = b"") -> None:
-        """Exchanges the ZMTP greeting and the command READY."""
-        ready = b"\x05READY" + b"\x0bSocket-Type" + (6).to_bytes(4, "big") + b"DEALER"
-        ready += b"\x08Identity" + len(routing_id).to_bytes(4, "big") + routing_id
-        self.sock.sendall(GREETING + frame(ready, COMMAND))
-        self._take(64)
-        self.read_frame()
+    def opening(self, routing_id: bytes = b"") -> bytes:
+        """Returns the greeting and the first command. Under CURVE, `initiate` has the id."""
+        if self.curve:
+            return CURVE_GREETING + frame(self.curve.hello(), COMMAND)
+        return GREETING + frame(READY + properties(routing_id), COMMAND)
+
+    def exchange_openings(self, routing_id: bytes = b"") -> bytes:
+        """Returns the node's first command: READY, or WELCOME under CURVE."""
+        self.send(self.opening(routing_id))
+        self._take(len(GREETING))
+        return self.read_frame()
+
+    def handshake(self, routing_id: bytes = b"") -> bytes:
+        """Performs the whole handshake. Returns the node's last command: READY or ERROR."""
+        command = self.exchange_openings(routing_id)
+        if not self.curve:
+            return command
+        self.send(frame(self.curve.initiate(command, properties(routing_id)), COMMAND))
+        return self.read_frame()
 
     def _take(self, size: int) -> bytes:
         while len(self.rest) < size:
@@ -48,11 +87,28 @@ class Raw:
         out, self.rest = self.rest[:size], self.rest[size:]
         return out
 
+    def read_any_frame(self) -> tuple[int, bytes]:
+        """Returns the flags and the body of the next frame, which it decrypts if necessary.
+
+        Raises ConnectionError if the node has disconnected.
+        """
+        flags = self._take(1)[0]
+        body = self._take(int.from_bytes(self._take(8 if flags & LONG else 1), "big"))
+        if self.curve and body.startswith(b"\x07MESSAGE"):
+            hidden, body = self.curve.decrypt(body)
+            flags = (hidden & HIDDEN_MORE and MORE) | (hidden & HIDDEN_COMMAND and COMMAND)
+        return flags & ~LONG, body
+
     def read_frame(self) -> bytes:
         """Returns the next frame's body. Raises ConnectionError if the node has disconnected."""
-        flags = self._take(1)[0]
-        size = int.from_bytes(self._take(8 if flags & LONG else 1), "big")
-        return self._take(size)
+        return self.read_any_frame()[1]
+
+    def encode(self, body: bytes, flags: int = 0) -> bytes:
+        """Encodes one frame for this connection. Under CURVE, its flags are encrypted too."""
+        if not self.curve:
+            return frame(body, flags)
+        hidden = (flags & MORE and HIDDEN_MORE) | (flags & COMMAND and HIDDEN_COMMAND)
+        return frame(self.curve.encrypt(body, hidden))
 
     def send(self, data: bytes) -> None:
         """Sends raw bytes."""
@@ -60,13 +116,27 @@ class Raw:
 
     def message(self, body: bytes, flags: int = 0) -> None:
         """Sends one frame."""
-        self.sock.sendall(frame(body, flags))
+        self.sock.sendall(self.encode(body, flags))
 
-    def hello(self) -> None:
+    def hello(self, token: str = "") -> None:
         """Sends HELLO without a session and waits for HELLO_OK."""
-        self.message(native.encode_hello(Hello(1, 1, "raw", "", 0, False)))
+        self.message(native.encode_hello(Hello(1, 1, "raw", token, 0, False)))
         header = native.decode_header(self.read_frame())
         assert header.opcode == Opcode.HELLO_OK
+
+    def request(self, kind: int, body: bytes) -> None:
+        """Sends one request, in one frame."""
+        self.message(native.encode_requests(0, 0, [(1, kind, 0, body)]))
+
+    def response(self) -> tuple[int, bytes]:
+        """Returns the code and the body of the next response, which must fit into one piece."""
+        while True:
+            flags, message = self.read_any_frame()
+            opcode = None if flags & COMMAND else native.decode_header(message).opcode
+            assert opcode != Opcode.ERROR, native.decode_error(message)
+            if opcode == Opcode.RESPONSES:
+                ((_, code, _, body),) = native.decode_responses(message, 1)
+                return code, body
 
     def ended(self) -> str:
         """Returns the text of the node's ERROR, "closed", or "" if the connection stays open."""
