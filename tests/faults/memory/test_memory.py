@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import re
-import signal
 import socket
 import subprocess
 import urllib.request
@@ -23,22 +21,19 @@ from kvnode.client.client import Client
 from kvnode.proto import rpc_pb2 as pb
 from tests.faults.memory import greedy_client, storm
 from tests.faults.memory.storm import ETCD_PORT, NATIVE_PORT, metric
-from tests.oracle.requests import Put, PutBatch, Range, Txn
+from tests.oracle.requests import Put, Range, Txn
 from tests.support.clients import users
 from tests.support.clients.binding import Binding
 from tests.support.clients.zmtp import COMMAND, GREETING, MORE, Raw, frame
+from tests.support.faults.stalled_log import overloaded
 from tests.support.servers.authority import Authority
 from tests.support.servers.etcd import find, why_missing
 from tests.support.servers.node import Node
-from tests.support.servers.process import GATEWAYS
+from tests.support.servers.process import GATEWAYS, peak_bytes
 from tests.support.waiting import wait_until
 
 ATTACKS = ETCD_PORT | NATIVE_PORT
 ONE_SMALL_GATEWAY = ("--gateways=1", f"--max-all-clients-bytes={64 * MIB}")
-
-
-def peak_bytes(pid: int) -> int:
-    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
 
 
 @contextmanager
@@ -202,22 +197,6 @@ def test_a_native_read_that_cannot_fit_is_refused(tmp_path: Path) -> None:
         client.ask(Kind.PUT, Put(b"k", bytes(MIB)).encode())
         for copies, code in ((50, Code.REQUEST_TOO_LARGE), (20, Code.OK)):
             assert client.ask(Kind.TXN, Txn((), (Range(b"k"),) * copies).encode()).code == code
-
-
-@contextmanager
-def overloaded(node: Node) -> Iterator[None]:
-    """Keeps a gateway with a limit of 64 MiB from reading its clients."""
-    with closing(Binding(node.endpoint)) as writer:
-        writer.hello()
-        node.signal_processes(signal.SIGSTOP, "consensus")
-        try:
-            batch = PutBatch((Put(b"k", bytes(MIB)),) * 9).encode()
-            writer.request((0, Kind.PUT, 0, b""), (1, Kind.PUT_BATCH, 0, batch))
-            assert writer.answer(0).code == Code.EMPTY_KEY  # both were taken in one turn
-            yield
-        finally:
-            node.signal_processes(signal.SIGCONT, "consensus")
-        assert writer.answer(1).code == Code.OK
 
 
 def send_and_close(node: Node, data: bytes) -> None:

@@ -29,35 +29,12 @@ from tests.support.clients.users import FLAGS, Server
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import Node
+from tests.support.servers.node_log import REFUSED, SLOW, Log
 from tests.support.servers.process import free_ports
 from tests.support.waiting import wait_until
 
-SLOW = "request stats"
-REFUSED = "refused a request"
 EVERYTHING_IS_SLOW = "--warning-unary-request-duration=1ns"
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
-
-
-class Log:
-    """A node's log, which goes to a file too. Create it before the node starts."""
-
-    def __init__(self, node: Node) -> None:
-        self.path = node.data_dir.with_suffix(".log")
-        node.argv.append(f"--log-outputs=stderr,{self.path}")
-
-    def lines(self, message: str, **fields: object) -> list[dict[str, Any]]:
-        wanted = {"msg": message} | {
-            name.replace("_", "-"): value for name, value in fields.items()
-        }
-        found = map(json.loads, self.path.read_text().split("\n")[:-1])
-        return [line for line in found if wanted.items() <= line.items()]
-
-    def wait(self, message: str, **fields: object) -> dict[str, Any]:
-        """Returns the line with these fields. Only a request that was resent may have several."""
-        wait_until(lambda: bool(self.lines(message, **fields)), f"{message} {fields}")
-        line, *others = self.lines(message, **fields)
-        assert message == SLOW or not others
-        return line
 
 
 def seconds(line: dict[str, Any], field: str) -> float:

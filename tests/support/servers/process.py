@@ -180,6 +180,20 @@ def memory(pids: Sequence[int]) -> Memory:
     return Memory(*sums.values())
 
 
+def peak_bytes(pid: int) -> int:
+    """Returns the most resident memory that a process has had so far."""
+    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) << 10
+
+
+def open_files(pid: int) -> set[str]:
+    """Returns what a process's descriptors refer to, such as a path or `socket:[INODE]`."""
+    found = set()
+    for link in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            found.add(os.readlink(link))
+    return found
+
+
 _servers: weakref.WeakSet[Server] = weakref.WeakSet()
 
 
