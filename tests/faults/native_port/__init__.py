@@ -1,0 +1,1 @@
+"""The native port below our protocol: ZMTP frames and commands, with and without CURVE."""
