@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from tests.fuzz.cluster import requests, web, zeromq
+from tests.fuzz.cluster import requests, web, zeromq, zmtp
 from tests.fuzz.cluster.target import MIB, Target
 from tests.fuzz.guided.build import sanitized_tree
 from tests.support.servers.node import ROOT
@@ -30,6 +30,7 @@ ATTACKS = {
     "websocket": web.attack_websocket,
     "tls": web.attack_tls,
     "native": zeromq.attack_native,
+    "zmtp": zmtp.attack_zmtp,
     "peer": zeromq.attack_peer,
     "admin": requests.attack_admin,
 }

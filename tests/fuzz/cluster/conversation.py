@@ -92,24 +92,29 @@ def receive(sock: socket.socket, seconds: float) -> bytes:
     return sock.recv(MIB) if select.select([sock], [], [], seconds)[0] else b""
 
 
-def play(rng: Random, target: Target, sock: socket.socket, packets: list[bytes]) -> None:
-    """Sends the packets with random gaps. Then closes, half-closes, resets or abandons `sock`."""
+def play(rng: Random, target: Target, sock: socket.socket, packets: list[bytes]) -> bytes:
+    """Sends the packets with random gaps. Then closes, half-closes, resets or abandons `sock`.
+
+    Returns what it has received.
+    """
+    received = bytearray()
     gaps = rng.choices((0, 0.0002, 0.001, RESPONSE_SECONDS), k=len(packets))
     ending = rng.choice(("close", "close", "half-close", "reset", "abandon"))
     with suppress(OSError):
         for packet, gap in zip(packets, gaps, strict=True):
             sock.sendall(packet)
-            receive(sock, gap)
+            received += receive(sock, gap)
         if ending == "abandon":
             target.hold(sock)
-            return
+            return bytes(received)
         if ending == "half-close":
             sock.shutdown(socket.SHUT_WR)
         if ending == "reset":
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         else:
-            receive(sock, RESPONSE_SECONDS)
+            received += receive(sock, RESPONSE_SECONDS)
     sock.close()
+    return bytes(received)
 
 
 def sometimes_exhaust(

@@ -19,6 +19,7 @@ from kvnode.proto import rpc_pb2 as pb
 from tests.support.clients.users import FLAGS, Server, both
 from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster, MemberNode
+from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import CLI, ROOT
 from tests.support.servers.process import free_ports
 
@@ -52,7 +53,10 @@ def private_bytes(pid: int) -> int:
 
 
 class Target:
-    """Three members with every kind of listener. The user `al` may read and write all keys."""
+    """Three members with every kind of listener. The user `al` may read and write all keys.
+
+    The last member's native port requires CURVE, so its kind is "curve" instead of "native".
+    """
 
     def __init__(self, folder: Path, checkout: Path, variables: dict[str, str]) -> None:
         self.is_this_checkout = checkout.resolve() == ROOT
@@ -74,6 +78,9 @@ class Target:
             env=variables | {"PYTHONPATH": str(checkout)},
         )
         self.ports = [self._add_listeners(node) for node in self.cluster.nodes]
+        self.curve_keys = CurveKeys(folder)
+        self.cluster.nodes[-1].argv += self.curve_keys.flags
+        self.ports[-1]["curve"] = self.ports[-1].pop("native")
         self.outputs = [Output() for _ in self.cluster.nodes]
         for node, output in zip(self.cluster.nodes, self.outputs, strict=True):
             if not self.is_this_checkout:
@@ -116,7 +123,7 @@ class Target:
     # --- for the attacks ------------------------------------------------------------------------
 
     def port(self, rng: Random, *kinds: str) -> int:
-        return rng.choice(self.ports)[rng.choice(kinds)]
+        return rng.choice([ports[kind] for ports in self.ports for kind in kinds if kind in ports])
 
     def token(self, rng: Random) -> str:
         return rng.choice(["", "wrong", self.tokens["al"], f"Bearer {self.tokens['al']}"])

@@ -34,7 +34,7 @@ from tests.fuzz.cluster.conversation import (
 from tests.fuzz.cluster.requests import hostile_request
 from tests.fuzz.cluster.target import Target
 from tests.support.clients.peer_frames import FIRST_START
-from tests.support.clients.zmtp import COMMAND, GREETING, MORE, Raw, frame
+from tests.support.clients.zmtp import COMMAND, GREETING, MORE, READY, Raw, frame, properties
 from tests.support.faults.hostile import MALFORMED_URLS, NUMBERS, PEER_URLS, TEXTS
 
 FIRST_ROUTING_ID = 0x6B8B4567  # libzmq counts up from the first result of rand()
@@ -43,8 +43,7 @@ COMMANDS = (b"\x04PING\0\1a", b"\x04PONG", b"\x09SUBSCRIBE", b"\x06CANCEL", b"\x
 
 
 def handshake(routing_id: bytes = b"") -> list[bytes]:
-    ready = b"\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity"
-    return [GREETING, frame(ready + len(routing_id).to_bytes(4, "big") + routing_id, COMMAND)]
+    return [GREETING, frame(READY + properties(routing_id), COMMAND)]
 
 
 def hostile_routing_id(rng: Random) -> bytes:
