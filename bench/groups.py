@@ -17,6 +17,7 @@ from bench.comparisons import (
     idle,
     live_migration,
     logins,
+    native_port,
     pipelines,
     production,
     protocols,
@@ -150,6 +151,15 @@ FOR_DEVELOPERS = {
     ),
     "single_puts": Group("Production set-up: single puts, against etcd", [production.single_puts]),
     "logins": Group("Four gateways: a flood of wrong passwords", [logins.beside_a_flood]),
+    "native_port": Group(
+        "One member: the native port of two builds",
+        [
+            partial(native_port.throughput, uses_curve=False),
+            partial(native_port.throughput, uses_curve=True),
+            native_port.idle_clients,
+            native_port.floods,
+        ],
+    ),
     "cached_gets": Group("Production set-up: the GETs of Kubernetes", [production.cached_gets]),
     "mass_delete": Group("One member: large puts after a mass delete", [storage.after_mass_delete]),
     "puts": Group("Without TLS: puts", [requests.puts]),
