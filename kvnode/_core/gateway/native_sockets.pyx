@@ -190,6 +190,10 @@ cdef class NativeSocket:
                 break
             if frame.kind == HEARTBEAT and self.heartbeats >= UNANSWERED_MAX:
                 raise DecodeError("it sends ZeroMQ heartbeats, but doesn't read their answers")
+            if frame.kind == HEARTBEAT and self.heartbeats and self.table.encrypted:
+                # Each may keep a buffer, and many clients add them faster than evictions free them.
+                if accounts.exhausted:
+                    raise DecodeError(NO_MEMORY)
             if frame.kind == HEARTBEAT and not self.may_pass_heartbeat():
                 return FOR_FLOOD_SHARE
             self.count_passed(frame)

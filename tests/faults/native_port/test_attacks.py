@@ -28,6 +28,7 @@ from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60
 LISTENING = "00010000"  # the flags of a row in /proc/net/unix
+PARTS_LIKE_PINGS = SINGLE_PARTS._replace(body=PING)
 LONGER_PARTS = SINGLE_PARTS._replace(body=bytes(32))  # too long to be taken for heartbeats
 NOBODY = 65534
 CONNECT = """
@@ -78,7 +79,8 @@ def test_a_short_ping_is_not_answered_with_memory(
         pytest.param("plain", EMPTY_FRAMES._replace(flags=MORE), id="parts"),
         pytest.param("plain", EMPTY_FRAMES._replace(frames=8000), id="short-bursts"),
         pytest.param("curve", SINGLE_PARTS, id="curve-parts"),
-        pytest.param("curve", SINGLE_PARTS._replace(body=PING), id="curve-parts-like-pings"),
+        pytest.param("curve", PARTS_LIKE_PINGS, id="curve-parts-like-pings"),
+        pytest.param("curve", PARTS_LIKE_PINGS._replace(connections=1200), id="curve-many-clients"),
         pytest.param("curve", LONGER_PARTS, id="curve-longer-parts"),
         pytest.param("curve", LONGER_PARTS._replace(says_hello=True), id="curve-parts-after-hello"),
         pytest.param("curve", SINGLE_PARTS._replace(flags=0), id="curve-messages"),
