@@ -190,10 +190,6 @@ cdef class NativeSocket:
                 break
             if frame.kind == HEARTBEAT and self.heartbeats >= UNANSWERED_MAX:
                 raise DecodeError("it sends ZeroMQ heartbeats, but doesn't read their answers")
-            if frame.kind == HEARTBEAT and self.heartbeats and self.table.encrypted:
-                # Each may keep a buffer, and many clients add them faster than evictions free them.
-                if accounts.exhausted:
-                    raise DecodeError(NO_MEMORY)
             if frame.kind == HEARTBEAT and not self.may_pass_heartbeat():
                 return FOR_FLOOD_SHARE
             self.count_passed(frame)
@@ -225,6 +221,9 @@ cdef class NativeSocket:
     cdef bint may_pass_heartbeat(self) noexcept:
         """Takes a heartbeat from the client's own rate, or from its share of a flood."""
         cdef uint64_t now = meter_now_ns()
+        if self.heartbeats and self.table.encrypted and self.table.accounts.exhausted:
+            # Each may keep a buffer, and many clients add them faster than evictions free them.
+            return False
         if self.flood_share:
             self.flood_share -= 1
         elif self.heartbeat_due_ns > now + HEARTBEAT_BURST * HEARTBEAT_NS:
