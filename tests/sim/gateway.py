@@ -59,9 +59,9 @@ if TYPE_CHECKING:
 TIMEOUT_SECONDS = 2.0  # of a request; lowered, so that many faults outlast it
 NEARLY_FULL_EVERY = 16  # these writes have a quota that only small puts fit into
 NEARLY_FULL_BYTES = 200
-NOT_DONE = (Code.NO_SPACE, Code.QUARANTINED, Code.NOT_FOR_LEARNER)
+NOT_DONE = (Code.NO_SPACE, Code.QUARANTINED, Code.NOT_FOR_LEARNER, Code.REMOVED)
 """A refusal with one of these codes promises that the request is never executed."""
-NO_ANSWER = (Code.UNAVAILABLE, Code.TIMEOUT, Code.NO_LEADER)
+NO_ANSWER = (Code.UNAVAILABLE, Code.TIMEOUT, Code.NO_LEADER, Code.STOPPED)
 SERIALIZABLE = RangeRequest(serializable=True).SerializeToString()  # appended to a Range
 
 Reply = Callable[[int, bytes], None]

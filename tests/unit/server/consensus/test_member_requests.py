@@ -39,10 +39,21 @@ class Leader:
         self.codes: list[int] = []
         self.loop, self.guard, self.end = Mock(now=1.0), Mock(known={}, formats={}), Mock()
         self.links = Mock(handlers={}, last_seen={TWO: 2.0, THREE: 2.0}, send=self.on_response)
+        self.loop.clock_us.return_value = 7
+        self.notices: list[bytes] = []
         self.links.net.reply = self.on_response
         start = Mock(config=config or Config(), member=ONE, initial_members=())
         self.membership = Membership(
-            start, self.loop, self.node, Mock(), Mock(), self.links, self.guard, Mock(), self.end
+            start,
+            self.loop,
+            self.node,
+            Mock(),
+            [],
+            Mock(),
+            self.links,
+            self.guard,
+            Mock(),
+            self.end,
         )
         rows = [Member(id, f"m{id}", (f"http://m{id}:1",)) for id in self.cluster.members]
         self.membership.applied.table = MemberTable.of(rows)._replace(
@@ -52,7 +63,10 @@ class Leader:
         self.report_applied()
 
     def on_response(self, to: object, kind: int, payload: bytes, urgent: bool = False) -> None:
-        self.codes.append(MemberChanged.decode(payload).code)
+        if kind == PeerFrame.CHANGE_NOTICE:
+            self.notices.append(payload)
+        else:
+            self.codes.append(MemberChanged.decode(payload).code)
 
     def report_applied(self) -> None:
         self.membership.on_table(Members(self.node.log.committed, b"").encode())
@@ -165,6 +179,52 @@ def test_a_joining_node_can_remove_only_a_silent_member() -> None:
     leader.cluster.stabilize()
     assert leader.codes == [Code.MEMBER_EXIST] * 2
     assert leader.node.configuration.voters == (ONE, TWO)
+
+
+@pytest.mark.parametrize("then", ["confirms", "ignores it", "goes silent"])
+def test_a_running_member_gets_a_notice_before_its_removal(then: str) -> None:
+    leader = Leader()
+    leader.links.is_gone.return_value = False
+    last_index = leader.node.log.last_index
+    leader.ask(change(MemberOp.REMOVE, THREE))
+    leader.membership.requests.end_turn()
+    (notice,) = leader.notices
+    assert leader.node.log.last_index == last_index
+    if then == "confirms":
+        kind = PeerFrame.CHANGE_PREPARED
+        leader.links.handlers[kind](ReceivedFrame(THREE, kind, notice, b""))
+    elif then == "ignores it":  # as 0.7 does
+        leader.loop.now += 0.31
+    else:
+        leader.links.seen_within.return_value = False
+    leader.membership.requests.end_turn()
+    assert leader.node.log.last_index == last_index + 1
+
+
+def test_a_dead_member_is_removed_at_once() -> None:
+    leader = Leader()
+    leader.links.is_gone.return_value = True
+    last_index = leader.node.log.last_index
+    leader.ask(change(MemberOp.REMOVE, THREE))
+    assert not leader.notices and leader.node.log.last_index == last_index + 1
+
+
+def test_a_refused_removal_sends_no_notice() -> None:
+    leader = Leader()
+    leader.links.is_gone.return_value = False
+    leader.links.last_seen = {THREE: 2.0}
+    leader.ask(change(MemberOp.REMOVE, THREE))
+    leader.loop.now += 3
+    leader.membership.requests.end_turn()
+    assert leader.codes == [Code.UNHEALTHY] and not leader.notices
+
+
+def test_a_leader_hands_over_before_its_own_gateway_removes_it() -> None:
+    leader = Leader()
+    last_index = leader.node.log.last_index
+    leader.membership.requests.enqueue(change(MemberOp.REMOVE, ONE), Mock(), deadline=9.0)
+    leader.membership.requests.end_turn()
+    assert leader.node.transferee and leader.node.log.last_index == last_index
 
 
 @pytest.mark.parametrize("kind", [PeerFrame.MEMBER_REQUEST, PeerFrame.JOIN_REQUEST])
