@@ -24,7 +24,7 @@ The modules beside them are what these folders share:
 
 from kvnode.base.extras import need
 
-for _package in ("msgspec", "yaml", "dotenv", "javaproperties"):
+for _package in ("msgspec", "yaml", "dotenv", "javaproperties", "tomli"):
     need("import", _package, "a configuration pipeline")
 
 # ruff: noqa: E402

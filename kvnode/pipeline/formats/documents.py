@@ -13,7 +13,6 @@ import base64
 import codecs
 import json
 import re
-import tomllib
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -51,11 +50,14 @@ _TRAILING_COMMA = re.compile(_SKIPPED_STRING + r"|[\[{]\s*+,|(,)(?=\s*+[\]}])")
 # Group 1 is a name in a line: `a` and `"b c"` in `[a."b c"]`, or `x` and `y` in `x = {y = 1}`. It
 # may also match inside a value, which at worst gives an entry the wrong line number.
 _TOML_NAME = re.compile(r"""(?:^|[\[.{,])\s*("[^"]*"|'[^']*'|[\w-]+)\s*(?=[=.\]])""")
-# A dotted name with at least 100 dots, such as `a.a.a.` and so on.
+# A dotted name with at least 50 dots, such as `a.a.a.` and so on.
 _TOML_DEEP_NAME = re.compile(
-    r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){100}""", re.M
+    r"""(?:^|[\[{,])(?:[ \t]*+(?:"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+'|[\w-]++)[ \t]*+\.){50}""", re.M
 )
-"""The parser's time and memory grow with the square of a dotted name's length."""
+"""The parser's time and memory grow with the square of a dotted name's length.
+
+A file of 100 kB takes 110 MB if its names have 99 dots. tomli's own limit is 1,000.
+"""
 _YAML_TAG = "tag:yaml.org,2002:"
 # A directive that abbreviates tags, such as `%TAG !e! tag:example.com,2000:`.
 _TAG_DIRECTIVE = re.compile(rb"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
@@ -180,6 +182,7 @@ def _json_locations(text: str) -> Iterator[tuple[int, int]]:
 
 def _parse_toml(text: str, out: Collector) -> Any:
     """Integers and dates lose their spelling, and floats their underscores."""
+    import tomli  # here, so that the other formats don't pay for loading it
 
     def build(value: Any, line: int) -> Any:
         if isinstance(value, dict):
@@ -207,7 +210,7 @@ def _parse_toml(text: str, out: Collector) -> Any:
         for name in _TOML_NAME.findall(content):
             lines_of[name.strip("\"'")].append(number)
     try:
-        return build(tomllib.loads(text, parse_float=parse_float), line=1)
+        return build(tomli.loads(text, parse_float=parse_float), line=1)
     except ValueError as error:
         at = re.search(r"\(at line (\d+)", str(error))
         line = int(at[1]) if at else text.rstrip().count("\n") + 1

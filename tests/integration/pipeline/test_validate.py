@@ -207,6 +207,10 @@ HOSTILE = {
     "long name.json": json.dumps({LONG: dict.fromkeys(NAMES, 1)}),
     "long name.toml": f"[{LONG}]\n" + "".join(f"{name}=1\n" for name in NAMES),
     "dots.toml": "a." * 50_000 + "a=1",
+    "dots below dots.toml": f"[{'a.' * 99}a]\n"
+    + "".join(f"{name}.{'a.' * 98}a=[]\n" for name in NAMES[:480])
+    + "[b]",
+    "dots in a table.toml": "a={ # b\n" + "a." * 49_000 + "a=1}",
     "long number.toml": "a=0x" + "f" * 50_000,
     "directives.yml": "a: 1\n" + "---\n%a\n" * 10_000,
     "spaces.env": "a=1" + " " * 100_000 + "b",

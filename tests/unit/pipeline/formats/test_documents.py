@@ -75,6 +75,11 @@ VALID = [
     ("a.properties", "a=\\u00e4\r\n! c\nb.c : ä\\\n  x\nd", {"a": "ä", "b.c": "äx", "d": ""}),
     ("a.toml", "f = 1_000.50", {"f": "1000.50"}),
     (
+        "a.toml",  # all that is new in TOML 1.1
+        'db = {\n  at = 07:32, # c\n  s = "\\e\\x41",\n}\nt = 1979-05-27 07:32Z',
+        {"db/at": "07:32:00", "db/s": "\x1bA", "t": "1979-05-27T07:32:00Z"},
+    ),
+    (
         ".env",
         r"A='a\\b\n'" "\n" r"export B = 'it\'s\\' # 'c'" "\n" r'C="a\\b"' "\nD=x='y'",
         {"A": r"a\\b\n", "B": r"it's\\", "C": r"a\b", "D": "x='y'"},
@@ -149,6 +154,9 @@ def test_values_are_stored_as_written(
         ("a.yml", "secret", [1], "expected a map"),
         ("a.toml", "a = 1\nb = secret", [2], "not TOML"),
         ("a.toml", 'b = 0\n"a/b" = 1\n[a]\nb = 2', [4], "a.toml:2 and a.toml:4"),
+        ("a.toml", '"a/b" = 1\na = {\n  b = 2,\n}', [3], "a.toml:1 and a.toml:3"),
+        ("a.toml", "a = { # c\n" + "b." * 50 + "b = 1}", [2], "nested too deeply"),
+        ("a.toml", "a = " + "{b = [\n" * 50_000, [1], "nested too deeply"),
         ("a.env", "A=1\n\nsecret\nB='secret\n", [3, 4], "expected NAME=VALUE"),
         ("a.properties", "a=\\\n1\nb=\\usecret\n\nc=C:\\users", [3, 5], "invalid \\u escape"),
         ("a.json", '[{"key":"a","flags":0,"value":"secret!"},\n{"key":"b"}]', [1, 2], "base64"),
