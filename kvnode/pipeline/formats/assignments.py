@@ -1,6 +1,9 @@
 """Reads and writes the formats with one assignment per line: .env and Java's .properties.
 
 An import stores names and values as written. `${X}` is not expanded, and dots stay dots.
+
+Each part of `cat a.env b.env` may start with a byte order mark (BOM). So a BOM is skipped at the
+start of any line, unless that line continues a value.
 """
 
 from __future__ import annotations
@@ -11,18 +14,24 @@ from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 
 import javaproperties
-from dotenv.parser import parse_stream
+from dotenv.parser import Binding, parse_stream
 
 from kvnode.base.errors import CallerError
 from kvnode.pipeline.errors import PipelineError
+from kvnode.pipeline.formats.detection import BOM
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.source.collector import Collector, Record
 from kvnode.sidecar.variables import as_variables
 
-_NOT_PROPERTIES = re.compile(rb"\0|^<{7} ", re.MULTILINE)
+_LINE_START = rb"^(?:%s)*+" % BOM
+_NOT_PROPERTIES = re.compile(rb"\0|%s<{7} " % _LINE_START, re.MULTILINE)
 """Binary data, or a merge conflict. The parser would turn both into keys."""
-_SPRING_PROFILE = re.compile(rb"^[ \t]*spring\.(config\.activate\.|profiles[ \t]*[=:])", re.M)
-_SPRING_SEPARATOR = re.compile(rb"^[#!]---[ \t\r]*$", re.MULTILINE)
+_SPRING_PROFILE = re.compile(
+    _LINE_START + rb"[ \t]*spring\.(config\.activate\.|profiles[ \t]*[=:])", re.MULTILINE
+)
+_SPRING_SEPARATOR = re.compile(_LINE_START + rb"[#!]---[ \t\r]*$", re.MULTILINE)
+_LEADING_BOMS = re.compile(r"\ufeff(?<![^\r\n]\ufeff)\ufeff*+")
+"""BOMs at the start of a line. The search is fastest if the pattern starts with a character."""
 _LONG_SPACE = re.compile(r"[^\S\r\n]{500}")
 """The time that the parser of .env takes grows with the square of a run of spaces."""
 _SINGLE_QUOTED = re.compile(r"[^=]*=[^\S\r\n]*'((?:\\.|[^'\\])*+)'", re.DOTALL)
@@ -36,19 +45,41 @@ def read_env(data: bytes, folder: bytes, out: Collector) -> None:
         return text.encode(errors="surrogateescape")
 
     whole = data.decode(errors="surrogateescape")
-    if spaces := _LONG_SPACE.search(whole):
+    blanked = _LEADING_BOMS.sub(lambda boms: " " * len(boms[0]), whole)
+    if spaces := _LONG_SPACE.search(blanked):
         out.reject(whole.count("\n", 0, spaces.start()) + 1, "500 or more spaces in a row")
         return
-    for binding in parse_stream(io.StringIO(whole)):
+    bindings = parse_stream(io.StringIO(blanked))
+    for binding in bindings if blanked == whole else _with_boms_in_values(bindings, whole):
         text, line = binding.original
         line += text.removesuffix(text.lstrip()).count("\n")  # it includes earlier blank lines
         if binding.key is not None and binding.value is not None:
             out.charge(len(folder), line)
+            if not binding.key.isprintable():
+                out.warn_of_invisible(line, binding.key)
             quoted = _SINGLE_QUOTED.match(text)
             value = quoted[1].replace("\\'", "'") if quoted else binding.value
             out.add_assignment(folder, encode(binding.key), encode(value), line)
         elif binding.error or binding.key is not None:
             out.reject(line, "expected NAME=VALUE; check the = and the quotes", encode(text))
+
+
+def _with_boms_in_values(bindings: Iterable[Binding], whole: str) -> Iterator[Binding]:
+    """Restores the BOMs inside quotes. `bindings` are those of `whole` with spaces for its BOMs.
+
+    Only the parser knows which lines continue a quoted value. So each binding that had a BOM after
+    its first word is parsed again, from the real text.
+    """
+    end = 0
+    for binding in bindings:
+        blanked, line = binding.original
+        end += len(blanked)
+        indent = len(blanked) - len(blanked.lstrip())
+        real = blanked[:indent] + whole[end - len(blanked) + indent : end]
+        if real != blanked:
+            binding = next(parse_stream(io.StringIO(real)))
+            binding = binding._replace(original=binding.original._replace(line=line))
+        yield binding
 
 
 def split_properties(data: bytes) -> list[tuple[int, bytes]]:
@@ -67,24 +98,29 @@ def read_properties(data: bytes, folder: bytes, out: Collector, line: int = 1) -
         out.reject(data.count(b"\n", 0, junk.start()) + line, f"not a .properties file: {what}")
         return
     try:
-        text = data.decode()
+        text, bom = data.decode(), BOM.decode()
     except UnicodeDecodeError:
-        text = data.decode("latin-1")
-    for number, logical in _logical_lines(text, line):
+        text, bom = data.decode("latin-1"), BOM.decode("latin-1")
+    for number, logical in _logical_lines(text, line, bom):
         try:
             element = next(javaproperties.parse(logical), None)
             if isinstance(element, javaproperties.KeyValue):
                 name = element.key.encode()
                 out.charge(len(folder), number)
+                if not element.key.isprintable():
+                    out.warn_of_invisible(number, element.key)
                 out.add_assignment(folder, name, element.value.encode(), number)
         except (javaproperties.InvalidUEscapeError, UnicodeEncodeError):
             out.reject(number, "invalid \\u escape; write a backslash as \\\\", logical.encode())
 
 
-def _logical_lines(text: str, first: int) -> Iterator[tuple[int, str]]:
+def _logical_lines(text: str, first: int, bom: str) -> Iterator[tuple[int, str]]:
     """Joins continued lines, for which the parser needs quadratic time. Leaves out comments."""
     parts: list[str] = []
+    boms = re.compile(f"^(?:{bom})++")
     for number, line in enumerate(chain(io.StringIO(text, newline=None), [""]), first):
+        if bom in line and not parts:
+            line = boms.sub("", line)
         line = line.removesuffix("\n").lstrip(" \t\f")
         if not parts and line[:1] in ("", "#", "!"):
             continue

@@ -61,6 +61,8 @@ A file of 100 kB takes 110 MB if its names have 99 dots. tomli's own limit is 1,
 _YAML_TAG = "tag:yaml.org,2002:"
 # A directive that abbreviates tags, such as `%TAG !e! tag:example.com,2000:`.
 _TAG_DIRECTIVE = re.compile(rb"%TAG[ \t]+![\w!-]*[ \t]+[!-~]*")
+# A byte order mark before a line's content. libyaml skips it, but counts it as a column.
+_INDENTING_BOM = re.compile(rb"\n%s[ \t]*+[^#\r\n]" % codecs.BOM_UTF8)
 _DIRECTIVES_MAX = 100
 _DIRECTIVE_BYTES_MAX = 200
 _NODE_BYTES = 64  # what an alias is charged for each node, besides its text
@@ -105,6 +107,8 @@ def read_settings(path: str, format: str) -> Map:
 def _map(entries: Iterable[Entry], out: Collector) -> Map:
     tree = Map()
     for entry in entries:
+        if not entry.name.isprintable():
+            out.warn_of_invisible(entry.line, entry.name)
         earlier = tree.entries.get(entry.name)
         if earlier and not out.override:
             out.reject_duplicate(f"the name {entry.name}", earlier, entry)
@@ -244,6 +248,12 @@ class _YamlParser:
 
     def documents(self) -> list[Entry]:
         roots = []
+        if bom := _INDENTING_BOM.search(self._data):
+            self._out.warn(
+                self._data.count(b"\n", 0, bom.end()) + 1,
+                "this line starts with a byte order mark (U+FEFF), which counts as indentation, "
+                "so its name may land in the section above; remove that character",
+            )
         try:
             self._next = _event_reader(self._data)
             while not isinstance(event := self._next(), yaml.StreamEndEvent):

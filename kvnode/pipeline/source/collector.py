@@ -27,6 +27,7 @@ from kvnode.client.recipes.nested_data import escape_name
 from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
+from kvnode.pipeline.source.invisible_characters import invisible_code_points
 from kvnode.pipeline.source.keyless_files import KeylessFiles
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.warning_lines import WarningLines
@@ -327,6 +328,16 @@ class Collector:
     def warn(self, line: int, text: str, kind: str = "") -> None:
         """Reports something about input that is accepted. Texts that vary need a common `kind`."""
         self._warnings.add(place(self.file_names[self.file], line), text, kind)
+
+    def warn_of_invisible(self, line: int, name: str) -> None:
+        """Warns if a name has an invisible character. A printable name needs no call."""
+        if codes := invisible_code_points(name):
+            self.warn(
+                line,
+                f"the name {name} has an invisible character ({', '.join(codes)}), "
+                "so programs may not find it; remove that character",
+                kind=codes[0],
+            )
 
     def warn_of_path(self, path: str, text: str) -> None:
         """Like `warn`, for another file than the current one."""

@@ -364,6 +364,8 @@ class _FileReader:
         if self._shape.file_names is False:
             stem = ""
         folder = os.fsencode(stem + "/") if stem else b""
+        if not stem.isprintable() and format not in _DUMPS:
+            out.warn_of_invisible(0, stem)
         if format in _DUMPS:
             _DUMPS[format](data, out)
         elif format == "env":

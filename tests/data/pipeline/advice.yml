@@ -165,6 +165,13 @@
   new_arguments: a.yml a-prod.yml --override
   expected: {d: z}
 
+- advice: remove that character
+  files: {a.env: "c\u200b=x"}
+  arguments: a.env
+  status: 0
+  repair: echo c=x > a.env
+  expected: {c: x}
+
 - advice: write both in the same way
   files: {a.yml: "c: {d: x}", b.yml: "c.d: z"}
   arguments: a.yml b.yml --override

@@ -49,7 +49,8 @@ def test_generated_documents(data: dict, lists: str, json_depth: int | None) -> 
             path = Path(folder, f"a.{format}")
             path.write_bytes(text)
             contents = read(Files(path, exact=True, lists=lists, json_depth=json_depth), b"/p/")
-        assert contents.problems == contents.warnings == []
+        assert not contents.problems
+        assert all("has an invisible character" in warning for warning in contents.warnings)
         return contents
 
     stored = imported(json.dumps(data).encode(), "json")

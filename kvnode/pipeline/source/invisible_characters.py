@@ -1,0 +1,34 @@
+"""Finds the characters of a name that its author can't see, such as a zero-width space.
+
+They come from pasted text, and from concatenated files. The key then looks right, but no program
+finds it. All of them are *format characters*, Unicode's category Cf. Some scripts and emoji are
+spelled with such characters, so those don't count where they are needed.
+"""
+
+from __future__ import annotations
+
+import re
+from unicodedata import category
+
+# The blocks of the scripts that join or stack their letters, such as Arabic and those of India.
+_JOINING = (
+    r"\u0590-\u109f\u1700-\u1c4f\u2d30-\u2d7f\ua800-\uabff\ufb1d-\ufdff\ufe70-\ufefc"
+    r"\U00010a00-\U00011fff\U0001e900-\U0001e95f"
+)
+_EMOJI = r"\u2190-\u2bff\ufe0f\U0001f000-\U0001faff"
+# The `re` module compiles this on first use, which most imports never reach.
+_NEEDED = rf"""(?x)
+    (?<=[\w{_JOINING}]) [\u200c\u200d\u180e]{{1,3}} (?=[{_JOINING}])  # joiners inside a word
+    | (?<=[{_JOINING}]) \u200d           # a joiner changes the shape of a word's last letter
+    | (?<=[{_JOINING}]) (?<!\w) \u200c   # so does a non-joiner after a mark, such as a virama
+    | (?<=[{_EMOJI}]) \u200d (?=[{_EMOJI}])
+    | (?<=\U0001f3f4) [\U000e0030-\U000e007a]{{3,7}} \U000e007f        # the flag of a region
+    | [\u0600-\u0605\u06dd\u070f\u0890\u0891\u08e2\U000110bd\U000110cd]  # these are visible
+    | (?<=[\U00013000-\U0001343f]) [\U00013430-\U0001343f]             # arranges hieroglyphs
+"""
+
+
+def invisible_code_points(name: str) -> list[str]:
+    """Returns each format character that a name has no need for, once, as in ["U+200B"]."""
+    characters = dict.fromkeys(re.sub(_NEEDED, "", name))
+    return [f"U+{ord(character):04X}" for character in characters if category(character) == "Cf"]

@@ -1,0 +1,173 @@
+"""Byte order marks at the start of a line, and invisible characters in names."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvnode.pipeline import Files, validate
+from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
+
+BOM = "\ufeff"
+ENV_LINES = [
+    "A=1",
+    "export B=2",
+    "  C = 3 # c",
+    "'D'=4",
+    "# E=5",
+    "",
+    f"F={BOM}6",
+    f'export G="7\n{BOM}H=8\n{BOM}"',
+    f"I='9\\\\\n{BOM}{BOM}# 10'",
+    "invalid",
+]
+PROPERTIES_LINES = ["a=1", "  b : 2", "# c=3\\", "! d=4", "", f"e={BOM}5", f"f=6\\\n{BOM}g=7", "h"]
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("a.env", f"{BOM}A=1\n{BOM}B=2\n", {"A": "1", "B": "2"}),
+        ("a.properties", f"{BOM}A=1\n{BOM}B=2\n", {"A": "1", "B": "2"}),
+        ("a.env", f'A=1\n{BOM}B="2\n{BOM}C=3"', {"A": "1", "B": f"2\n{BOM}C=3"}),
+        ("a.env", f"A=1\n{BOM}B='2\n{BOM}C=3'", {"A": "1", "B": f"2\n{BOM}C=3"}),
+        ("a.properties", f"A=1\\\n{BOM}B=2", {"A": f"1{BOM}B=2"}),
+        ("a.properties", b"A=\xe4\n\xef\xbb\xbfB=2", {"A": "ä", "B": "2"}),
+    ],
+)
+def test_a_byte_order_mark_is_skipped_outside_values(
+    name: str, text: str | bytes, expected: dict[str, str]
+) -> None:
+    contents = read_text(text, name)
+    assert contents.problems == contents.warnings == []
+    assert {key.decode(): value.decode() for key, value in pairs(contents).items()} == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "lines"), [("a.env", ENV_LINES), ("a.properties", PROPERTIES_LINES)]
+)
+@given(data=st.data(), newline=st.sampled_from(["\n", "\r\n", "\r"]))
+def test_concatenated_files_are_read_as_without_their_marks(
+    name: str, lines: list[str], data: st.DataObject, newline: str
+) -> None:
+    def outcome(parts: list[str]) -> object:
+        contents = read_text("\n".join(parts).replace("\n", newline), name, override=True)
+        return list(contents.records), contents.problems, contents.warnings
+
+    parts = data.draw(st.lists(st.sampled_from(lines)))
+    marked = [BOM * data.draw(st.integers(0, 2)) + part for part in parts]
+    assert outcome(marked) == outcome(parts)
+
+
+def test_a_byte_order_mark_hides_no_profile_and_no_merge_conflict() -> None:
+    text = f"a=1\n{BOM}#---\n{BOM}spring.config.activate.on-profile=prod\na=2"
+    Path("a.properties").write_text(text)
+    assert pairs(read(Files("a.properties", documents=[1]))) == {b"a": b"1"}
+    [problem] = read_text(f"a=1\n{BOM}<<<<<<< HEAD\n", "a.properties").problems
+    assert "merge conflict" in problem.reason
+
+
+@pytest.mark.parametrize("override", [False, True])
+@pytest.mark.parametrize(
+    ("name", "text", "code"),
+    [
+        ("a.env", "A=1\nB\u200b=secret", "200B"),
+        ("a.env", f"A=1\nexport {BOM}B=secret", "FEFF"),
+        ("a.properties", "a=1\n\u2060b=secret", "2060"),
+        ("a.properties", "a=1\n\\uFEFFb=secret", "FEFF"),
+        ("a.properties", f"a=1\nb\\\n{BOM}c=secret", "FEFF"),
+        ("a.properties", b"a=1\nb\xadc=secret", "00AD"),
+        ("a.yml", f"a: 1\nb{BOM}: secret", "FEFF"),
+        ("a.yml", "a: 1\nb\u200e: {c: secret, d: secret}", "200E"),
+        ("a.yml", "a: 1\nb: [{c\u200b: secret}]", "200B"),
+        ("a.json", '{"a": 1,\n"b\\u202e": "secret"}', "202E"),
+        ("a.toml", 'a = 1\n"b\U000e0041" = "secret"', "E0041"),
+    ],
+)
+def test_an_invisible_character_in_a_name_gets_a_warning(
+    name: str, text: str | bytes, code: str, override: bool
+) -> None:
+    write_files(".", {name: text})
+    found = validate(name, override=override)
+    [warning] = found.warnings
+    assert warning.startswith(f"{name}:2: ") and f"U+{code}" in warning
+    assert warning.isascii() and "secret" not in warning and found.keys >= 2
+
+
+def test_a_byte_order_mark_that_indents_yaml_gets_a_warning() -> None:
+    contents = read_text(f"a:\n{BOM}b: 1", "a.yml")
+    [warning] = contents.warnings
+    assert [*pairs(contents)] == [b"a/b"] and warning.startswith("a.yml:2: ")
+    assert not read_text(f"a:\n{BOM}# c\n{BOM}\nb: 1", "a.yml").warnings
+
+
+def test_the_name_of_a_null_that_removes_nothing_gets_a_warning() -> None:
+    write_files(".", {"a.yml": "token: dev", "b.yml": "token\u200b: null"})
+    [warning] = validate(["a.yml", "b.yml"], override=True).warnings
+    assert warning.startswith("b.yml:1: ") and "U+200B" in warning
+
+
+def test_a_file_name_gets_a_warning_if_it_enters_the_keys() -> None:
+    write_files("c", {"db\u200b.env": "A=1"})
+    [warning] = validate("c").warnings
+    assert "U+200B" in warning
+    assert not validate(Files("c", file_names=False)).warnings
+
+
+def test_each_character_gets_one_line() -> None:
+    found = validate({"s": {"a\u200b": 1, "b\u200b": 1, "c\u2060\u00ad": 1}})
+    first, second = found.warnings
+    assert "and 1 more" in first and "U+200B" in first and "U+2060, U+00AD" in second
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "a\u200db",
+        "a\u200cb",
+        "ключ\u200d",
+        "名\u200c前",
+        "\u200cنام",
+        "نام\u200c",
+        "نام\u200bها",
+        "a\u200d👩",
+        "👩\u200d",
+        "🏴\U000e0067",
+    ],
+    ids=ascii,
+)
+def test_a_joiner_that_joins_nothing_gets_a_warning(name: str) -> None:
+    assert validate({name: {"a": 1}}).warnings
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "می\u200cخواهم",  # Persian
+        "API\u200cها",  # a Persian suffix
+        "क्\u200dष",  # Devanagari
+        "র\u200d্যাব",  # Bengali
+        "ශ්\u200dරී",  # Sinhala
+        "അവന്\u200d",  # Malayalam, at the end of a word
+        "ಫೈಲ್\u200c",  # Kannada, at the end of a word
+        "ᠬᠠᠷ\u180eᠠ",  # Mongolian
+        "\u0600١٢",  # the Arabic number sign is a visible format character
+        "👩🏽\u200d💻",
+        "❤\ufe0f\u200d🔥",
+        "🏴\U000e0067\U000e0062\U000e0073\U000e0063\U000e0074\U000e007f",  # the flag of Scotland
+        "größe",
+    ],
+    ids=ascii,
+)
+def test_what_a_script_or_an_emoji_needs_gets_no_warning(name: str) -> None:
+    write_files("c", {"a.json": json.dumps({name: "a\u200bb"}), "b.env": f"{name}=a\u200bb"})
+    assert not validate("c").warnings
