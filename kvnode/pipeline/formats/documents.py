@@ -92,7 +92,7 @@ def parse(data: bytes, format: str, out: Collector, any_tags: bool = False) -> l
 
 def read_settings(path: str, format: str) -> Map:
     """Reads a file that holds one map, such as a schema. Errors: PipelineError, OSError."""
-    out = Collector(b"")
+    out = Collector(b"", offers_override=False)
     out.begin(path)
     data = Path(path).read_bytes().removeprefix(codecs.BOM_UTF8)
     with out.parsing(data):
@@ -105,13 +105,18 @@ def read_settings(path: str, format: str) -> Map:
 
 
 def _map(entries: Iterable[Entry], out: Collector) -> Map:
+    """With `override`, a repeated name replaces a value, but never a section."""
     tree = Map()
+    # In `s: 1`, `s: {p: 1}`, `s: {q: 2}`, the last error must name the section that would be lost.
+    repeats: dict[str, Entry] = {}
     for entry in entries:
         if not entry.name.isprintable():
             out.warn_of_invisible(entry.line, entry.name)
         earlier = tree.entries.get(entry.name)
-        if earlier and not out.override:
-            out.reject_duplicate(f"the name {entry.name}", earlier, entry)
+        if earlier and (not out.override or out.is_section(earlier.value)):
+            out.reject_duplicate(f"the name {entry.name}", repeats.get(entry.name, earlier), entry)
+            if out.is_section(entry.value):
+                repeats[entry.name] = entry
         else:
             tree.entries[entry.name] = entry
     return tree

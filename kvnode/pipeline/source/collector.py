@@ -29,6 +29,7 @@ from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
 from kvnode.pipeline.source.invisible_characters import invisible_code_points
 from kvnode.pipeline.source.keyless_files import KeylessFiles
+from kvnode.pipeline.source.shape import Shape
 from kvnode.pipeline.spool import Spool, key_of, merge_runs
 from kvnode.pipeline.warning_lines import WarningLines
 
@@ -101,6 +102,7 @@ class Collector:
         progress: Progress = no_progress,
         *,
         override: bool = False,
+        offers_override: bool = True,
         skip_invalid: bool = False,
         record_bytes_max: int = sys.maxsize,
         checks_files: bool = False,
@@ -109,6 +111,7 @@ class Collector:
         self.prefix = prefix
         self.override = override
         self.exact = False  # whether the values of settings are JSON, and their names escaped
+        self.numbered_lists = False  # whether each item of a list gets a key
         # Whether a file is parsed even if it is stored as one value.
         self.checks_files = checks_files or for_schema
         self.contents = SourceContents()
@@ -119,6 +122,7 @@ class Collector:
         self._warnings = WarningLines()
         self._overridden_files: set[tuple[int, int]] = set()
         self._progress = progress
+        self._offers_override = offers_override  # whether the flag would apply to these files
         self._skip_invalid = skip_invalid
         self._record_bytes_max = record_bytes_max
         self._keeps_layers = override or for_schema
@@ -141,6 +145,12 @@ class Collector:
     def is_compressed(self) -> bool:
         """Whether the current file is gzip."""
         return self.file in self._compressed_files
+
+    def is_section(self, tree: object) -> bool:
+        """Returns whether a tree has keys below it, unlike a scalar or a list stored as JSON."""
+        if isinstance(tree, List) and not self.numbered_lists:
+            return False
+        return isinstance(tree, Map) and bool(tree.entries)
 
     def overridden_files(self) -> set[tuple[int, int]]:
         """Returns the numbers of each earlier and later file, if the later one replaced a value."""
@@ -259,9 +269,10 @@ class Collector:
         """Counts a key that is left out because it has a lease."""
         self.contents.leased += 1
 
-    def mark_exact(self) -> None:
-        """Notes that the import is exact."""
-        self.exact = True
+    def mark_shape(self, shape: Shape) -> None:
+        """Notes the options that decide which keys the files become."""
+        self.exact = bool(shape.exact)
+        self.numbered_lists = shape.lists in ("numbered", "padded")
 
     def mark_piped(self) -> None:
         """Notes that a part of the source comes from a pipe."""
@@ -314,6 +325,10 @@ class Collector:
         advice = "remove one, or let the later one win with --override"
         if isinstance(earlier.value, List) and isinstance(later.value, List):
             advice = "lists are never joined, so move all items into one of them"
+        elif self.is_section(earlier.value):
+            advice = "the second would drop the keys below the first, so merge them, or remove one"
+        elif not self._offers_override:
+            advice = "remove one"
         elif later.file in self.contents.table_files:
             advice = f"add a field to --key-template, {advice}"
         reason = f"{what} is given twice, at {' and '.join(places)}; {advice}"

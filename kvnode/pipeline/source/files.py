@@ -132,8 +132,7 @@ def read_nested(data: Mapping[Any, Any], out: Collector, shape: Shape) -> None:
     Errors: SourceError, TypeError or ValueError if JSON can't hold the data.
     """
     text = python_data.encode_nested(data, bool(shape.exact))
-    if shape.exact:
-        out.mark_exact()
+    out.mark_shape(shape)
     # The data is no file, so the source does not keep what KeylessFiles learns about it.
     reader = _FileReader(Files(format="json"), shape, KeylessFiles(), out)
     reader.read(BytesIO(text), python_data.DATA_NAME, name="")
@@ -154,8 +153,7 @@ def read_files(files: Files, out: Collector, shape: Shape = NO_OPTIONS) -> None:
     )
     shape, ignored = _read_folder_options(files, combine(files.shape, shape), finder, out)
     shape.check()
-    if shape.exact:
-        out.mark_exact()
+    out.mark_shape(shape)
     matchers = {folder: ignore_matcher(patterns) for folder, patterns in ignored.items()}
     keyless = out.contents.keyless_files = KeylessFiles(shape, has_layers=out.override)
     reader = _FileReader(files, shape, keyless, out)
@@ -443,7 +441,7 @@ class _FileReader:
     def _check_whole_file(self, data: bytes, path: str, name: str) -> None:
         """Parses a file by its extension, only to find its faults and to show it to a schema."""
         format = detection.by_name(path)
-        scratch = Collector(b"")
+        scratch = Collector(b"", override=self._out.override)
         scratch.begin_same_file(self._out)
         with scratch.parsing(data):
             if format in _TREES:

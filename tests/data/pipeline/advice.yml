@@ -165,6 +165,13 @@
   new_arguments: a.yml a-prod.yml --override
   expected: {d: z}
 
+- advice: would drop the keys below the first, so merge them
+  files: {a.yml: "c: {d: x}\nc: {e: z}"}
+  arguments: a.yml --override
+  status: 3
+  repair: "echo 'c: {d: x, e: z}' > a.yml"
+  expected: {c/d: x, c/e: z}
+
 - advice: remove that character
   files: {a.env: "c\u200b=x"}
   arguments: a.env

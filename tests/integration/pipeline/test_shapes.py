@@ -110,7 +110,6 @@ def test_the_file_of_options_only_shapes_keys(text: str) -> None:
         (["a: {x: 1}\nb: 1", "a: off\nb: {x: 1}"], {"a": "off", "b/x": "1"}),
         (["l: [a, b, c]", "l: [d]"], {"l/0": "d"}),
         (["a: &a {x: 1}\nb: *a", "a: {x: 2}"], {"a/x": "2", "b/x": "1"}),
-        (["a: {x: 1}\na: {y: 1}"], {"a/y": "1"}),
     ],
 )
 def test_layers_merge_as_in_helm(layers: list[str], expected: dict[str, str]) -> None:
