@@ -142,7 +142,7 @@ FILE_FLAGS = (
     switch("strip-newline", "With --format files, drop the newline at the end of each file"),
     switch("allow-encrypted", "Publish encrypted files and Git LFS pointers as they are"),
     switch("allow-links", "Follow links that lead out of the source"),
-    switch("override", "Merge later files over earlier ones, as Helm does"),
+    switch("override", "Merge later files over earlier ones; null removes a key"),
     Flag("schema", "A JSON Schema that the whole source must match", default=None, metavar="FILE"),
     size(
         "max-record-bytes",

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -127,20 +127,63 @@ def below(names: list[str], entry: Entry) -> Any:
     return tree
 
 
+@dataclass(slots=True)
+class Removals:
+    """The nulls of all patches, as a tree of names. A set of paths would repeat each deep path."""
+
+    file: int = -1
+    """The number of the last file that had a null here, or -1."""
+    children: dict[str, Removals] = field(default_factory=dict)
+
+    def child(self, name: str) -> Removals:
+        """Returns the node for a name, and adds it if it is missing."""
+        return self.children.setdefault(name, Removals())
+
+    def last_file(self, names: Iterable[str]) -> int:
+        """Returns the number of the last file that removed this path or a part above it, or -1."""
+        node, last = self, -1
+        for name in names:
+            if name not in node.children:
+                break
+            node = node.children[name]
+            last = max(last, node.file)
+        return last
+
+
 class Layers:
-    """Merges trees as Helm merges values: maps merge, null removes, and the rest replaces."""
+    """Merges trees: maps merge, and anything else replaces what is beneath it.
+
+    With `as_patch`, a document that lands on earlier data is a JSON Merge Patch (RFC 7396): each
+    null outside a list removes its name. In any other document, null is an ordinary value.
+    """
 
     def __init__(self) -> None:
         self.root = Map()
         self.replaced: list[tuple[Entry, Entry]] = []
         """Each entry that is no longer in `root`, with the one that took its place."""
-        self._removed: set[tuple[str, ...]] = set()
+        self.removals = Removals()
+        self.has_removals = False  # `removals` also has a node for each map without a null
 
-    def add(self, layer: Map) -> None:
-        """Puts a layer on top of the earlier ones."""
-        self._merge(self.root, layer, ())
+    def add(self, layer: Map, as_patch: bool = False) -> None:
+        """Puts a layer on top of the earlier ones. It is a document, or the folders above one."""
+        is_patch = as_patch and self._has_data_beneath(layer)
+        self._merge(self.root, layer, self.removals if is_patch else None)
 
-    def _merge(self, into: Map, layer: Map, path: tuple[str, ...]) -> None:
+    def _has_data_beneath(self, layer: Map) -> bool:
+        """Returns whether an earlier layer has set or removed the place of this one's document."""
+        if layer.is_document:
+            return self.root.is_document or bool(self.root.entries)
+        names = []
+        beneath: Any = self.root
+        while not layer.is_document:  # a folder has only the entry that leads to the document
+            [entry] = layer.entries.values()
+            names.append(entry.name)
+            old = beneath.entries.get(entry.name) if type(beneath) is Map else None
+            layer, beneath = entry.value, old.value if old else None
+        return beneath is not None or self.removals.last_file(names) >= 0
+
+    def _merge(self, into: Map, layer: Map, removals: Removals | None) -> None:
+        """`removals` is the node for `into` if the layer is a patch, and otherwise None."""
         into.is_document |= layer.is_document
         for name, entry in layer.entries.items():
             old = into.entries.get(name)
@@ -150,11 +193,10 @@ class Layers:
             if type(entry.value) is Map:
                 if old is None or type(old.value) is not Map:
                     old = into.entries[name] = entry._replace(value=Map())
-                self._merge(old.value, entry.value, (*path, name))
-            elif is_null(entry.value) and (old or (*path, name) in self._removed):
-                # A null with nothing to remove is an ordinary value. `_removed` keeps a second null
-                # from bringing back, as such a value, what the first one has removed.
+                self._merge(old.value, entry.value, removals and removals.child(name))
+            elif removals and is_null(entry.value):
                 into.entries.pop(name, None)
-                self._removed.add((*path, name))
+                removals.child(name).file = entry.file
+                self.has_removals = True
             else:
                 into.entries[name] = entry

@@ -103,7 +103,7 @@ def plan(
     exclude: patterns of keys that prune leaves alone, such as "team/**". Those in a source
         directory's .kvnode.yml are added.
     skip_existing: keep the value of each key that exists.
-    override: later files are layers over earlier ones, as in Helm. The later value of a key wins.
+    override: later files are layers over earlier ones. The later value wins, and null removes.
         `apply` refuses to write a key if a later layer gave no keys, and may have held it.
     exact, lists, json_depth: how nested data and files become keys, as for `Files`. With `exact`,
         every mapping is nested data, such as the result of `Mirror.nested(exact=True)`.

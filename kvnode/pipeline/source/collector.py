@@ -23,7 +23,7 @@ import msgspec
 
 from kvnode.base.limits import PIPELINE_RUN_BYTES
 from kvnode.base.progress import Progress, no_progress
-from kvnode.client.recipes.nested_data import escape_name
+from kvnode.client.recipes.nested_data import escape_name, unescape_name
 from kvnode.pipeline.errors import OptionError, Problem, SourceError, place
 from kvnode.pipeline.formats.tree import DocumentError, Entry, Layers, List, Map
 from kvnode.pipeline.keys import key_below, printable
@@ -213,11 +213,11 @@ class Collector:
                 raise DocumentError(0, _EXPANDS_TOO_MUCH)
             raise DocumentError(line, "long names or aliases make the document too large")
 
-    def add_layer(self, layer: Map) -> None:
+    def add_layer(self, layer: Map, as_patch: bool = False) -> None:
         """Adds the tree of the current file to `layers`, if they are needed."""
         if self._keeps_layers:
             self.layered_files.add(self.file)
-            self.layers.add(layer)
+            self.layers.add(layer, as_patch)
 
     def claim_list(self, name: bytes, entry: Entry) -> bool:
         """Records a list's name. If an earlier list has it, reports that and returns False.
@@ -367,6 +367,8 @@ class Collector:
         """Returns all that was collected. Errors: SourceError."""
         self._end_run()
         self.contents.records = self._merge_runs() if len(self._runs) > 1 else self._spool
+        if self.layers.has_removals and len(self.layered_files) < len(self.file_names):
+            self.contents.records = self._without_removed(self.contents.records)
         problems = self.contents.problems
         if any(problem.unreadable or not self._skip_invalid for problem in problems):
             raise SourceError(problems)
@@ -379,6 +381,22 @@ class Collector:
             records.extend(self._sorted_unique(batch))
             self._progress("sorting", records.item_count, self._spool.item_count)
         return records
+
+    def _without_removed(self, records: Spool[Record]) -> Spool[Record]:
+        """Applies the nulls of patches to the earlier files that are no documents, such as .env."""
+
+        def is_removed(record: Record) -> bool:
+            if record.file in self.layered_files:
+                return False
+            names = record.key.removeprefix(self.prefix).split(b"/")
+            if self.exact:
+                names = [*map(unescape_name, names)]
+            return self.layers.removals.last_file(map(os.fsdecode, names)) > record.file
+
+        kept = Spool(list[Record])
+        for page in records.pages():
+            kept.extend([record for record in page if not is_removed(record)])
+        return kept
 
     def _end_run(self) -> None:
         if records := self._sorted_unique(self._run):

@@ -419,7 +419,7 @@ class _FileReader:
             out.reject(root.line, "--json-depth 0 needs a folder, whose file names are the keys")
         else:
             layer = tree.below(names, root)
-            out.add_layer(layer)
+            out.add_layer(layer, as_patch=out.override)
             if not out.override:  # otherwise later layers may still change it
                 flatten(layer, self._shape, out)
             return bool(root.value.entries)

@@ -104,7 +104,8 @@ def test_the_file_of_options_only_shapes_keys(text: str) -> None:
         (["debug: {token: dev}\nb: 1", "debug: null"], {"b": "1"}),
         (["a: 1", "a: ~", "a:"], {}),
         (["a: {x: 1}", "a: null", "a: {y: 1}"], {"a/y": "1"}),
-        (["b: 1", "a: null"], {"a": "null", "b": "1"}),
+        (["b: 1", "a: null"], {"b": "1"}),
+        (["a: null", "b: 1"], {"a": "null", "b": "1"}),
         (["limits: {}", "limits: {cpu: 1}"], {"limits/cpu": "1"}),
         (["limits: {cpu: 1}", "limits: {}"], {"limits/cpu": "1"}),
         (["a: {x: 1}\nb: 1", "a: off\nb: {x: 1}"], {"a": "off", "b/x": "1"}),
@@ -112,7 +113,7 @@ def test_the_file_of_options_only_shapes_keys(text: str) -> None:
         (["a: &a {x: 1}\nb: *a", "a: {x: 2}"], {"a/x": "2", "b/x": "1"}),
     ],
 )
-def test_layers_merge_as_in_helm(layers: list[str], expected: dict[str, str]) -> None:
+def test_later_layers_are_merge_patches(layers: list[str], expected: dict[str, str]) -> None:
     write_files(".", files := {f"{number}.yml": text for number, text in enumerate(layers)})
     assert keys(*files, override=True, lists="numbered") == expected
 

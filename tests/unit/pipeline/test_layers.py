@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import copy
+import json
 from pathlib import Path
 from typing import Any
 
+import json_merge_patch
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from kvnode.pipeline import Files, PipelineError, SourceError, validate
 from tests.support.files.pipeline_sources import pairs, read, read_text, write_files
@@ -88,3 +93,85 @@ def test_override_is_not_advised_for_options_and_schemas() -> None:
     for source, schema in ("c", None), ({"a": 1}, "s.yml"):
         with pytest.raises(PipelineError, match=r"given twice, .*; remove one$"):
             validate(source, schema=schema)
+
+
+# --- JSON Merge Patch -----------------------------------------------------------------------------
+
+
+def maps_of(values: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
+    return st.dictionaries(st.sampled_from("abc"), values)
+
+
+DOCUMENTS = maps_of(
+    st.recursive(
+        st.sampled_from([None, None, 0, False, "", "null"]),
+        lambda values: maps_of(values) | st.lists(values, max_size=2),
+        max_leaves=6,
+    )
+)
+
+
+@settings(suppress_health_check=[HealthCheck.too_slow], deadline=None)
+@given(
+    layers=st.lists(DOCUMENTS, min_size=1, max_size=4),
+    options=st.sampled_from([{}, {"exact": True}, {"lists": "numbered"}, {"json_depth": 1}]),
+)
+def test_layers_merge_as_a_library_of_rfc_7396_does(
+    layers: list[dict[str, Any]], options: dict[str, Any]
+) -> None:
+    texts = [*map(json.dumps, layers)]
+    paths = [f"{number}/a.json" for number in range(len(layers))]
+    write_files(".", dict(zip(paths, texts, strict=True)))
+    result = json_merge_patch.merge(*copy.deepcopy(layers))
+    write_files(".", {"result/a.json": json.dumps(result), "all.yml": "\n---\n".join(texts)})
+
+    expected = pairs(read(Files("result/a.json", **options)))
+    assert pairs(read(Files(*paths, **options), override=True)) == expected
+    assert pairs(read(Files("all.yml", documents="all", **options), override=True)) == expected
+    folders = [Path(path).parent for path in paths]
+    expected = pairs(read(Files("result", **options)))
+    assert pairs(read(Files(*folders, **options), override=True)) == expected
+
+
+@pytest.mark.parametrize("null", ["null", "~", "", "!!null ''"])
+def test_a_null_makes_no_key(null: str) -> None:
+    write_files(".", {"a.yml": "s: {p: 1}", "b.yml": f"s:\n  gone: {null}\nnew: {{q: 2, r: ~}}"})
+    assert merged("a.yml", "b.yml") == {"s/p": "1", "new/q": "2"}
+
+
+def test_a_document_with_nothing_beneath_it_keeps_its_nulls() -> None:
+    files = ["base/eu/a.yml", "base/eu/b.yml", "prod/eu/a.yml", "prod/eu/c.yml"]
+    write_files(".", {name: f"n{number}: null" for number, name in enumerate(files)})
+    assert merged("base", "prod") == {"eu/a/n0": "null", "eu/b/n1": "null", "eu/c/n3": "null"}
+
+
+def test_a_file_and_a_folder_patch_each_other() -> None:
+    write_files(".", {"all.yml": "db: {a: 1, b: null}", "c/db.yml": "c: 1\nd: null"})
+    assert merged("all.yml", "c") == {"db/a": "1", "db/b": "null", "db/c": "1"}
+    assert merged("c", "all.yml") == {"db/a": "1", "db/c": "1", "db/d": "null"}
+    Path("none.yml").write_text("db: null")
+    assert merged("all.yml", "none.yml", "c") == {"db/c": "1"}
+
+
+@pytest.mark.parametrize("exact", [False, True])
+def test_a_null_removes_the_earlier_keys_of_other_formats(exact: bool) -> None:
+    files = {
+        "base.yml": "a: 1",
+        "dev.env": "to~ken=dev\nto~ken2=1\nlater=1",
+        "dev.jsonl": '{"key": "db/password", "value": "dev"}',
+        "prod.yml": "to~ken: null\ndb: null\nlater: null",
+        "last.env": "later=2",
+    }
+    write_files(".", files)
+    assert [*merged(*files, exact=exact)] == ["a", "later", "to~0ken2" if exact else "to~ken2"]
+
+
+def test_a_schema_sees_the_nulls_that_become_keys() -> None:
+    write_files(".", {"a/x.yml": "a: 1", "b/x.yml": "b: null"})
+    rules = {"additionalProperties": {"type": "integer"}}
+    assert validate(["a/x.yml", "b/x.yml"], schema=rules, override=True).keys == 1
+    with pytest.raises(SourceError, match="b does not match"):
+        validate(["a/x.yml", "b/x.yml"], schema=rules)
+    with pytest.raises(SourceError, match="b does not match"):
+        whole_files = Files("a", "b", format="files")
+        validate(whole_files, schema={"additionalProperties": rules}, override=True)
