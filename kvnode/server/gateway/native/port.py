@@ -26,7 +26,6 @@ from kvnode._core.gateway.native_streams import NativeStreams
 from kvnode._core.shared import metrics
 from kvnode._core.shared.work import QUEUE_SHARE, work_done
 from kvnode.base.failpoint import armed, hit
-from kvnode.base.limits import PROPOSAL_BYTES_SOFT
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.router import binding, remove_receive_limit
 from kvnode.net.zmq_library import functions
@@ -61,7 +60,6 @@ class NativePort:
         self.turns = turns
         self.loop = turns.loop
         self.pump = pump
-        self.proposer = paths.proposer
         self.proposals = paths.proposals
         self.serving = False
         self.curve = curve
@@ -118,7 +116,6 @@ class NativePort:
         The descriptor is edge-triggered, and a send consumes the edge of input that has arrived in
         the meantime. The socket must therefore be read again after every send.
         """
-        proposer = self.proposer
         self.messages.expect_input()
         until = work_done() + QUEUE_SHARE
         for _ in range(DRAINS_MAX):
@@ -129,16 +126,11 @@ class NativePort:
                 self.reassure_later()
             if armed:
                 hit("drain")
-            if count == 0:
-                if pumped:
-                    self.messages.on_empty(sends)
-                    return
-                self.pump()
-                pumped = True
-            else:
-                pumped = False
-                if proposer.queued_bytes > PROPOSAL_BYTES_SOFT:
-                    self.pump()
+            if count == 0 and pumped:
+                self.messages.on_empty(sends)
+                return
+            self.pump()
+            pumped = True
             self.accounts.maybe_measure()
             if work_done() >= until:
                 break
