@@ -152,10 +152,11 @@ FOR_DEVELOPERS = {
     "single_puts": Group("Production set-up: single puts, against etcd", [production.single_puts]),
     "logins": Group("Four gateways: a flood of wrong passwords", [logins.beside_a_flood]),
     "native_port": Group(
-        "One member: the native port of two builds",
+        "The native port of two builds",
         [
             partial(native_port.throughput, uses_curve=False),
             partial(native_port.throughput, uses_curve=True),
+            partial(native_port.throughput, uses_curve=False, members=3),
             native_port.idle_clients,
             native_port.floods,
         ],

@@ -1,6 +1,6 @@
 """Compares the native port of two builds: its speed, its balance, and what floods cost.
 
-Each side is one member, so that the gateway's share of a request is as large as possible. Both get
+With one member, the gateway's share of a request is as large as possible. Both sides get
 their load from the baseline's client, because a newer client may refuse an older node. Without
 `--against`, this build is its own baseline, which shows how much the rows vary.
 """
@@ -72,7 +72,7 @@ NEW_NODES_MAX = 3
 """The most rounds of a measurement that starts a node for each."""
 
 
-def throughput(options: Options, uses_curve: bool) -> Iterator[Row]:
+def throughput(options: Options, uses_curve: bool, members: int = 1) -> Iterator[Row]:
     def run_baseline_python(*words: str) -> str:
         """Returns the last line of its output."""
         output, _ = execute(
@@ -106,7 +106,9 @@ def throughput(options: Options, uses_curve: bool) -> Iterator[Row]:
         keys = CurveKeys(options.folder)
         flags, suffix = keys.flags, ", with CURVE"
         client_keys = keys.credentials.curve_key, keys.credentials.curve_server_key
-    with both_running(replace(options, other_build=build), flags=flags) as sides:
+    if members > 1:
+        suffix += f", {members} members"
+    with both_running(replace(options, other_build=build), members, flags=flags) as sides:
         measure = partial(run_rounds, options.rounds, sides)
         for kind, workload, in_flight in LOADS:
             rates = measure(partial(request_rate, workload, in_flight))

@@ -331,7 +331,7 @@ def test_two_builds_are_compared(
         ("rollback", 23),
         ("background_work", 32),
         ("logins", 3),
-        ("native_port", 12),
+        ("native_port", 16),
         ("mass_delete", 3),
     ],
 )
