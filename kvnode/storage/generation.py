@@ -29,6 +29,7 @@ Another process writes the copy (storage/database_copy).
 
 from __future__ import annotations
 
+import logging
 import os
 from contextlib import closing, suppress
 from pathlib import Path
@@ -47,6 +48,8 @@ from kvnode.storage.disk.worker import Worker
 from kvnode.storage.flush_position import FLUSHED, seal
 from kvnode.storage.store import MAP_ONLY_THE_FILE, WritableDatabase
 from kvnode.storage.verification import keep_previous
+
+log = logging.getLogger("storage")
 
 NICE = 10
 
@@ -182,7 +185,16 @@ class RetiredGeneration:
     def _try_delete(self) -> None:
         self.old.close_database()
         folder = self.old.folder
-        with suppress(InUseError), lock_file(folder / layout.USE_LOCK, exclusive=True):
+        try:
+            lock = lock_file(folder / layout.USE_LOCK, exclusive=True)
+        except InUseError:
+            return  # the next `poll` tries again
+        except OSError as error:
+            # Without the lock, a reader may still have the database open (invariant 4).
+            log.warning(f"can't remove {folder} before the next start: {error}")
+            self.has_tried_removal = True
+            return
+        with lock:
             with suppress(OSError):
                 # Without this file the folder can't be mistaken for a usable generation.
                 remove_durably(folder / FLUSHED)

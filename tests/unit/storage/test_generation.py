@@ -187,6 +187,22 @@ def test_abandoning_an_open_copy_keeps_the_unflushed_writes(tmp_path: Path) -> N
         assert content(again.store) == expected
 
 
+def test_a_lock_file_that_cannot_be_opened_delays_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with closing(open_for_write(tmp_path)) as database:
+        old = database.folder
+        builder = GenerationBuilder(copiers(), database)
+        builder.open()
+        retired = builder.switch()
+        (old / USE_LOCK).unlink()
+        (old / USE_LOCK).mkdir()  # permissions would not stop root
+        assert not delete(retired) and retired.poll()
+    assert caplog.text.count(f"can't remove {old}") == 1
+    open_for_write(tmp_path).close()
+    assert not old.exists()
+
+
 @pytest.mark.parametrize("name", ["data.mdb", "flushed"])
 def test_a_generation_that_cannot_be_removed_delays_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, name: str
