@@ -13,6 +13,10 @@ then pass while entries don't, and Raft would keep a leader that can't replicate
 A slow link that keeps its connections is never blocked. If the bulk connection was only reset, the
 probe passes at once, and the block is too short for an election.
 
+If only a peer's main thread hangs, its libzmq keeps the connections open, and queues all that
+arrives. Each heartbeat then takes 8 KB of its memory. So a reached peer that answers no PING for
+HUNG_ROUNDS counts as *hung*, and is sent no Raft messages until it answers one.
+
 Time is counted in rounds of pings, which take a second each.
 
 Invariants:
@@ -32,6 +36,8 @@ RECONNECT_ROUNDS = 3
 # A frozen peer loses its connections within 5 s. One that is connected but silent for longer is
 # running. It responds over connections that it dials itself, so it probably can't dial this member.
 SILENT_ROUNDS = 7
+# This is far longer than the round trip of a slow link, which must not be taken for a hang.
+HUNG_ROUNDS = 30
 REPEAT_ROUNDS = 60
 # Each new bulk connection gets a probe at once. If a middlebox resets connections that carry large
 # frames, probes and dials would follow each other without a pause.
@@ -68,6 +74,7 @@ class LinkHealth:
         self.urls = urls
         self.reached = False  # an urgent connection is established
         self.blocked = False
+        self.hung = False
         self._bulk_open: set[bytes] = set()  # the endpoints with an established bulk connection
         self._unreached_rounds = 0
         self._failed_dials = 0  # in those rounds
@@ -85,6 +92,7 @@ class LinkHealth:
         """Notes that the urgent connection has opened or closed."""
         self.reached = reached
         self.blocked = self.blocked and reached
+        self.hung = False
         self._unreached_rounds = self._failed_dials = 0
         self._silent_rounds = self._bulk_down_rounds = 0
 
@@ -112,6 +120,7 @@ class LinkHealth:
     def on_response(self, skew_us: int = 0) -> None:
         """Notes that the peer has answered or refused a PING, and how far the clocks differ."""
         self._silent_rounds = 0
+        self.hung = False
         if skew_us > SKEW_US_MAX:
             self._warn(_SKEWED, skew_us / 1e6)
 
@@ -126,6 +135,7 @@ class LinkHealth:
             return
         self._check_bulk()
         self._silent_rounds += 1
+        self.hung = self._silent_rounds >= HUNG_ROUNDS
         if self._silent_rounds >= SILENT_ROUNDS:
             self._warn(_SILENT, ",".join(own_urls))
 

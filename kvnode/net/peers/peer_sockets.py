@@ -13,7 +13,8 @@ Invariants:
      BULK_BYTES by at most one frame. libzmq counts only messages, so this module tracks which ones
      it still holds. Both bounds are above Raft's in-flight limit, so a slow link drops no entry.
      Receive queues can't have a limit (net/router.py), so senders limit their unanswered frames.
-     Heartbeats and PINGs are the exception: each takes 8 KB for as long as this process hangs.
+     PINGs are the exception: each takes 8 KB for as long as this process hangs. Heartbeats stop
+     once the sender takes it for hung (link_health.py).
   4. A peer URL comes from the Raft log, so it must never stop this member. An unusable URL
      is logged and skipped. libzmq gets no host names, because its thread would block in DNS.
   5. A member that lags can respond to members that were added or moved meanwhile, because each PING
@@ -432,9 +433,9 @@ class PeerSockets(SocketSet):
     # --- sending --------------------------------------------------------------------------------
 
     def send(self, member: int, kind: int, payload: bytes, urgent: bool = False) -> bool:
-        """Queues a frame. Returns False if the peer is unknown, cut off or its queue full."""
+        """Queues a frame. Returns False if the peer is unknown, cut off or hung, or has no room."""
         peer = self._peers.get(member)
-        if peer is None or (peer.health.blocked and kind == _MESSAGE):
+        if peer is None or (kind == _MESSAGE and (peer.health.blocked or peer.health.hung)):
             return False
         if (header := peer.headers.get(kind)) is None:
             fields = PeerHeader(kind, self.cluster, self.member, member, self.incarnation)

@@ -22,7 +22,7 @@ from kvnode.base.errors import ConfigError, DecodeError
 from kvnode.base.system.clock import monotonic_us, wall_us
 from kvnode.base.versions import FORMAT
 from kvnode.net.members import Member, encode_members
-from kvnode.net.peers import peer_sockets
+from kvnode.net.peers import link_health, peer_sockets
 from kvnode.net.peers.peer_frames import (
     Chunk,
     ChunkAck,
@@ -464,3 +464,33 @@ def test_a_member_stays_reached_while_one_of_its_urls_works(
         for _ in range(6):
             broken.accept()[0].close()
             assert not first.receive() and first.reached() == [2] and not first.gone
+
+
+def test_raft_messages_to_a_hung_member_stop_until_it_responds(pair: Pair) -> None:
+    """Its libzmq keeps the connections open, and queues whatever arrives."""
+    first, second, _ = pair
+    send(first, 2, b"connected")
+    send(second, 1, b"connected")
+
+    def sends_heartbeat() -> bool:
+        first.receive()
+        return first.send(2, PeerFrame.MESSAGE, b"heartbeat", urgent=True)
+
+    wait_until(lambda: sends_heartbeat() and first._peers[2].health.works)
+    for _ in range(link_health.HUNG_ROUNDS):
+        assert sends_heartbeat()
+        first.ping()
+    assert not sends_heartbeat()
+
+    def has_responded() -> bool:
+        for frame in second.receive():
+            if frame.kind == PeerFrame.PING:
+                second.on_ping(frame)
+        for frame in first.receive():
+            if frame.kind == PeerFrame.PONG:
+                first.on_pong(frame)
+                return True
+        return False
+
+    wait_until(has_responded)
+    assert sends_heartbeat()
