@@ -82,7 +82,7 @@ def serve(path: Path) -> None:
         keep_beating(self, title, later, *more)
 
     Heartbeats.keep_beating = beat_and_measure  # type: ignore[method-assign,assignment]
-    LongReadTracker.poll = lambda self: 1  # type: ignore[method-assign]
+    LongReadTracker.poll = lambda self, *_: 1  # type: ignore[method-assign]
     main()
 
 

@@ -16,7 +16,7 @@ def gc_does_not_wait_for_watches(patch: Patch) -> None:
 
 
 def gc_ignores_long_reads(patch: Patch) -> None:
-    patch.setattr(LongReadTracker, "poll", lambda tracker: None)
+    patch.setattr(LongReadTracker, "poll", lambda tracker, compact_revision: None)
 
 
 def gc_waits_for_a_frozen_gateway_for_ever(patch: Patch) -> None:

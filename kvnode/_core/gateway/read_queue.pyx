@@ -414,9 +414,9 @@ cdef class ReadQueue:
         """Advances some long reads by one step. Returns True if more work is ready."""
         return self.longs.step(reader)
 
-    def lowest_reading(self) -> int:
-        """Returns the lowest revision of any long read, or 0 if there is none."""
-        return self.longs.lowest()
+    def lowest_reading(self, freed_revision) -> int:
+        """Returns the lowest revision of any long read that can still finish, or 0."""
+        return self.longs.lowest(freed_revision)
 
     @property
     def long_reads(self) -> int:

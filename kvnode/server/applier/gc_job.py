@@ -68,11 +68,12 @@ class LongReadTracker:
     limits: dict[int, ReadLimits] = field(default_factory=dict)
     """By revision, so that a stuck read on one gateway doesn't use up the time of another's."""
 
-    def poll(self) -> int | None:
+    def poll(self, compact_revision: int) -> int | None:
         """Samples the reads. Returns the lowest revision that GC must keep for them, if any.
 
-        A read is ignored after READING_SECONDS_MAX, or once writes have taken half of the room that
-        the quota had left. It then fails as compacted, so that writes don't fail with NOSPACE.
+        A read is ignored READING_SECONDS_MAX after its revision was compacted, or once writes have
+        taken half of the room that the quota had left then. It fails as compacted, so that writes
+        don't fail with NOSPACE.
 
         A hash has no time limit, because it starts again when GC overtakes it. On a large
         store with regular compactions, it would never end. But the limit does apply while the node
@@ -84,6 +85,8 @@ class LongReadTracker:
         known, self.limits = self.limits, {}
         needed = []
         for revision in {*hashing, *reading}:
+            if revision >= compact_revision:
+                continue  # it does not delay GC yet
             room_bytes = self.room_bytes()
             new = ReadLimits(self.loop.now + READING_SECONDS_MAX, room_bytes // 2)
             self.limits[revision] = limits = known.get(revision, new)
@@ -183,7 +186,8 @@ class GcJob:
         database = self.state.database
         commits = database.store.commits
         started_us = self.loop.clock_us()
-        needed = (self.reads.poll(), self.watches.poll(self.state.machine.compact_revision))
+        compact_revision = self.state.machine.compact_revision
+        needed = (self.reads.poll(compact_revision), self.watches.poll(compact_revision))
         lowest_needed = min((revision for revision in needed if revision is not None), default=None)
         try:
             more = self.state.free(min(records, self.records_max), lowest_needed)

@@ -45,7 +45,7 @@ class DatabaseView:
         self.store: LayeredStore | None = None
         self.reader: RangeReader | None = None
         self.generation = 0
-        self.long_readers: list[Callable[[], int]] = []
+        self.long_readers: list[Callable[[int], int]] = []
         self.borrowed: dict[Callable[[], None], LayeredStore] = {}
         """The database of each borrower, by the function that ends the borrower's transaction."""
         self._former_readers: list[RangeReader] = []
@@ -173,13 +173,18 @@ class DatabaseView:
             reader.close()
             self.give_back(reader.close)
 
-    def add_long_reader(self, lowest_revision: Callable[[], int]) -> None:
-        """Register a part whose reads outlast a turn. The function returns 0 while it has none."""
+    def add_long_reader(self, lowest_revision: Callable[[int], int]) -> None:
+        """Register a part whose reads outlast a turn.
+
+        The function gets the revision that GC has reached. It returns the lowest revision from
+        there on that is being read, or 0.
+        """
         self.long_readers.append(lowest_revision)
 
     def publish_reading(self) -> None:
         """Publish the lowest revision that is being read, so that GC stays below it."""
-        revisions = [lowest_revision() for lowest_revision in self.long_readers]
+        freed_revision = self.reader.freed_revision if self.reader is not None else 0
+        revisions = [lowest_revision(freed_revision) for lowest_revision in self.long_readers]
         lowest = min(filter(None, revisions), default=0)
         self.counters.set(gateway_slot(READING, self.number), lowest)
 

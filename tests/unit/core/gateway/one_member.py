@@ -198,7 +198,7 @@ class OneMember:
 
     def free(self, reading: bool = True) -> None:
         """Frees compacted records. With `reading`, keeps those that long reads still need."""
-        lowest = self.reads.lowest_reading() if reading else 0
+        lowest = self.reads.lowest_reading(self.machine.freed_revision) if reading else 0
         while self.machine.free_some(100, lowest or None):
             pass
 

@@ -297,12 +297,12 @@ def test_a_client_that_does_not_read_uses_bounded_memory(method: str) -> None:
     member.run()
     assert call.status is None
     assert member.http2.accounts.out_bytes < 8 << 20
-    assert member.reads.lowest_reading() == 301
+    assert member.reads.lowest_reading(0) == 301
     assert put(member, b"other").header.revision == 302, "other clients must not be blocked"
     call.made.resume()
     member.run()
     assert call.status == 0
-    assert member.reads.lowest_reading() == 0
+    assert member.reads.lowest_reading(0) == 0
     size = sum(map(len, call.messages))
     assert 20 << 20 < size < 40 << 20
 
@@ -384,7 +384,7 @@ def test_a_cancelled_read_is_forgotten() -> None:
     call.made.cancel()
     assert member.asked, "the cancellation must request a turn"
     member.run()
-    assert member.reads.long_reads == 0 and member.reads.lowest_reading() == 0
+    assert member.reads.long_reads == 0 and member.reads.lowest_reading(0) == 0
 
 
 def test_a_buffered_response_has_a_size_limit() -> None:

@@ -182,7 +182,7 @@ class BusyMember:
         self.collect_garbage()
 
     def collect_garbage(self) -> bool:
-        lowest = self.member.reads.lowest_reading()
+        lowest = self.member.reads.lowest_reading(0)
         return self.member.machine.free_some(500, lowest or None, STEP_SHARE)
 
     def finish_reads(self) -> None:

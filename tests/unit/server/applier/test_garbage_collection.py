@@ -9,7 +9,13 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kvnode._core.shared.counters import DB_DISK_PRESSURE, HASHING, WAL_DISK_PRESSURE, WATCHING
+from kvnode._core.shared.counters import (
+    DB_DISK_PRESSURE,
+    HASHING,
+    READING,
+    WAL_DISK_PRESSURE,
+    WATCHING,
+)
 from kvnode.base.codes import Code
 from kvnode.base.errors import DiskError
 from kvnode.base.limits import READING_SECONDS_MAX, WATCHING_SECONDS_MAX
@@ -173,9 +179,9 @@ def test_a_long_hash_does_not_keep_a_store_full(
     applier.config = replace(applier.config, quota_backend_bytes=quota)
     for slot, value in {HASHING: 1, **pressures}.items():
         applier.counters.set(slot, value)
-    assert applier.garbage_collection.reads.poll() == 1
+    assert applier.garbage_collection.reads.poll(compact_revision=2) == 1
     busy.loop.now += READING_SECONDS_MAX + 1
-    assert applier.garbage_collection.reads.poll() == (1 if waits else None)
+    assert applier.garbage_collection.reads.poll(compact_revision=2) == (1 if waits else None)
 
 
 def compact_and_collect(busy: Busy) -> int:
@@ -218,3 +224,15 @@ def test_gc_does_not_wait_without_watches_or_without_space(
         busy.applier.counters.set(slot, value)
     assert not busy.applier.garbage_collection.on_idle()
     assert busy.machine.freed_revision == busy.machine.compact_revision
+
+
+def test_the_time_of_a_read_starts_with_the_compaction(busy: Busy) -> None:
+    """A gateway publishes only its oldest read. If that one's time could run out beforehand, a new
+    read of the same gateway would get none."""
+    busy.write([Put(b"k")])
+    reading = busy.machine.revision
+    busy.applier.counters.set(READING, reading)
+    busy.applier.garbage_collection.run_step()
+    busy.loop.now += READING_SECONDS_MAX + 1
+    compacted = compact_and_collect(busy)
+    assert busy.machine.freed_revision == reading < compacted

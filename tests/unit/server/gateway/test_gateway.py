@@ -80,6 +80,34 @@ def test_a_late_head_frame_does_not_open_a_quarantined_database(gateway: Gateway
     assert gateway.view.store is None
 
 
+def test_a_read_that_gc_has_overtaken_hides_no_newer_one(
+    gateway: Gateway, applier: Applier
+) -> None:
+    def start_unread_list() -> int:
+        whole = rpcpb.RangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
+        Call(gateway, RANGE, whole).made.pause()
+        applier.turn()
+        return applier.machine.revision
+
+    def write(kind: Kind, body: bytes) -> None:
+        gateway.paths.own.propose(kind, body, lambda *_: None)
+        applier.turn()
+
+    for n in range(16):
+        write(Kind.PUT_BATCH, put_batch([(b"%d/%d" % (n, key), bytes(4000)) for key in range(200)]))
+    stuck = start_unread_list()
+    for _ in range(100):
+        gateway.pump()
+    assert gateway.counters.get(READING) == stuck
+    write(Kind.PUT, rpcpb.PutRequest(key=b"0/0").SerializeToString())
+    write(Kind.COMPACT, rpcpb.CompactionRequest(revision=stuck + 1).SerializeToString())
+    while applier.machine.free_some(100):  # as when the first read's time is up
+        pass
+    newer = start_unread_list()
+    assert gateway.paths.reads.queue.long_reads == 2
+    assert gateway.counters.get(READING) == newer > stuck
+
+
 def test_quarantine_ends_calls_in_progress(gateway: Gateway, applier: Applier) -> None:
     for n in range(8):
         items = [(b"%d/%04d" % (n, key), b"v" * 4000) for key in range(200)]
