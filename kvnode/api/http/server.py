@@ -20,9 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
-import os
 from functools import cached_property
 from typing import Any
 
@@ -34,8 +32,6 @@ from kvnode.api.http.asgi import App
 from kvnode.api.http.site import Site
 
 log = logging.getLogger("gateway")
-
-LOAD_AGAIN_SECONDS = 0.1
 
 
 class HttpServer:
@@ -53,17 +49,11 @@ class HttpServer:
         return spawn(self._load())
 
     async def _load(self) -> App | None:
-        while True:
-            try:
-                return await asyncio.to_thread(self._import_application)
-            except Exception as error:
-                # Native clients can take all descriptors for a moment. An ImportError has no errno.
-                if os.strerror(errno.EMFILE) not in str(error):
-                    log.exception(
-                        "HTTP and JSON are unavailable because their modules failed to load"
-                    )
-                    return None
-            await asyncio.sleep(LOAD_AGAIN_SECONDS)
+        try:
+            return await asyncio.to_thread(self._import_application)
+        except Exception:
+            log.exception("HTTP and JSON are unavailable because their modules failed to load")
+            return None
 
     def _import_application(self) -> App:
         from kvnode.api.http import application, http1

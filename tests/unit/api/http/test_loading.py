@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 from unittest.mock import Mock
 
 import pytest
@@ -12,20 +11,13 @@ from kvnode.api.http import application
 from kvnode.api.http.server import HttpServer
 
 
-@pytest.mark.parametrize(
-    ("error", "expected"),
-    [
-        (OSError(errno.EMFILE, "Too many open files"), "loaded"),
-        (ImportError("a.so: cannot open shared object file: Too many open files"), "loaded"),
-        (ImportError("No module named 'h11'"), None),
-    ],
-)
-def test_only_a_lack_of_descriptors_is_retried(
-    monkeypatch: pytest.MonkeyPatch, error: Exception, expected: str | None
+def test_a_failed_import_is_logged_and_does_not_end_the_gateway(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(application, "Application", Mock(side_effect=[error, "loaded"]))
+    monkeypatch.setattr(application, "Application", Mock(side_effect=ImportError("h11")))
 
     async def load() -> object:
         return await HttpServer(Mock()).app
 
-    assert asyncio.run(load()) == expected
+    assert asyncio.run(load()) is None
+    assert "HTTP and JSON are unavailable" in caplog.text
