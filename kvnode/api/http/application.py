@@ -142,6 +142,8 @@ class Application:
 
     async def members(self, scope: Scope) -> HttpResponse:
         cluster = (b"x-etcd-cluster-id", b"%x" % self.site.cluster_id)
+        if why := self.site.why_not_ready():
+            return text_response(503, why, cluster)
         try:
             raw = await invoke(self.site, "/etcdserverpb.Cluster/MemberList", b"", timeout=5.0)
         except Refused as refused:

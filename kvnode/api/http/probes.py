@@ -12,6 +12,10 @@ results. `?verbose` always lists the results, and `?exclude=CHECK` skips a check
 whether clients should come here. It also needs a linearizable read, a voting member, and no CORRUPT
 alarm.
 
+A member that is starting or in quarantine can't read, and a restart would only set it back. So
+`/livez` and `/health?serializable=true` then check only that its processes make progress. While it
+is starting, every other check that reads fails at once, and says what the member waits for.
+
 Invariants:
   1. Linearizable checks use the same read index as a client's Range, so they fail when the member
      can't serve such a read. They work on a learner, too.
@@ -70,6 +74,11 @@ def describe_stalled_gateways(status: MemberStatus) -> str:
     return describe_stalls(silences, STALLED_SECONDS)
 
 
+def describe_hung_processes(status: MemberStatus) -> str:
+    """Return the error text for invariant 3, which is empty if all processes make progress."""
+    return describe_stalls(status.silences, HUNG_SECONDS)
+
+
 async def try_read(site: Site, serializable: bool) -> str:
     """Read one key and return the error text, which is empty on success.
 
@@ -77,9 +86,9 @@ async def try_read(site: Site, serializable: bool) -> str:
     whatever its limit, which is slow in a large store.
     """
     # The gateway answers a serializable read alone, so that would succeed while another process
-    # hangs. `silences` has the seconds since each process last made progress.
-    if hung := describe_stalls(site.status().silences, HUNG_SECONDS):
-        return hung
+    # hangs.
+    if error := describe_hung_processes(site.status()) or site.why_not_ready():
+        return error
     request = rpcpb.RangeRequest(key=b"\0", keys_only=True, serializable=serializable)
     outcome: asyncio.Future[int] = asyncio.Future()
     site.read(request.SerializeToString(), lambda code, _: outcome.set_result(code))
@@ -90,13 +99,23 @@ async def try_read(site: Site, serializable: bool) -> str:
     return text
 
 
+async def check_liveness(site: Site) -> str:
+    """Return why the node needs a restart, or "" if it does not."""
+    status = site.status()
+    if site.why_not_ready() or status.quarantine:
+        return describe_hung_processes(status)
+    return await try_read(site, serializable=True)
+
+
 async def run_check(site: Site, kind: str, name: str) -> str:
     """Run one check of the page `kind`, and return the error text, which is empty on success."""
     if name == "data_corruption":
         return "alarm activated: CORRUPT" if "CORRUPT" in own_alarms(site.status()) else ""
     if name == "non_learner":
         return "not supported for learner" if site.status().learner else ""
-    if kind == "readyz" and (stalled := describe_stalled_gateways(site.status())):
+    if kind == "livez":
+        return await check_liveness(site)
+    if stalled := describe_stalled_gateways(site.status()):
         return stalled
     return await try_read(site, serializable=name == "serializable_read")
 
@@ -115,7 +134,7 @@ async def health(site: Site, scope: Scope) -> HttpResponse:
         reason = f"NOSPACE: {subject} full"
     elif not serializable and not status.leader:
         reason = "RAFT NO LEADER"
-    elif error := await try_read(site, serializable):
+    elif error := await (check_liveness(site) if serializable else try_read(site, serializable)):
         reason = f"RANGE ERROR:{error}"
     site.count_probe("health", name="", good=not reason)
     if reason:

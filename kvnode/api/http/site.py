@@ -27,6 +27,9 @@ class Site(LocalServices, Protocol):
 
     def status(self) -> MemberStatus: ...
 
+    def why_not_ready(self) -> str:
+        """Return why this member has not finished its start, or "" once it has."""
+
     def read(self, body: bytes, done: Done) -> None:
         """Execute an internal RangeRequest, which no metric counts."""
 

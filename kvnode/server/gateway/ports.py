@@ -20,6 +20,7 @@ from kvnode.server.gateway.memory_guard import MemoryGuard, ProcessMemory
 from kvnode.server.gateway.native.admin import NativeAdmin
 from kvnode.server.gateway.native.curve_auth import CurveAuthenticator
 from kvnode.server.gateway.native.port import NativePort
+from kvnode.server.gateway.readiness import Readiness
 from kvnode.server.gateway.requests.paths import RequestPaths, batch_bytes_max
 from kvnode.server.gateway.requests.slow_log import FLUSH_SECONDS, SlowLog, StageSampler
 from kvnode.server.gateway.requests.watch_service import WatchService
@@ -37,6 +38,7 @@ class ClientPorts:
         paths: RequestPaths,
         member: LocalMember,
         watches: WatchService,
+        readiness: Readiness,
         pump: Callable[[], None],
     ) -> None:
         self.context = context
@@ -61,7 +63,9 @@ class ClientPorts:
             source.reports.start(member.request_log, member.request_log.wants_all)
         self.listener = self._create_listener()
         turns.when_serving(services.start)
-        self.http = HttpSite(context, turns, member, paths.proposer, watches.hub, self.listener)
+        self.http = HttpSite(
+            context, turns, member, readiness, paths.proposer, watches.hub, self.listener
+        )
 
     def _create_native_port(self, pump: Callable[[], None]) -> NativePort:
         config = self.context.config
@@ -115,12 +119,12 @@ class ClientPorts:
         )
         self.turns.while_serving(partial(listener.listen_all, self.context.client_listeners))
         self.turns.when_serving(partial(listener.listen_native, self.context.listeners))
-        self.turns.when_serving(listener.start)
+        self.turns.when_serving(listener.tick)
         self.turns.when_draining(listener.drain)
         return listener
 
     def run(self) -> None:
-        """Start the timers. Clients are read only once the gateway is serving."""
+        """Start the timers and the metrics port. Clients are read once the gateway is serving."""
         guard = MemoryGuard(
             self.paths.accounts,
             request_turn=self.turns.soon,
@@ -128,6 +132,9 @@ class ClientPorts:
         )
         guard.run(self.turns.loop)
         self.turns.every(FLUSH_SECONDS, self._flush_logs)
+        if self.listener.certificates is not None:
+            self.turns.start_task(partial(self.listener.watch_files, self.listener.certificates))
+        self.turns.start_task(self.http.serve_metrics)
 
     def _flush_logs(self) -> None:
         self.slow_log.flush()

@@ -74,15 +74,15 @@ class TurnScheduler:
         """Make the shutdown wait, for a limited time, until `is_busy` returns False."""
         self._busy_tests.append(is_busy)
 
+    def start_task(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Run `work` as a task from now until the gateway drains. Its exceptions are fatal."""
+        task = self.loop.create_task(work())
+        task.add_done_callback(lambda _: task.cancelled() or task.result())
+        self.when_draining(task.cancel)
+
     def while_serving(self, work: Callable[[], Coroutine[None, None, None]]) -> None:
-        """Run `work` as a task while the gateway is serving. Its exceptions are fatal."""
-
-        def start() -> None:
-            task = self.loop.create_task(work())
-            task.add_done_callback(lambda _: task.cancelled() or task.result())
-            self.when_draining(task.cancel)
-
-        self.when_serving(start)
+        """Like `start_task`, but only once the gateway is serving."""
+        self.when_serving(lambda: self.start_task(work))
 
     def start_serving(self) -> None:
         """Start reading clients. Only the first call has an effect."""

@@ -1,9 +1,12 @@
 """Connects the HTTP pages to a gateway: implements `api.http.site.Site` and opens the HTTP ports.
 
-HTTP is served on the client port, unless --listen-client-http-urls gives it ports of its own.
+HTTP is served on the client port, unless --listen-client-http-urls gives it ports of its own. Those
+ports are served once the gateway serves clients. The metrics port is served from its start, so that
+a member can be watched while it waits for its database or for a quorum.
 
 Invariants:
-  1. The HTTP application is not imported before the gateway is ready.
+  1. The HTTP application is not imported before the gateway is ready, unless a request arrives at
+     the metrics port.
   2. A scrape sends no request to another process. It reads shared memory and this gateway's
      database. The other gateways' numbers of watchers, connections and pending proposals are up to
      PUBLISH_SECONDS old.
@@ -28,6 +31,7 @@ from kvnode.base.errors import ConfigError
 from kvnode.base.system.process_usage import read_usage
 from kvnode.server.gateway.etcd_port.listener import ClientListener
 from kvnode.server.gateway.member import LocalMember
+from kvnode.server.gateway.readiness import Readiness
 from kvnode.server.gateway.turns import TurnScheduler
 from kvnode.server.process import ProcessContext
 
@@ -40,6 +44,7 @@ class HttpSite:
         context: ProcessContext,
         turns: TurnScheduler,
         member: LocalMember,
+        readiness: Readiness,
         proposer: Proposer,
         hub: WatchHub,
         listener: ClientListener,
@@ -60,6 +65,7 @@ class HttpSite:
         self.open_local = self.http2.open_local
         self.request_turn = turns.soon
         self.status = member.status
+        self.why_not_ready = readiness.why_not_ready
         self.read = member.requests.read
         self.accounts = self.http2.accounts
         self.count_probe = count_probe
@@ -74,15 +80,17 @@ class HttpSite:
             turns.when_draining(server.drain)
             turns.drain_while(server.busy)
 
-    async def serve(self) -> None:
-        """Open the HTTP-only ports, and load the application so that no request waits for it."""
-        context = self.context
+    async def serve_metrics(self) -> None:
+        """Open the metrics port, and keep this gateway's numbers current for the others."""
         if self.config.gateways > 1:
             self.turns.every(PUBLISH_SECONDS, self.publish)
-        await self.listener.listen_all(context.http_listeners, self.server.on_connection)
         await self.listener.listen_all(
-            context.metrics_listeners, self.metrics_server.on_connection, has_reserve=True
+            self.context.metrics_listeners, self.metrics_server.on_connection, has_reserve=True
         )
+
+    async def serve(self) -> None:
+        """Open the HTTP-only ports, and load the application so that no request waits for it."""
+        await self.listener.listen_all(self.context.http_listeners, self.server.on_connection)
         await asyncio.shield(self.server.app)
 
     def auth_enabled(self) -> bool:

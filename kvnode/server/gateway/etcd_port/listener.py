@@ -10,6 +10,7 @@ safely. It can't open in a *quarantine*, while a corrupt database is being repla
 
 Invariants:
   1. No client is accepted before the gateway's session is open, except to be refused in quarantine.
+     The metrics port accepts connections from the start.
   2. All HTTP/2 reads share one buffer, so nothing may keep a reference to it.
   3. The output of a turn is sent with one write per connection.
   4. The data queued ahead of a small response is bounded: one turn's write in the transport, and
@@ -257,7 +258,6 @@ class ClientListener:
         self.ports: list[ListeningPort] = []
         self.reserve: list[socket.socket] = []
         """The connections that were accepted above the limit, oldest first."""
-        self.files_task: asyncio.Task[None] | None = None
         self.refusals = Repeats()
 
     def serve_http1(self, http1: Http1Handler) -> None:
@@ -354,7 +354,10 @@ class ClientListener:
                 ]
                 if len(self.reserve) > RESERVED_CONNECTIONS:
                     shut_down(self.reserve.pop(0))
-            self.balancer.report_progress()
+            if not port.has_reserve:
+                # A gateway that only answers probes so far must not look as if it took clients.
+                # The others would leave connections to it, which then wait.
+                self.balancer.report_progress()
 
     @cached_property
     def handshake_threads(self) -> HandshakeThreads:
@@ -369,21 +372,14 @@ class ClientListener:
             await asyncio.sleep(seconds_to_next(FILES_SECONDS, self.loop))
             certificates.renew()
 
-    def start(self) -> None:
-        """Start the timers for deadlines, keep-alive pings and certificate files."""
-        self.tick()
-        if self.certificates is not None:
-            self.files_task = self.loop.create_task(self.watch_files(self.certificates))
-
     def tick(self) -> None:
+        """Handle deadlines and keep-alive pings, now and periodically. Call it when serving."""
         self.http2.tick()
         self.balancer.report_progress()
         self.loop.call_later(seconds_to_next(QUIET_SECONDS, self.loop), self.tick)
 
     def drain(self) -> None:
         """Stop accepting connections. `http2.drain` closes the established ones."""
-        if self.files_task is not None:
-            self.files_task.cancel()
         for port in self.ports:
             self.loop.remove_reader(port.sock.fileno())
             port.sock.close()

@@ -86,6 +86,7 @@ class FakeSite:
         self.metadata: list[dict[str, str] | None] = []
         self.state = STATUS
         self.auth = False
+        self.not_ready = ""
         self.reads: list[rpc_pb2.RangeRequest] = []
         self.read_code: int | None = 0
         self.probes: list[tuple[str, str, bool]] = []
@@ -95,6 +96,9 @@ class FakeSite:
 
     def status(self) -> MemberStatus:
         return self.state
+
+    def why_not_ready(self) -> str:
+        return self.not_ready
 
     def alarm(self, *alarms: int) -> None:
         self.state = dataclasses.replace(self.state, alarms=tuple((a, 7) for a in alarms))

@@ -41,7 +41,9 @@ class Running:
         sock = socket.create_server(("127.0.0.1", 0))
         self.port = sock.getsockname()[1]
         self.loop.run_until_complete(self.listener.listen(sock, certificates is not None))
-        self.listener.start()
+        self.listener.tick()
+        if certificates is not None:
+            self.files_task = self.loop.create_task(self.listener.watch_files(certificates))
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
 

@@ -10,13 +10,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvnode._core.shared.counters import APPLYING, QUARANTINE, QUARANTINE_PENDING, READING
+from kvnode._core.shared.counters import (
+    APPLYING,
+    LEADER_ID,
+    QUARANTINE,
+    QUARANTINE_PENDING,
+    READING,
+)
 from kvnode.base.codes import STATUS, USER_NODE, Code, Grpc, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
 from kvnode.client.messages import put_batch
 from kvnode.config.node_config import Config
-from kvnode.net.frames import DatabaseHead, Frame
+from kvnode.net.frames import DatabaseHead, Frame, Leader
 from kvnode.net.link import LinkMessage
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.health_pb2 import HealthCheckResponse as Health
@@ -201,6 +207,26 @@ def test_ports_open_during_quarantine_and_accept_writes_after_it(
     accepted = Call(gateway, "/etcdserverpb.KV/Put", put)
     applier.turn()
     assert accepted.ended == (0, "")
+
+
+def test_the_probes_learn_each_reason_why_a_member_is_not_ready(
+    gateway: Gateway, store: MemStore
+) -> None:
+    assert gateway.ports is not None
+    why_not_ready = gateway.ports.http.why_not_ready
+    assert "opening its database" in why_not_ready()
+    gateway.cluster.on_leader(Leader(0, 1))
+    assert "waits for a quorum" in why_not_ready()
+    gateway.counters.set(LEADER_ID, 2)
+    assert "has yet to catch up" in why_not_ready()
+    gateway.cluster.awaits_promotion = True
+    gateway.readiness.open_session()
+    Applier(gateway, store).turn()
+    assert gateway.paths.availability.session_ready
+    assert "waits to be promoted" in why_not_ready()
+    gateway.cluster.awaits_promotion = gateway.cluster.is_joining = False
+    gateway.readiness.maybe_ready()
+    assert not why_not_ready()
 
 
 @pytest.mark.usefixtures("applier")
