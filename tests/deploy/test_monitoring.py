@@ -21,6 +21,7 @@ from tests.support.servers.authority import Authority
 from tests.support.servers.cluster import Cluster
 from tests.support.servers.etcd import require
 from tests.support.servers.node import CLI, Node
+from tests.support.servers.process import free_ports
 from tests.support.servers.programs import program
 from tests.support.waiting import wait_until
 
@@ -379,6 +380,23 @@ def test_killed_members_fire_their_alerts(cluster: Cluster, prometheus: Promethe
     wait_until(lambda: prometheus.alerts("KvnodeNoLeader"), seconds=WAIT_SECONDS_MAX, pause=0.5)
     third.kill()
     wait_until(lambda: prometheus.alerts("KvnodeClusterDown"), seconds=WAIT_SECONDS_MAX, pause=0.5)
+
+
+def test_a_lone_restarted_member_fires_the_alert_for_a_lost_quorum(
+    tmp_path: Path, cluster: Cluster
+) -> None:
+    cluster.kill()
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(len(cluster.nodes))]
+    cluster.nodes[0].argv.append(f"--listen-metrics-urls=http://{addresses[0]}")
+    cluster.nodes[0].begin()
+    with scraping(tmp_path, [static_job(JOB, addresses)], ALERTS) as prometheus:
+        (alert,) = wait_until(
+            lambda: prometheus.alerts("KvnodeNoLeader", "firing"),
+            seconds=WAIT_SECONDS_MAX,
+            pause=0.5,
+        )
+        assert alert["labels"]["instance"] == addresses[0]
+        assert not prometheus.alerts("KvnodeClusterDown")
 
 
 def test_requests_that_time_out_raise_their_alert(cluster: Cluster, prometheus: Prometheus) -> None:

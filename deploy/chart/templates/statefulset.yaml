@@ -103,15 +103,16 @@ spec:
             {{- if .Values.nativeSecret }}
             - {name: native, containerPort: 2382}
             {{- end }}
-          # A member that starts responds only once it has a leader and has caught up. A restart
-          # would not speed that up, so this probe has no time limit. The node itself exits if its
-          # start makes no progress for 60 s.
+          # /livez passes as soon as a gateway runs, even without a quorum. But before that, a pod
+          # may wait for the other pods or for the ConfigMap, and its ports are closed meanwhile.
+          # A restart would not end that wait, so this probe has no time limit. The node itself
+          # exits if its start makes no progress for 60 s.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2147483647
-          # This probe needs no quorum, so the survivors of an outage keep running.
+          # This probe needs no quorum, so no member is restarted because of an outage.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
