@@ -209,6 +209,18 @@ def test_no_keep_alive_succeeds_while_a_revoke_of_its_reused_id_is_in_the_log(
     sim.until(lambda: not sim.has_lease(), 3)
 
 
+@pytest.mark.xfail(strict=True, reason="a revoke names only an ID: see docs/internals/leases.md")
+def test_a_lease_outlives_the_expiry_of_an_earlier_one_with_its_id(sim: FaultFreeCluster) -> None:
+    sim.wait(TTL - 0.5)
+    sim.first.applier.frozen = True
+    for request in (LeaseRevoke(LEASE), LeaseGrant(LEASE, 6 * TTL)):
+        sim.first.gateway.paths.own.propose(request.kind, request.encode(), lambda *_: None)
+    sim.wait(0.9)
+    sim.first.applier.thaw()
+    sim.wait(1)
+    assert sim.has_lease()
+
+
 @pytest.mark.parametrize(("members", "checkpoint_seconds"), [(1, 1)])
 def test_a_cleared_checkpoint_does_not_hide_the_next_one(sim: FaultFreeCluster) -> None:
     member, appended = sim.first, sim.first.consensus.leases.appended
