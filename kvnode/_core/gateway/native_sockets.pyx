@@ -467,6 +467,14 @@ cdef class NativeSockets:
                 return True
         return False
 
+    def has_delayed_input(self) -> bool:
+        """Returns whether a client's input is on its way, even if the event loop is idle."""
+        cdef NativeSocket socket
+        for socket in self.by_name.values():
+            if socket.state == OPEN and (socket.frames or socket.has_waiting_input()):
+                return True
+        return bool(self.flooding)
+
     def add(self, bytes name not None, peer) -> NativeSocket:
         """Charges a new client at the address `peer`. `name` is our end of its Unix socket."""
         socket = self.by_name[name] = NativeSocket(self, name, peer)

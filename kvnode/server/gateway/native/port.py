@@ -81,8 +81,7 @@ class NativePort:
             is_moving=paths.proposals.is_moving,
         )
         self.admin = create_admin(self.conns)
-        # After a freeze, a write may be queued after thousands of ZMTP heartbeats.
-        paths.deadlines.attach(has_delayed_input=lambda: bool(self.sockets.flooding))
+        paths.deadlines.attach(has_delayed_input=self.sockets.has_delayed_input)
         turns.when_serving(self.serve)
         turns.when_draining(self.leave)
         turns.drain_while(lambda: self.serving or self.sockets.has_output)

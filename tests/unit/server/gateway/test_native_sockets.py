@@ -154,3 +154,18 @@ def test_proof_returns_the_announced_routing_id_at_any_time(port: Port) -> None:
     port.serve_until(anonymous, proof)
     named = port.connect(proof, metadata=b"\x08Identity\0\0\0\4name")
     port.serve_until(named, frame(encode_message(Opcode.PROOF, b"name")))
+
+
+@pytest.mark.parametrize("place", ["libzmq", "backlog", "TCP"])
+def test_input_is_delayed_until_it_has_been_handled(port: Port, place: str) -> None:
+    """The loop is idle while libzmq's thread works. That must not make old writes count as new."""
+    sockets = port.native.sockets
+    sock = port.log_in()
+    assert not sockets.has_delayed_input()
+    count = 300 if place == "TCP" else 1
+    sock.sendall(frame(encode_message(Opcode.PING)) * count)
+    port.client.wait_for_router()
+    if place == "backlog":
+        port.native.messages.drain(monotonic_us(), False)
+    assert sockets.has_delayed_input()
+    port.client.carry_until(lambda: port.native.on_socket() or not sockets.has_delayed_input())
