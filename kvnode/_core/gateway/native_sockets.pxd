@@ -62,6 +62,7 @@ cdef class NativeSocket:
     cdef InputWait pass_frames(self) except *
     cdef void count_passed(self, Frame frame) noexcept
     cdef bint is_ahead(self) except -1
+    cdef bint wait_for_turn(self) except -1
     cdef bint may_pass_heartbeat(self) noexcept
     cdef int pass_flood(self, int64_t heartbeats) except -1
     cdef int recount(self) except -1

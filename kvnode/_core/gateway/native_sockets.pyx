@@ -29,6 +29,7 @@ from itertools import islice
 
 from libc.stdint cimport INT64_MAX, uint8_t
 
+from kvnode._core.admission.memory_accounts cimport GO
 from kvnode._core.codec.native cimport CREDIT_BYTES, HEADER_BYTES, HELLO_MS, PIECE_BYTES
 from kvnode._core.net.sockets cimport getpeername, sockaddr, socklen_t
 from kvnode._core.net.zmtp cimport HANDSHAKE, HEARTBEAT, MESSAGE, may_be_heartbeat
@@ -182,8 +183,7 @@ cdef class NativeSocket:
             if frame.size > n - self.unread_at:
                 if <int64_t> frame.size <= accounts.limits.small:
                     break
-                # Large frames take turns while memory is tight, as large gRPC requests do.
-                if not self.is_after_heartbeat and self.holder.wait_if_congested(self.pass_later):
+                if self.wait_for_turn():
                     return FOR_MEMORY
                 if accounts.exhausted and <int64_t> (n - self.unread_at) > accounts.limits.small:
                     raise DecodeError(NO_MEMORY)
@@ -217,6 +217,15 @@ cdef class NativeSocket:
         if frames >= AHEAD_FRAMES or self.frame_bytes + self.backlog_bytes >= AHEAD_BYTES:
             return True
         return is_tight(self.table.accounts)
+
+    cdef bint wait_for_turn(self) except -1:
+        """Large frames take turns while memory is tight, as large gRPC requests do."""
+        cdef MemoryAccounts accounts = self.table.accounts
+        if accounts.for_gateway() == GO:
+            self.holder.admitted = False  # or each lull would add to those that need not wait
+        elif self.is_after_heartbeat:  # invariant 3
+            return False
+        return self.holder.wait_if_congested(self.pass_later)
 
     cdef bint may_pass_heartbeat(self) noexcept:
         """Takes a heartbeat from the client's own rate, or from its share of a flood."""

@@ -8,9 +8,12 @@ from contextlib import closing, suppress
 
 import pytest
 
+from kvnode._core.admission.memory_accounts import AccountHolder
+from kvnode.base.limits import MIB
 from kvnode.base.system.clock import monotonic_us
 from kvnode.net.native import Opcode, encode_message
 from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.memory_guard import MemoryGuard
 from tests.support.clients.zmtp import COMMAND, GREETING, MORE, frame
 from tests.support.in_memory.gateway import Applier, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient
@@ -20,6 +23,7 @@ __all__ = ["applier", "gateway", "store"]  # fixtures
 HELLO = frame(encode_message(Opcode.HELLO, b"\x08\1\x10\1"))
 PING = frame(b"\4PING\0\0", COMMAND)
 PONG = frame(b"\4PONG", COMMAND)
+LARGE = frame(bytes(MIB))
 
 
 class Port:
@@ -60,6 +64,12 @@ class Port:
         self.serve_until(sock, b"KVN1\2")
         return sock
 
+    def send(self, sock: socket.socket, data: bytes) -> None:
+        """Returns once the gateway has read `data`, which must be the start of a frame."""
+        before = self.accounts.in_bytes
+        sock.sendall(data)
+        self.client.carry_until(lambda: self.accounts.in_bytes >= before + len(data))
+
     def wait_closed(self, sock: socket.socket) -> None:
         """Waits until the gateway has closed the connection."""
 
@@ -81,6 +91,15 @@ class Port:
 def port(gateway: Gateway, applier: Applier) -> Iterator[Port]:
     with closing(Port(gateway)) as made:
         yield made
+
+
+@pytest.fixture
+def hog(port: Port, monkeypatch: pytest.MonkeyPatch) -> Iterator[AccountHolder]:
+    """Makes memory tight. Only the test's own ticks let a waiting connection go on."""
+    monkeypatch.setattr(MemoryGuard, "tick", lambda _: None)
+    with closing(AccountHolder(port.accounts, None)) as holder:
+        holder.add(port.accounts.budget.pools(0)["tight"] + 1)
+        yield holder
 
 
 def test_a_message_is_never_taken_for_that_of_its_descriptors_next_owner(port: Port) -> None:
@@ -169,3 +188,18 @@ def test_input_is_delayed_until_it_has_been_handled(port: Port, place: str) -> N
         port.native.messages.drain(monotonic_us(), False)
     assert sockets.has_delayed_input()
     port.client.carry_until(lambda: port.native.on_socket() or not sockets.has_delayed_input())
+
+
+def test_a_large_frame_takes_no_turn_from_a_lull(port: Port, hog: AccountHolder) -> None:
+    """A lull resumes many connections. If all could finish, they would exhaust the memory."""
+    sock = port.log_in()
+    port.send(sock, LARGE[:100])
+    assert port.native.sockets.waiting
+    size = hog.size
+    hog.add(-size)
+    port.accounts.tick()
+    port.native.on_socket()
+    assert not port.native.sockets.waiting
+    hog.add(size)
+    port.send(sock, LARGE[100:200])
+    assert port.native.sockets.waiting
