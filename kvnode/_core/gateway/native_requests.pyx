@@ -341,6 +341,7 @@ cdef class NativeRequests:
             return None
         finally:
             count_work(WORK_MESSAGE + n // BYTES_PER_WORK)
+            socket.holder.message_done()  # the next large frame gets its turn
 
     cdef RemainingItems resume(self, RemainingItems rest, uint64_t until):
         """The same for the rest of a message, which ends with its connection."""

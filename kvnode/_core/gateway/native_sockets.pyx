@@ -147,7 +147,6 @@ cdef class NativeSocket:
         if self.unread_at > start:
             self.router.write(memoryview(self.unread)[start : self.unread_at])
             self.buffers += 1 + (self.unread_at - start) // BUFFER_INPUT_BYTES
-            self.holder.message_done()
         if self.unread_at == <size_t> len(self.unread):
             self.unread = bytearray()
             self.unread_at = 0

@@ -203,3 +203,19 @@ def test_a_large_frame_takes_no_turn_from_a_lull(port: Port, hog: AccountHolder)
     hog.add(size)
     port.send(sock, LARGE[100:200])
     assert port.native.sockets.waiting
+
+
+@pytest.mark.usefixtures("hog")
+def test_a_large_frame_keeps_its_turn_until_it_has_been_handled(port: Port) -> None:
+    first, second = port.log_in(), port.log_in()
+    message = frame(encode_message(Opcode.TAKEN, bytes(70_000)))
+    for sock in (first, second):
+        port.send(sock, message[:100])
+    port.accounts.tick()
+    port.native.on_socket()
+    first.sendall(message[100:])
+    port.client.wait_for_router()
+    port.native.messages.drain(monotonic_us(), False)
+    assert port.native.sockets.waiting
+    port.native.on_socket()
+    assert not port.native.sockets.waiting
