@@ -16,8 +16,8 @@ Invariants:
   2. A message names its sender only by libzmq's descriptor, which may have been closed and reused.
      So a socket becomes OPEN only if the ROUTER has been emptied since libzmq accepted it. No
      message of the descriptor's previous owner is left by then.
-  3. The gateway never makes a client wait just after a heartbeat, except for a flood. A heartbeat
-     may have a time to live, after which libzmq closes the connection unless a frame has followed.
+  3. A heartbeat may have a time to live, after which libzmq closes the connection unless a frame
+     has followed. So just after one, only a flood waits, or a large frame while memory is tight.
   4. libzmq's output is not read while the client doesn't read. Responses then wait in libzmq, where
      `native_connections` limits them.
 
@@ -222,7 +222,7 @@ cdef class NativeSocket:
         cdef MemoryAccounts accounts = self.table.accounts
         if accounts.for_gateway() == GO:
             self.holder.admitted = False  # or each lull would add to those that need not wait
-        elif self.is_after_heartbeat:  # invariant 3
+        elif self.is_after_heartbeat and not is_tight(accounts):  # invariant 3
             return False
         return self.holder.wait_if_congested(self.pass_later)
 

@@ -219,3 +219,12 @@ def test_a_large_frame_keeps_its_turn_until_it_has_been_handled(port: Port) -> N
     assert port.native.sockets.waiting
     port.native.on_socket()
     assert not port.native.sockets.waiting
+
+
+@pytest.mark.usefixtures("hog")
+def test_a_large_frame_waits_for_memory_after_a_heartbeat_too(port: Port) -> None:
+    sock = port.log_in()
+    sock.sendall(PING)
+    port.serve_until(sock, PONG)
+    port.send(sock, LARGE[:100])
+    assert port.native.sockets.waiting
