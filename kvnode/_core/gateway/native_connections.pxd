@@ -89,6 +89,7 @@ cdef class NativeConnections(ResponseWriter):
     cdef uint8_t *add_response(
         self, ClientConnection *conn, uint32_t id, Code code, int state, size_t n
     ) except NULL
+    cdef void activate(self, ClientConnection *conn) noexcept
     cdef int count_response(self, ClientConnection *conn, int kind, Code code, size_t n) except -1
     cdef int64_t stream_space(self, ClientConnection *conn) noexcept
     cdef bint send_frame(self, zmq_msg *message, int flags) noexcept

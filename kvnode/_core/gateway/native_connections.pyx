@@ -227,10 +227,14 @@ cdef class NativeConnections(ResponseWriter):
             raise MemoryError
         write_response(dst, id, native_code(code), state, n)
         conn.responses += 1
+        self.activate(conn)
+        return dst + RESPONSE_BYTES
+
+    cdef void activate(self, ClientConnection *conn) noexcept:
+        """Makes the next `flush` send its responses, and charge its output."""
         if not conn.active:
             conn.active = True
             self.active.push_back(conn)
-        return dst + RESPONSE_BYTES
 
     cdef int count_response(self, ClientConnection *conn, int kind, Code code, size_t n) except -1:
         count_handled(kind, code)
@@ -436,6 +440,8 @@ cdef class NativeConnections(ResponseWriter):
     cdef void send_plain(self, ClientConnection *conn, int op, bytes body) noexcept:
         """Sends a message without items at once. It is lost if that is not possible."""
         self.send_message(conn, op, 0, body, len(body))
+        if self.queued_bytes(conn):
+            self.activate(conn)
 
     # --- connections ----------------------------------------------------------------------------
 
@@ -523,9 +529,10 @@ cdef class NativeConnections(ResponseWriter):
         cdef AccountHolder holder = self.holder_of[conn.number]
         if holder.added:  # Python may still handle some of its requests
             self.add_event(("closed", conn.number, conn.generation))
+        cdef NativeSocket socket = self.socket_of[conn.number]
+        socket.charge_output(self.queued_bytes(conn))
         if self.queued_bytes(conn) > STREAMS_BYTES:
-            # No account is left to charge for these bytes.
-            (<NativeSocket> self.socket_of[conn.number]).end_for(refusals.NOT_READING)
+            socket.end_for(refusals.NOT_READING)
         holder.close()
 
     cdef int disconnect_for(self, ClientConnection *conn, str reason) except -1:

@@ -34,7 +34,7 @@ cdef class NativeSocket:
     cdef bytes announced_id  # the routing id that the client has chosen
     cdef object on_closed  # or None
     cdef AccountHolder holder
-    cdef int64_t charged  # for input; see `recount`
+    cdef int64_t charged  # see `recount`
     cdef int faults  # messages that were answered with ERROR
     cdef int64_t allowance  # the message bytes that it may still send before a HELLO is accepted
     cdef int sweeps  # since it was accepted
@@ -58,6 +58,7 @@ cdef class NativeSocket:
 
     cdef RouterFrames output
     cdef int64_t sent_bytes  # of all messages that the ROUTER has taken for it
+    cdef int64_t orphaned_bytes  # the part that is in libzmq, and whose connection has ended
 
     cdef InputWait pass_frames(self) except *
     cdef void count_passed(self, Frame frame) noexcept
@@ -73,6 +74,7 @@ cdef class NativeSocket:
     cdef int on_identified(self, uint32_t routing_id, bytes announced_id) except -1
     cdef void on_hello_accepted(self) noexcept
     cdef int on_output(self, bytes data) except -1
+    cdef int charge_output(self, int64_t size) except -1
     cdef int on_router_empty(self) except -1
     cdef int sweep(self) except -1
     cdef int end_for(self, str reason) except -1

@@ -251,7 +251,7 @@ cdef class NativeSocket:
         self.table.request_turn()
 
     cdef int recount(self) except -1:
-        """Charges the client for its input, wherever that is."""
+        """Charges the client for its input, wherever that is, and for `orphaned_bytes`."""
         self.buffers = min(self.buffers, self.frames)
         cdef int64_t size = (
             len(self.unread)
@@ -260,6 +260,7 @@ cdef class NativeSocket:
             + FRAME_BYTES * (self.frames + len(self.backlog))
             + BUFFER_BYTES * (self.buffers + (self.heartbeats if self.table.encrypted else 0))
             + self.backlog_bytes
+            + self.orphaned_bytes
         )
         self.holder.add(size - self.charged)
         self.charged = size
@@ -320,6 +321,8 @@ cdef class NativeSocket:
         cdef int64_t pongs = self.output.pongs
         self.output.scan(data)
         self.client.write(data)
+        if self.orphaned_bytes:
+            self.charge_output(min(self.orphaned_bytes, self.queued_bytes()))
         if self.output.pongs > pongs:
             self.heartbeats = max(self.heartbeats - (self.output.pongs - pongs), 0)
             self.recount()
@@ -332,6 +335,10 @@ cdef class NativeSocket:
         elif self.wait == FOR_HANDSHAKE:
             self.pass_input()
         return 0
+
+    cdef int charge_output(self, int64_t size) except -1:
+        self.orphaned_bytes = size
+        return self.recount()
 
     def on_router_lost(self) -> None:
         self.close()

@@ -228,3 +228,25 @@ def test_a_large_frame_waits_for_memory_after_a_heartbeat_too(port: Port) -> Non
     port.serve_until(sock, PONG)
     port.send(sock, LARGE[:100])
     assert port.native.sockets.waiting
+
+
+@pytest.mark.parametrize("says_goodbye", [False, True])
+def test_unread_output_is_charged(port: Port, says_goodbye: bool) -> None:
+    """libzmq keeps up to 256 messages for a client, also if they are no responses."""
+    sock = port.log_in()
+    accounts, sockets = port.accounts, port.native.sockets
+
+    def handle(frames: bytes) -> None:
+        sock.sendall(frames)
+        port.client.wait_for_router()
+        port.client.carry_until(lambda: port.native.on_socket() or not sockets.has_delayed_input())
+
+    for _ in range(100):  # this fills the kernel's buffers too
+        handle(frame(encode_message(Opcode.PING, bytes(1024))) * 20)
+    if says_goodbye:
+        handle(frame(encode_message(Opcode.GOODBYE)))
+        assert port.native.conns.connections == 1  # only the other client
+    assert accounts.in_bytes + accounts.out_bytes > 128 * 1024
+    port.client.carry_until(lambda: port.read(sock) and not sockets.has_output)
+    port.native.pump()
+    assert accounts.in_bytes + accounts.out_bytes < 4096
