@@ -14,8 +14,10 @@ from kvnode.base.codes import Code, Kind
 from kvnode.base.limits import MIB
 from kvnode.base.wire import protos
 from kvnode.client.load import fetch_load
+from kvnode.net import native
+from kvnode.proto import kvnodepb_pb2 as kvnodepb
 from tests.oracle.requests import Put, PutBatch, Txn
-from tests.support.clients import zmtp
+from tests.support.clients import users, zmtp
 from tests.support.clients.binding import Binding, get, put, values
 from tests.support.clients.zmtp import COMMAND, Raw
 from tests.support.faults.stalled_log import overloaded
@@ -149,6 +151,30 @@ def test_a_rate_limit_applies_to_the_clients_address(
             client.request(Kind.RANGE, get(b"k"))
         assert other.response()[0] == Code.OK
         wait_until(lambda: fetch_load(operator).limits[0].waiting == 1, "a waiting request")
+
+
+def test_a_login_has_the_clients_address(
+    tmp_path: Path, keys: CurveKeys | None, flags: list[str]
+) -> None:
+    """The queue of logins ranks a guess by the address that the log shows for it."""
+    addresses = ["127.0.0.2", "127.0.0.3"]
+    hello = kvnodepb.Hello(version_min=1, version_max=1, user="root", password="wrong")
+    node = Node(tmp_path / "data", *flags, *users.FLAGS)
+    log = Log(node)
+    with node:
+        users.Server(node.port).start_auth()
+        for address in addresses:
+            with Raw(node.zmq_port, timeout=60, keys=keys, source=address) as client:
+                client.message(
+                    native.encode_message(native.Opcode.HELLO, hello.SerializeToString())
+                )
+                assert native.decode_error(client.read_frame())[0] == Code.AUTH_FAILED
+
+        def logged() -> set[str]:
+            lines = log.lines(REFUSED, method=Kind.AUTHENTICATE.request.rpc)
+            return {line["remote"].partition(":")[0] for line in lines}
+
+        wait_until(lambda: logged() == set(addresses), "a line for each address")
 
 
 def test_the_log_names_the_address_of_a_refused_key(tmp_path: Path) -> None:
