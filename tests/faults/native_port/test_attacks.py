@@ -184,7 +184,8 @@ def test_bursts_at_the_limit_on_open_files_crash_nothing(
                     while clients:
                         clients.pop().reset()
                     for _ in range(files):
-                        client = Raw(node.zmq_port, False, SECONDS_MAX, keys=keys)
+                        # The address with the most connections loses idle ones: not `earlier`.
+                        client = Raw(node.zmq_port, False, 60, keys=keys, source="127.0.0.2")
                         clients.append(stack.enter_context(client))
                         client.send(client.opening())
                 finally:
