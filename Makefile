@@ -138,6 +138,9 @@ bench-storm: setup ## connection storms and bursts, against etcd
 bench-network: setup ## network faults, against etcd; needs root
 	@$(PY) -m bench.network $(ARGS)
 
+bench-planned: setup ## restarts, upgrades and changes of members under a checked load
+	@$(PY) -m bench.planned $(ARGS)
+
 bench-stores: setup ## large stores on an emulated cloud disk; needs root
 	@$(PY) -m bench.large_stores $(ARGS)
 
@@ -178,4 +181,4 @@ release: ## build the release tarball in dist/
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
   docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
-  data-rewrite peers clean
+  data-rewrite peers clean bench-planned

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 
 from bench.harness.rows import CPU_SUFFIX, Row
+from bench.planned import figures as planned
 from bench.summary import PAGE_TABLES, README_TABLE, Key, Table
 from kvnode.loadgen.output.summary import figure, ratios, spread
 
@@ -15,8 +16,10 @@ Rows = Mapping[Key, Row]
 def page_sections(rows: Rows) -> dict[str, str]:
     """Returns the generated parts of the benchmarks page, by the name in their markers."""
     shown = [rows[key] for table in PAGE_TABLES.values() for key in table.labels if key in rows]
+    shown += [row for row in rows.values() if row.group == planned.GROUP]
     runs = list(dict.fromkeys(row.conditions for row in shown))
     sections = {name: _page_table(rows, table, runs) for name, table in PAGE_TABLES.items()}
+    sections["planned"] = markdown(*planned.page_table(rows, runs))
     return sections | {"runs": "\n".join(f"{n}. {run}" for n, run in enumerate(runs, 1))}
 
 
@@ -29,7 +32,7 @@ def _page_table(rows: Rows, table: Table, runs: Sequence[str]) -> str:
             cpu = [", ".join(_medians(rows[cpu_key(key)]))] if table.shows_cpu else []
             run = str(runs.index(row.conditions) + 1)
             lines.append([label, *_medians(row), _ratios(row), verdict, *cpu, run])
-    return _markdown(["measure", *table.sides, "ratio", "ahead", *cpu_head, "run"], lines)
+    return markdown(["measure", *table.sides, "ratio", "ahead", *cpu_head, "run"], lines)
 
 
 def readme_table(rows: Rows) -> str:
@@ -40,7 +43,7 @@ def readme_table(rows: Rows) -> str:
             winner = _winner(row)
             medians = enumerate(_medians(row))
             lines.append([label, *(f"**{m}**" if side == winner else m for side, m in medians)])
-    return _markdown(["median; the better one is bold", *README_TABLE.sides], lines)
+    return markdown(["median; the better one is bold", *README_TABLE.sides], lines)
 
 
 def cpu_key(throughput: Key) -> Key:
@@ -48,7 +51,7 @@ def cpu_key(throughput: Key) -> Key:
     return group, name + CPU_SUFFIX
 
 
-def _markdown(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
+def markdown(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *lines))
 
 

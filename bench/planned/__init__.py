@@ -1,0 +1,1 @@
+"""Planned operations under a checked load: `make bench-planned`."""
