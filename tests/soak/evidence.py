@@ -27,6 +27,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from tests.support.checkers.linear import OK
+
 Line = dict[str, Any]
 
 ALARMING = re.compile(
@@ -76,12 +78,40 @@ class Evidence:
             self.violation(f"{what}: {traceback.format_exc(-3)}")
 
 
+class Forged(Evidence):
+    """The evidence of a run, in memory, so that a test can change it."""
+
+    def __init__(self, real: Evidence) -> None:
+        self.kinds = {path.stem: real.read(path.stem) for path in real.folder.glob("*.jsonl")}
+
+    def read(self, kind: str) -> list[Line]:
+        return self.kinds.get(kind, [])
+
+    def find(self, kind: str, prefix: str = "", **fields: object) -> Line:
+        """Returns the last line that has these fields, and a key with this prefix."""
+        return next(
+            line
+            for line in reversed(self.kinds[kind])
+            if line.get("key", "").startswith(prefix) and fields.items() <= line.items()
+        )
+
+    def drop(self, kind: str, prefix: str = "", **fields: object) -> None:
+        self.kinds[kind].remove(self.find(kind, prefix, **fields))
+
+    def repeat(self, kind: str, prefix: str = "", **fields: object) -> None:
+        line = self.find(kind, prefix, **fields)
+        self.kinds[kind].insert(self.kinds[kind].index(line), line)
+
+    def answer(self, op: str, prefix: str = "r/", **fields: object) -> Line:
+        return self.find("operations", prefix, op=op, result=OK, **fields)
+
+
 class Log(deque[str]):
     """Replaces a server's `tail`. It also saves every line, and reports the alarming ones."""
 
-    def __init__(self, evidence: Evidence, name: str) -> None:
+    def __init__(self, evidence: Evidence, name: str, is_checked: bool = True) -> None:
         super().__init__(maxlen=60)
-        self.evidence, self.name = evidence, name
+        self.evidence, self.name, self.is_checked = evidence, name, is_checked
         self.path = evidence.folder / "logs" / f"{name}.log"
         self.path.parent.mkdir(exist_ok=True)
 
@@ -89,5 +119,5 @@ class Log(deque[str]):
         super().append(line)
         with open(self.path, "a") as file:
             file.write(f"{self.evidence.seconds():.1f} {line}\n")
-        if ALARMING.search(line):
+        if self.is_checked and ALARMING.search(line):
             self.evidence.violation(f"{self.name} logged: {line[:300]}")

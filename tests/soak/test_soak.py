@@ -12,41 +12,12 @@ import pytest
 
 from tests.soak import resource_usage
 from tests.soak.checks import violations
-from tests.soak.evidence import Evidence, Line, Log
+from tests.soak.evidence import Evidence, Forged, Line, Log
 from tests.soak.kubernetes import PREFIXES
 from tests.soak.run import run
 from tests.soak.users import GENERATION
-from tests.support.checkers.linear import NOT, OK, OPEN
+from tests.support.checkers.linear import NOT, OPEN
 from tests.support.servers.programs import program
-
-
-class Forged(Evidence):
-    """The evidence of a run, in memory, so that a test can change it."""
-
-    def __init__(self, real: Evidence) -> None:
-        self.kinds = {path.stem: real.read(path.stem) for path in real.folder.glob("*.jsonl")}
-
-    def read(self, kind: str) -> list[Line]:
-        return self.kinds.get(kind, [])
-
-    def find(self, kind: str, prefix: str = "", **fields: object) -> Line:
-        """Returns the last line that has these fields, and a key with this prefix."""
-        return next(
-            line
-            for line in reversed(self.kinds[kind])
-            if line.get("key", "").startswith(prefix) and fields.items() <= line.items()
-        )
-
-    def drop(self, kind: str, prefix: str = "", **fields: object) -> None:
-        self.kinds[kind].remove(self.find(kind, prefix, **fields))
-
-    def repeat(self, kind: str, prefix: str = "", **fields: object) -> None:
-        line = self.find(kind, prefix, **fields)
-        self.kinds[kind].insert(self.kinds[kind].index(line), line)
-
-    def answer(self, op: str, prefix: str = "r/", **fields: object) -> Line:
-        return self.find("operations", prefix, op=op, result=OK, **fields)
-
 
 MAPS, EVENTS = PREFIXES.values()
 FORGERIES: list[tuple[str, Callable[[Forged], object]]] = [
