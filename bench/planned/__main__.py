@@ -12,6 +12,7 @@ average. A real learner may refuse requests, and a request may wait for a lock.
 from __future__ import annotations
 
 import argparse
+import logging
 import shutil
 import signal
 import sys
@@ -93,6 +94,7 @@ def parse(argv: Sequence[str] | None) -> argparse.Namespace:
 def main(argv: Sequence[str] | None = None) -> int:
     """Prints each run, and a table for each product. Returns 1 if there is a fault."""
     args = parse(argv)
+    logging.getLogger("kvnode.client").setLevel(logging.ERROR)  # it warns of each stopped member
     conditions = f"{describe_run()}, `--gateways={args.gateways}`"
     print(conditions)
     runs, faults = {}, []

@@ -1,4 +1,4 @@
-"""Turns runs into a report, into rows for docs/reference/benchmarks.json, and those into a table."""
+"""Turns runs into a report and into rows for benchmarks.json, and those rows into a table."""
 
 from __future__ import annotations
 

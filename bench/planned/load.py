@@ -198,13 +198,11 @@ class Load:
             user.finish()
         self._wait(self._has_stopped.is_set, "the Go clients have stopped")
         # The newest event may be a delete or a write that failed, so a last put marks the end.
+        last: Line = {"op": "put", "key": LAST_KEY, "value": "last", "call": time.monotonic_ns()}
         with members.root_client(members.leader()) as root:
-            call = time.monotonic_ns()
             revision = root.put(LAST_KEY, "last").header.revision
-        last = {"op": "put", "key": LAST_KEY, "value": "last", "revision": revision, "call": call}
-        self.recorder.add(
-            last | {"kind": "request", "client": "root", "return": time.monotonic_ns()}
-        )
+        last |= {"revision": revision, "return": time.monotonic_ns()}
+        self.recorder.add(last | {"kind": "request", "client": "root"})
         self._wait_watches(revision)
 
     def _wait_watches(self, revision: int) -> None:

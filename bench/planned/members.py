@@ -48,7 +48,7 @@ class Members:
         self.nodes = self.cluster.nodes
         for node in self.nodes:
             node.name = node.flag("--name")
-            node.tail = Log(evidence, node.name)
+            node.tail = Log(evidence, node.name, is_checked=not self.is_etcd)
             if build:
                 build.adopt(node)
         stack.callback(self.cluster.kill)

@@ -10,7 +10,6 @@ import itertools
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,7 +19,8 @@ from bench.planned import probes
 from bench.planned.load import Load
 from bench.planned.members import PASSWORD, RETRY_SECONDS, USER, Members, member_id
 from kvnode import Client
-from kvnode.base.errors import CompactedError
+from kvnode.base.codes import Code
+from kvnode.base.errors import RequestError
 from tests.cluster.versions.builds import Build
 from tests.support.clients.watch_stream import open_channel
 from tests.support.servers.authority import Authority, Certificate, client_context
@@ -71,24 +71,7 @@ class Operator:
         self.add()
 
     def replace_by_learner(self) -> None:
-        members, recorder = self.members, self.load.recorder
-        node = self._retire()
-        self.load.use(members.serving_nodes())  # a learner would end the watches that reach it
-        recorder.expect_learner()
-        member = members.add(node, learner=True)
-        node.start()
-
-        def promote(root: Client) -> None:
-            if any(row.id == member and row.is_learner for row in root.member_list().members):
-                root.member_promote(member)
-            recorder.on_promotion()
-            probes.put(channel, recorder)
-
-        with open_channel(node.address, members.cluster.credentials) as channel:
-            probes.put(channel, recorder)  # this is refused, and leaves the channel connected
-            members.ask(promote)
-        members.on_promotion(node)
-        self.load.use(members.nodes)
+        self._add_by_learner(self._retire())
 
     def remove_follower(self) -> None:
         self.members.remove(self.members.follower())
@@ -105,11 +88,37 @@ class Operator:
         """Brings back each removed member with a plain `member add`, at its old address."""
         members = self.members
         for node in [node for node in members.nodes if node not in members.serving]:
-            with probes.first_clients(members, node, self.load.recorder):
-                member = members.add(node)
-                members.start(node)
-            members.wait_voter(member)
-            self.load.use(members.nodes)
+            if members.is_etcd and len(members.serving) == 1:
+                self._add_by_learner(node)  # etcd would have no quorum until the new member runs
+            else:
+                self._add_plainly(node)
+
+    def _add_plainly(self, node: MemberNode) -> None:
+        members = self.members
+        with probes.first_clients(members, node, self.load.recorder):
+            member = members.add(node)
+            members.start(node)
+        members.wait_voter(member)
+        self.load.use(members.nodes)
+
+    def _add_by_learner(self, node: MemberNode) -> None:
+        members, recorder = self.members, self.load.recorder
+        self.load.use(members.serving_nodes())  # a learner would end the watches that reach it
+        recorder.expect_learner()
+        member = members.add(node, learner=True)
+        node.start()
+
+        def promote(root: Client) -> None:
+            if any(row.id == member and row.is_learner for row in root.member_list().members):
+                root.member_promote(member)
+            recorder.on_promotion()
+            probes.put(channel, recorder)
+
+        with open_channel(node.address, members.cluster.credentials) as channel:
+            probes.put(channel, recorder)  # this is refused, and leaves the channel connected
+            members.ask(promote)
+        members.on_promotion(node)
+        self.load.use(members.nodes)
 
     def _retire(self) -> MemberNode:
         """Stops any member, and then removes it."""
@@ -131,8 +140,11 @@ class Operator:
 
     def compact(self) -> None:
         def request(root: Client) -> None:
-            with suppress(CompactedError):  # by an earlier attempt
+            try:
                 root.compact(self.load.unneeded_revision, physical=True)
+            except RequestError as error:
+                if error.code != Code.COMPACTED:  # by an earlier request
+                    raise
 
         self.members.ask(request)
 
