@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -22,6 +23,9 @@ from bench.harness.chart import chart
 from bench.harness.rows import ROOT, Options, Row, read_rows, save_rows
 from bench.harness.servers import Side, alternate, both_running, run_rounds, stop_filled
 from bench.large_stores import outcomes
+from bench.planned.figures import planned_rows
+from bench.planned.load import Costs
+from bench.planned.trial import Run
 from bench.publish import README_PYTHON, README_ROWS, publish
 from bench.sections import cpu_key, page_sections, readme_table
 from bench.storm.figures import storm_rows
@@ -104,6 +108,19 @@ def test_publishing_keeps_rows_that_were_not_measured_again(root: Path) -> None:
     assert "after kill -9 of the leader | 1 /s | **88 /s** |" in readme
     assert "Put latency at light load, loopback | 1 /s | **77 /s** |" in readme
     assert "| 1 /s | 77 /s | 77 |" in (root / "docs/reference/benchmarks.md").read_text()
+
+
+def test_planned_operations_are_published_as_sums_and_maxima(root: Path) -> None:
+    def run(row: str, failed: int, wait: float) -> Run:
+        return Run(row, "", 0, 1, Costs(failed=Counter(error=failed), longest_wait_seconds=wait))
+
+    etcd = [run("Backup", 0, 0.1), run("Backup", 0, 0.1), run("Backup", 3, 7)]
+    kvnode = [run("Backup", 1, 0.2), run("Backup", 1, 0.1), run("Rolling upgrade", 0, 0.3)]
+    publish_rows([*measured(README_ROWS, 77), *planned_rows(etcd, kvnode, "planned run")], root)
+    page = (root / "docs/reference/benchmarks.md").read_text()
+    assert "| Backup | 3 / 2 | 3 / 2 | 0 / 0 | 0 / 0 | 7.00 s / 0.20 s | 2 |" in page
+    assert "| Rolling upgrade | - / 1 | - / 0 | - / 0 | - / 0 | - / 0.30 s | 2 |" in page
+    assert "2. planned run" in page
 
 
 def test_the_readme_draws_the_zones_and_lists_loopback_too(root: Path) -> None:
