@@ -84,7 +84,7 @@ coverage: setup ## the Python lines that `make test-full` reaches
 explore: setup ## randomized tests with new seeds: after a larger change
 	@$(PY) -m tools.explore --seconds $(or $(SECONDS),900) $(if $(SEED),--seed $(SEED))
 
-sim: setup ## one SEED of the simulated cluster
+sim: setup ## one SEED of the simulated cluster; ARGS=--planned has no faults
 	@$(PY) -m tests.sim --seed $(or $(SEED),0) $(ARGS)
 
 sim-many: setup ## new seeds, or those from FIRST on, for SECONDS (600)

@@ -51,9 +51,9 @@ def summary(reports: list[Report]) -> str:
     return "\n\n".join(paragraphs)
 
 
-def replay(seed: int, trace: bool) -> int:
+def replay(seed: int, trace: bool, planned: bool) -> int:
     """Runs one seed, prints its trace if requested, and returns the exit status."""
-    simulation = Simulation(seed, trace=trace)
+    simulation = Simulation(seed, trace=trace, planned=planned)
     try:
         report = simulation.run()
     except (SafetyError, AssertionError) as error:
@@ -82,13 +82,16 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument("--jobs", type=int, default=1)
     parser.add_argument("--trace", action="store_true", help="print every step of --seed")
+    parser.add_argument("--planned", action="store_true", help="planned operations, and no faults")
     args = parser.parse_args()
     if args.seed is not None:
-        return replay(args.seed, args.trace)
+        return replay(args.seed, args.trace, args.planned)
     reports: list[Report] = []
-    for result in run_many(range(args.first, args.first + args.count), args.seconds, args.jobs):
+    seeds = range(args.first, args.first + args.count)
+    for result in run_many(seeds, args.seconds, args.jobs, args.planned):
         if isinstance(result, str):
-            print(f"{result}\n`make sim SEED=N ARGS=--trace` replays seed N", file=sys.stderr)
+            flags = '"--trace --planned"' if args.planned else "--trace"
+            print(f"{result}\n`make sim SEED=N ARGS={flags}` replays seed N", file=sys.stderr)
             print(summary(reports))
             return 1
         reports.append(result)

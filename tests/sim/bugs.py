@@ -61,7 +61,16 @@ from kvnode.state.members import MemberTable
 from kvnode.storage.flusher import Flusher
 from kvnode.storage.memtable_registry import MemtableRegistry
 from kvnode.storage.wal.log import Log
-from tests.sim import databases, faults, gateway_bugs, gc_bugs, lease_bugs, proposal_bugs, readers
+from tests.sim import (
+    databases,
+    faults,
+    gateway_bugs,
+    gc_bugs,
+    lease_bugs,
+    planned_bugs,
+    proposal_bugs,
+    readers,
+)
 from tests.sim.seeds import aim
 from tests.sim.simulation import Simulation
 from tests.sim.wakeup_bugs import WAKEUP_BUGS
@@ -548,6 +557,7 @@ BUGS: list[Callable[[Patch], None]] = [
     *gateway_bugs.OPTIONS,
     *gc_bugs.OPTIONS,
     *lease_bugs.OPTIONS,
+    *planned_bugs.OPTIONS,
 ]
 # No seed can catch this change. A configuration takes effect when it commits, and the sole-voter
 # flag is stored before that commit index is sent. Until then, no other member can commit.
@@ -600,6 +610,7 @@ OPTIONS: dict[Callable[[Patch], None], dict[str, Any]] = {
     **gateway_bugs.OPTIONS,
     **gc_bugs.OPTIONS,
     **lease_bugs.OPTIONS,
+    **planned_bugs.OPTIONS,
 }
 
 

@@ -332,7 +332,21 @@ class Gateway:
         self.admit(token, partial(self.execute, operation, reply), reply)
 
     def ask_lessor(self, kind: Kind, body: bytes, reply: Reply, token: bytes) -> None:
-        self.admit(token, partial(self.paths.leases.calls.submit, kind, body, reply), reply)
+        def submit(user: int) -> None:
+            on_answer = self.expect_answer(kind)
+
+            def done(code: int, response: bytes) -> None:
+                on_answer(code)
+                reply(code, response)
+
+            self.paths.leases.calls.submit(kind, body, done, user)
+
+        self.admit(token, submit, reply)
+
+    def expect_answer(self, kind: int) -> Callable[[int], None]:
+        """Returns what to call with the code of an accepted request's answer."""
+        planned = self.host.sim.planned
+        return planned.on_accepted(self, Kind(kind)) if planned else lambda code: None
 
     def status(self, sent_at_arrival: int) -> None:
         """Opens the turn's snapshot, as `LocalMember.header` does for Status and other calls."""
@@ -362,8 +376,10 @@ class Gateway:
         request, counters, checks = operation.request, self.counters, self.host.sim.checks
         attempt = (self.incarnation, operation.session, operation.sequence)
         read_at: list[int] = []
+        on_answer = self.expect_answer(request.kind)
 
         def done(code: int, refused: bool, body: bytes) -> None:
+            on_answer(code)
             compactions.check_response(self.host, operation, code, body)
             if operation.sequence:
                 self.count_write(operation, code, refused)

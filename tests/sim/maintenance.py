@@ -52,6 +52,7 @@ class Maintenance:
         self.world = faults.world
         self.is_rolling = False
         self.removals: dict[MemberID, int] = {}  # when each member's removal was last requested
+        self.promoted: set[MemberID] = set()  # their promotions were acknowledged
 
     @property
     def may_remove_member(self) -> bool:
@@ -92,7 +93,7 @@ class Maintenance:
 
     # --- requests -------------------------------------------------------------------------------
 
-    def defragment(self) -> None:
+    def defragment(self, crash_chance: float = 0.3) -> None:
         """Requests a defragmentation, and sometimes crashes the member during it."""
 
         def done(code: int, _: bytes) -> None:
@@ -103,7 +104,7 @@ class Maintenance:
         if gateway is not None and (member := gateway.host).link is not None:
             self.faults.count("defragmentation")
             gateway.loop.on_input(lambda: gateway.paths.admin.defragment(done, lambda work: None))
-            if member.crash_at is None and self.world.chance(0.3):
+            if member.crash_at is None and self.world.chance(crash_chance):
                 point = self.world.random.choice(DEFRAG_POINTS)
                 member.crash_at = point, self.world.chance(0.5), self.world.chance(0.3)
 
@@ -137,8 +138,13 @@ class Maintenance:
             return MemberOp.ADD, next(self.sim.new_ids)
         return MemberOp.REMOVE, random.choice(voters)
 
-    def request(self, through: Member, op: MemberOp, target: MemberID) -> None:
-        """Sends a request to a gateway of the member `through`. It is never repeated."""
+    def request(
+        self, through: Member, op: MemberOp, target: MemberID, learner: bool | None = None
+    ) -> None:
+        """Sends a request to a gateway of the member `through`. It is never repeated.
+
+        Without `learner`, chance decides whether a new member is added as one.
+        """
         if op == MemberOp.REMOVE:
             # A quarantined member doesn't vote, so no other member may leave until it is repaired.
             if any(m.corrupt for m in self.sim.members.values() if not m.gone):
@@ -146,7 +152,8 @@ class Maintenance:
             self.removals[target] = self.world.now
         row = None
         if op in (MemberOp.ADD, MemberOp.UPDATE):
-            row = Row(target, "", (f"http://m{target}:2380",), learner=self.world.chance(0.5))
+            learner = self.world.chance(0.5) if learner is None else learner
+            row = Row(target, "", (f"http://m{target}:2380",), learner=learner)
         self.faults.count(f"request {op.name}")
         self.world.log_step(f"member {through.id} is asked to {op.name} {target}")
 
@@ -165,6 +172,8 @@ class Maintenance:
             if code not in AMBIGUOUS and op != MemberOp.MOVE_LEADER:
                 self.world.count(Effect.REFUSED_CHANGE)
             return
+        if op == MemberOp.PROMOTE:
+            self.promoted.add(target)
         if op != MemberOp.MOVE_LEADER or target != gateway.host.id:
             self.world.count(SUCCESS[op])
         if gateway.has_database and not self._is_done(gateway, op, target):

@@ -14,6 +14,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from kvnode.base.integer_types import MemberID
+from kvnode.base.limits import QUOTA_BYTES_DEFAULT
 from kvnode.raft.configuration import Configuration
 from kvnode.raft.quorum import VoteResult, tally
 from kvnode.raft.types import Role
@@ -28,6 +29,7 @@ from tests.sim.late_writes import LateWrites
 from tests.sim.leases import LeaseChecks
 from tests.sim.member import Member
 from tests.sim.member_order import MemberOrder
+from tests.sim.planned import PlannedOperations
 from tests.sim.users import Accounts, Administrator, UserClient
 from tests.sim.watchers import WATCHERS, Watcher
 from tests.sim.world import MS, SECOND, Network, SafetyError, World
@@ -74,9 +76,12 @@ class Simulation:
         gateways: int = 0,
         checkpoint_seconds: int = 0,
         quota_bytes: int = QUOTA_BYTES,
+        planned: bool = False,
         **options: object,
     ) -> None:
         """`only` names kinds of faults. They are then frequent, and no others occur.
+
+        A `planned` run has no faults, and `only` names its operations (see `planned.py`).
 
         Unless they are given, the seed chooses `initial_members`, each member's `gateways`, and the
         `checkpoint_seconds` of leases.
@@ -108,6 +113,8 @@ class Simulation:
         }
         self.gateway_incarnations = itertools.count(1 << 40)
         self.network = Network(self.world)
+        if planned:
+            self._use_healthy_settings()
         self.checks = Checks(self)
         self.late_writes = LateWrites(self)
         self.leases = LeaseChecks(self)
@@ -134,6 +141,15 @@ class Simulation:
             self.clients += [UserClient(self, n, self.accounts) for n in range(CLIENTS)]
         self.watchers = [Watcher(self, number) for number in range(WATCHERS)]
         self.faults = Faults(self, only)
+        self.planned = PlannedOperations(self, only) if planned else None
+
+    def _use_healthy_settings(self) -> None:
+        """Leaves out the settings with which requests wait or fail although nothing happens."""
+        self.drift = min(self.drift, 0.05)
+        self.pre_vote = self.auto_promote = self.options["check_quorum"] = True
+        self.policy = FlushPolicy(self.policy.seconds, max(MEMTABLE_BYTES))
+        self.quota_bytes = QUOTA_BYTES_DEFAULT
+        self.network.long_delays = 0
 
     def violated(self, text: str) -> SafetyError:
         return SafetyError(f"seed {self.world.seed} at {self.world.now / SECOND:.3f} s: {text}")
@@ -187,7 +203,7 @@ class Simulation:
             world.after(world.random.randrange(SECOND), client.begin)
         for watcher in self.watchers:
             world.after(world.random.randrange(SECOND, 5 * SECOND), watcher.begin)
-        self.faults.plan()
+        (self.planned or self.faults).plan()
         self.leases.poll()
         world.spawn(compactions.check_progress(self))
         for at in range(LOG_MATCHING_US, self.faulty_us, LOG_MATCHING_US):

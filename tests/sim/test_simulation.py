@@ -24,6 +24,16 @@ from tests.unit.raft.seeded_bugs import own_write_counted_before_the_sync
 FAST_SEEDS = 2  # .ci/run has these; a seed can take a few seconds
 SLOW_SEEDS = 1700  # these follow the fast seeds
 PART_SEEDS = 25
+PLANNED_SEEDS, PLANNED_PART_SEEDS = 100, 10
+PLANNED_EFFECTS = (
+    Effect.TRANSFER_AT_STOP,
+    Effect.KEEP_ALIVE_AT_STOP,
+    Effect.LEADER_MOVED,
+    Effect.DEFRAGMENTATION,
+    Effect.MEMBER_ADDED,
+    Effect.MEMBER_PROMOTED,
+    Effect.MEMBER_REMOVED,
+)
 FULL_RUNS_MIN = 0.5  # some seeds lack a quorum for too long to be a full run
 
 
@@ -71,6 +81,16 @@ def test_many_seeds(first: int) -> None:
     reports = run(first, PART_SEEDS)
     for effect in (Effect.WRITE_STALL, Effect.MEMTABLE_BYPASS):
         assert any(report.effects[effect] for report in reports)
+
+
+@pytest.mark.slow(seconds=60)
+@pytest.mark.parametrize("first", range(0, PLANNED_SEEDS, PLANNED_PART_SEEDS))
+def test_planned_operations_fail_no_request(first: int) -> None:
+    seeds = range(first, first + PLANNED_PART_SEEDS)
+    reports = [Simulation(seed, planned=True).run() for seed in seeds]
+    print("\n" + summary(reports))
+    for effect in PLANNED_EFFECTS:
+        assert any(report.effects[effect] for report in reports), effect
 
 
 @pytest.mark.from_source
