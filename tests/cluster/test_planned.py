@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from bench.planned.__main__ import find_build
+from bench.planned.figures import describe
 from bench.planned.load import Costs
 from bench.planned.members import USER
 from bench.planned.operations import OPERATIONS, Operator, Step
@@ -45,13 +46,14 @@ def test_planned_operations_fail_no_request(every_operation: tuple[Evidence, lis
     evidence, runs = every_operation
     assert wrong_answers(evidence) == []
     assert {run.row for run in runs} > {s.title for steps in OPERATIONS.values() for s in steps}
-    assert [run for run in runs if run.costs.failed and not run.removals] == []
-    assert [run for run in runs if run.costs.ended_watches] == []
+    for run in runs:
+        assert not run.costs.ended_watches, describe(run)
+        assert run.removals or not run.costs.failed, describe(run)
     assert any(run.costs.refused_by_learner for run in runs)
 
 
 FORGERIES: list[tuple[str, Callable[[Forged], object]]] = [
-    ("order: got revision", lambda run: run.drop("journal", "r/")),
+    ("order: got revision", lambda run: run.drop("journal", "lock/")),
     ("order: {", lambda run: run.find("journal", "r/").update(version=7)),
     ("writes: lost", lambda run: run.answer("put", client="go-1").update(value="other")),
     ("writes: lost", lambda run: run.answer("put", client="native").update(revision=2)),

@@ -34,6 +34,7 @@ FAILURES = (
     Code.TIMEOUT,
     Code.NO_LEADER,
     Code.LEADER_CHANGED,
+    Code.STOPPED,
     Code.QUARANTINED,
     Code.NOT_FOR_LEARNER,
 )
