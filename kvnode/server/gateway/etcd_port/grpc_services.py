@@ -86,9 +86,11 @@ class GrpcServices:
     def drain(self) -> None:
         """Refuse new calls. As in etcd, streams that would never end are ended shortly."""
         self.http2.drain()
-        self.turns.loop.call_later(
-            END_STREAMS_SECONDS, self.http2.end_streams, *STATUS[Code.STOPPED]
-        )
+        self.turns.loop.call_later(END_STREAMS_SECONDS, self._finish_drain)
+
+    def _finish_drain(self) -> None:
+        self.http2.end_streams(*STATUS[Code.STOPPED])
+        self.http2.finish_drain()  # an idle client may never answer, and must not delay the stop
 
     def update_leader(self) -> None:
         """Without a leader, refuse new calls that require one. As in etcd, open streams that

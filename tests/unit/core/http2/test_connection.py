@@ -377,6 +377,18 @@ def test_end_streams(server: Server, pair: Pair) -> None:
     assert pair.answers[echo].messages == [b"x"]
 
 
+def test_a_drain_is_not_over_before_the_final_goaway(server: Server, pair: Pair) -> None:
+    server.http2.drain()
+    server.http2.flush()
+    pair.take()
+    assert not server.http2.idle  # a call may be in transit
+    server.http2.finish_drain()
+    server.http2.flush()
+    last = pair.take()
+    assert last[last.index(GOAWAY_HEAD) :][9:13] == struct.pack(">I", 0)
+    assert server.http2.idle and pair.transport.closed
+
+
 def test_drain_of_a_silent_client(server: Server, pair: Pair) -> None:
     server.http2.drain()
     server.http2.flush()
