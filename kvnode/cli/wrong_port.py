@@ -39,7 +39,7 @@ def _scheme_of(endpoint: Endpoint) -> str:
     with suppress(OSError), socket.create_connection(address, _SECONDS) as connection:
         with suppress(ssl.SSLCertVerificationError):
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.wrap_socket(connection, server_hostname=endpoint.host).close()
+            context.wrap_socket(connection, server_hostname=endpoint.tls_host).close()
         return "https"
     with suppress(OSError), socket.create_connection(address, _SECONDS) as connection:
         connection.sendall(b"GET /version HTTP/1.0\r\nHost: localhost\r\n\r\n")

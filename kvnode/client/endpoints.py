@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
+from kvnode.base.connections.ports import decode_zone, join_host_port, without_zone
 from kvnode.base.errors import CallerError, SettingError
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.threads import in_thread
@@ -29,7 +30,12 @@ class Endpoint(NamedTuple):
     @property
     def authority(self) -> str:
         """HOST:PORT, with brackets around an IPv6 address."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
+
+    @property
+    def tls_host(self) -> str:
+        """The name that the server's certificate must have."""
+        return without_zone(self.host)
 
     @property
     def url(self) -> str:
@@ -99,7 +105,7 @@ def _parse(text: str) -> Endpoint:
             f'endpoint "{text}" is not {scheme}://HOST:PORT: leave out any path, and '
             "separate endpoints with commas"
         )
-    host = host.removeprefix("[").removesuffix("]")
+    host = decode_zone(host.removeprefix("[").removesuffix("]"))
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise CallerError(f'endpoint "{text}" has no host or port: use {scheme}://HOST:PORT')
     try:

@@ -240,8 +240,9 @@ def _check_peers(members: dict[str, list[str]]) -> None:
     for name, urls in members.items():
         for url in urls:
             ports.parse_url(url, ports.SCHEMES)
-            if owners.setdefault(url, name) != name:
+            (canonical,) = ports.canonical_urls([url])
+            if (owner := owners.setdefault(canonical, name)) != name:
                 raise ConfigError(
-                    f"--initial-cluster has {url} for {owners[url]} and for {name}: each member "
+                    f"--initial-cluster has {url} for {owner} and for {name}: each member "
                     "needs a URL of its own"
                 )

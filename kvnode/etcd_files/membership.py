@@ -110,6 +110,7 @@ class EtcdMembership:
         if row.id != number:
             raise CorruptionError(f"log entry {entry.position} names two different members")
         others = [member for member in self.rows.values() if member is not known]
+        # This repeats what etcd did with the entry, and etcd compares the exact text.
         is_url_taken = any(set(row.peer_urls) & set(member.peer_urls) for member in others)
         if number in self.removed or is_url_taken:
             return

@@ -22,6 +22,7 @@ import zmq
 from kvnode._core.client.grpc_calls import GrpcCalls
 from kvnode._core.loadgen.native_calls import NativeCalls
 from kvnode._core.loadgen.send_loop import PolledConnection
+from kvnode.base.connections.ports import decode_zone
 from kvnode.base.errors import DecodeError, SettingError
 from kvnode.base.wire.protocol import VERSION, Opcode
 from kvnode.client.links.grpc_channel import describe_failure
@@ -169,7 +170,9 @@ class GrpcLoadConnection(LoadConnection):
         if self.endpoint.scheme == "https":
             if not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = self._target.tls.current().wrap_socket(
-                    self._socket, server_hostname=self.endpoint.host, do_handshake_on_connect=False
+                    self._socket,
+                    server_hostname=self.endpoint.tls_host,
+                    do_handshake_on_connect=False,
                 )
             self._socket.do_handshake()
         self._established = True
@@ -233,7 +236,7 @@ class NativeLoadConnection(LoadConnection):
             zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED, f"inproc://{os.urandom(8).hex()}"
         )
         self.fd = dealer.fileno()
-        dealer.connect(self.endpoint.url)
+        dealer.connect(decode_zone(self.endpoint.url))
 
     def _present_token(self) -> None:
         if self._awaits_proof:

@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from kvnode.base.connections.ports import canonical_urls
 from kvnode.base.versions import FORMAT_FIRST, FORMAT_STORE_ID
 from kvnode.net.members import Member, StoreID, decode_table, encode_members
 from kvnode.raft.config import Randomness
@@ -123,10 +124,13 @@ class MemberTable(NamedTuple):
         )
 
     def holder_of(self, peer_urls: Iterable[str], excluded: int = 0) -> Member | None:
-        """Returns a member other than `excluded` that has one of these peer URLs."""
-        wanted = set(peer_urls)
+        """Returns a member other than `excluded` that has one of these peer URLs, in any spelling.
+
+        Applying an entry must not depend on this, because older versions compare the exact text.
+        """
+        wanted = canonical_urls(peer_urls)
         for member in self.members.values():
-            if member.id != excluded and wanted & set(member.peer_urls):
+            if member.id != excluded and wanted & canonical_urls(member.peer_urls):
                 return member
         return None
 

@@ -18,7 +18,8 @@ export class Addresses {
     if (this.#untried.length === 0) {
       this.endpoint = this.#endpoints[this.#position++ % this.#endpoints.length];
       const [, host, port] = this.endpoint.match(/^tcp:\/\/\[?(.+?)\]?:(\d+)$/);
-      this.#untried = (await dns.lookup(host, { all: true })).map(
+      // A URL escapes the percent sign before the zone of an IPv6 address: [fe80::1%25eth0].
+      this.#untried = (await dns.lookup(host.replace(/%25(?=.)/, '%'), { all: true })).map(
         ({ address, family }) => `tcp://${family === 6 ? `[${address}]` : address}:${port}`);
     }
     return this.#untried.shift();

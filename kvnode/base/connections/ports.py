@@ -1,10 +1,19 @@
-"""Default ports, URLs and ZeroMQ endpoints. Nothing here resolves a name or binds a socket."""
+"""Default ports, URLs and ZeroMQ endpoints. Nothing here resolves a name or binds a socket.
+
+One address has many spellings, such as [fd00::1] and [FD00:0:0:0:0:0:0:1]. A URL is stored as it
+was given, and IDs are derived from that text. To compare URLs, use `canonical_urls`.
+
+A link-local IPv6 address has a *zone*, which names its network interface. A URL escapes the percent
+sign before the zone, as in http://[fe80::1%25eth0]:2380. Sockets and libzmq take fe80::1%eth0, and
+a certificate has fe80::1.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -16,6 +25,7 @@ ZMQ_PORT = 2382
 ZMQ_PORT_OFFSET = ZMQ_PORT - CLIENT_PORT
 """By default the native protocol listens on loopback, this far above the client port."""
 ANY_HOSTS = frozenset({"0.0.0.0", "::", "*"})
+"""A listener with one of these hosts accepts connections on all interfaces, in IPv4 and IPv6."""
 
 DEFAULT_ENDPOINT = f"tcp://127.0.0.1:{ZMQ_PORT}"
 
@@ -24,10 +34,26 @@ SCHEMES = ("http", "https", "unix", "unixs")
 """The schemes of client and peer URLs. https and unixs use TLS."""
 
 
+def decode_zone(text: str) -> str:
+    """Returns an IPv6 host or a TCP URL with a plain percent sign before its zone."""
+    return re.sub(r"%25(?=[^\]])", "%", text, count=1)
+
+
+def without_zone(host: str) -> str:
+    """Returns a host as a certificate names it."""
+    return host.partition("%")[0]
+
+
+def join_host_port(host: str, port: int) -> str:
+    """Returns HOST:PORT for a URL. An IPv6 address gets brackets, and its zone is escaped."""
+    return f"[{host.replace('%', '%25')}]:{port}" if ":" in host else f"{host}:{port}"
+
+
 class Address(NamedTuple):
     """A parsed URL: scheme, host without brackets, and port (0: any free port).
 
-    For a Unix socket, `host` is the path.
+    An IP address has its shortest spelling, and a decoded zone. For a Unix socket, `host` is the
+    path.
     """
 
     scheme: str
@@ -42,12 +68,12 @@ class Address(NamedTuple):
     @property
     def netloc(self) -> str:
         """HOST:PORT, with brackets around an IPv6 address."""
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return join_host_port(self.host, self.port)
 
     @property
     def tls_host(self) -> str:
         """The name that a server's certificate must have."""
-        return "localhost" if self.is_unix else self.host
+        return "localhost" if self.is_unix else without_zone(self.host)
 
     @property
     def is_loopback(self) -> bool:
@@ -70,7 +96,7 @@ class Address(NamedTuple):
 
 
 def plain_url(url: str) -> str:
-    """Returns `url` with a lower-case scheme, the form in which it is stored and compared."""
+    """Returns `url` with a lower-case scheme, the form in which it is stored."""
     scheme, colon, rest = url.partition(":")
     return scheme.lower() + colon + rest
 
@@ -105,7 +131,35 @@ def parse_url(text: str, schemes: tuple[str, ...]) -> Address:
         raise ConfigError(f'"{text}" has no port from 0 to 65535')
     if not split.hostname:
         raise ConfigError(f'"{text}" has no host; to listen on all interfaces write 0.0.0.0')
-    return Address(split.scheme, split.hostname, port)
+    return Address(split.scheme, _canonical_host(split.hostname), port)
+
+
+def _canonical_host(host: str) -> str:
+    """Returns the shortest spelling of an IPv6 address, or the IPv4 address that it maps."""
+    try:
+        address = IPv6Address(decode_zone(host))
+    except ValueError:
+        return host
+    return str(address.ipv4_mapped or address)
+
+
+def canonical_urls(urls: Iterable[str]) -> set[str]:
+    """Returns one spelling for each address that these client or peer URLs name.
+
+    Two URLs name the same address if their results are equal. Names are not looked up, so the
+    answer is the same on every machine. A malformed URL equals only itself.
+    """
+    return set(map(_canonical_url, urls))
+
+
+def _canonical_url(url: str) -> str:
+    try:
+        address = parse_url(url, SCHEMES)
+    except ConfigError:
+        return url
+    if address.is_unix:
+        return f"{address.scheme}://{address.host}"
+    return f"{address.scheme}://{join_host_port(address.host.removesuffix('.'), address.port)}"
 
 
 def valid_addresses(urls: Iterable[str]) -> list[Address]:
@@ -118,11 +172,14 @@ def valid_addresses(urls: Iterable[str]) -> list[Address]:
 
 
 def zmq_endpoint(address: Address) -> str:
-    """Returns the ZeroMQ endpoint for an address. ZeroMQ cannot bind to the name "localhost"."""
+    """Returns the ZeroMQ endpoint for an address. ZeroMQ cannot bind to the name "localhost".
+
+    The result is a URL, so libzmq can connect to it only after `decode_zone`.
+    """
     if address.is_unix:
         return f"ipc://{address.host}"
     host = "127.0.0.1" if address.host == "localhost" else address.host
-    return f"tcp://{Address('tcp', host, address.port).netloc}"
+    return f"tcp://{join_host_port(host, address.port)}"
 
 
 def default_zmq_url(client_url: str) -> str:

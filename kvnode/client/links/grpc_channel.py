@@ -72,7 +72,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
         self._transport: Any = None
         self._buffer = _NO_BUFFER
         self._writable = False
-        self._host = endpoint.host
+        self._tls_host = endpoint.tls_host
         self._calls = GrpcCalls(
             endpoint.scheme.encode(), endpoint.authority.encode(), Limit.PIECE_BYTES
         )
@@ -95,7 +95,7 @@ class GrpcChannel(asyncio.BufferedProtocol):
                 address.host,
                 address.port,
                 ssl=context,
-                server_hostname=self._host if context else None,
+                server_hostname=self._tls_host if context else None,
             )
             while not self._calls.got_settings and self._state is not _ChannelState.CLOSED:
                 await wait_next(self._answered)

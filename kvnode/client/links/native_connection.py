@@ -28,6 +28,7 @@ from math import inf
 import zmq
 from zmq.utils.monitor import parse_monitor_message
 
+from kvnode.base.connections.ports import decode_zone
 from kvnode.base.errors import DecodeError
 from kvnode.base.text.phrases import PLAIN_HANDSHAKE_FAILED
 from kvnode.client.endpoints import Endpoint
@@ -102,7 +103,7 @@ class NativeConnection:
 
     async def _open(self, address: Callable[[], Awaitable[Endpoint]]) -> None:
         try:
-            self._socket.connect((await address()).url)
+            self._socket.connect(decode_zone((await address()).url))
         except (OSError, zmq.ZMQError) as error:
             self._fail(f"cannot connect: {error.strerror}")
         self._read_events()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import closing
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from http.client import HTTPConnection, HTTPException
 from math import inf
-from urllib.parse import urlsplit
 
+from kvnode.base.connections.ports import parse_url
+from kvnode.base.errors import ConfigError
 from kvnode.base.limits import MIB
 from kvnode.client.credentials import Credentials
 
@@ -22,17 +23,18 @@ def read_metrics(url: str, credentials: Credentials, timeout: float, *names: str
 
     Errors: OSError. CallerError if the certificates can't be loaded.
     """
-    connection: HTTPConnection
     try:
-        parts = urlsplit(url)
-        if parts.scheme == "https":
-            context = credentials.context("http/1.1")
-            connection = HTTPSConnection(parts.netloc, timeout=timeout, context=context)
-        elif parts.scheme == "http":
-            connection = HTTPConnection(parts.netloc, timeout=timeout)
-        else:
-            raise OSError(f"{url} has no /metrics")
-        with closing(connection):
+        address = parse_url(url, ("http", "https"))
+    except ConfigError:
+        raise OSError(f"{url} has no /metrics") from None
+    try:
+        with closing(HTTPConnection(address.host, address.port, timeout)) as connection:
+            connection.connect()
+            if address.scheme == "https":
+                # HTTPSConnection would look for the zone of an address in the certificate.
+                connection.sock = credentials.context("http/1.1").wrap_socket(
+                    connection.sock, server_hostname=address.tls_host
+                )
             connection.request("GET", "/metrics")
             response = connection.getresponse()
             page = response.read(_PAGE_BYTES_MAX).decode()

@@ -22,7 +22,14 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 
-from kvnode.base.connections.ports import SCHEMES, has_tls, parse_url, valid_addresses, zmq_endpoint
+from kvnode.base.connections.ports import (
+    SCHEMES,
+    decode_zone,
+    has_tls,
+    parse_url,
+    valid_addresses,
+    zmq_endpoint,
+)
 from kvnode.base.errors import ConfigError
 from kvnode.base.system.thread_signals import leave_signals_to_main_thread
 
@@ -129,7 +136,8 @@ class PeerEndpoints:
         if address.needs_dns and not _HOST_NAME.fullmatch(address.host):
             raise ConfigError(f'"{url}" has no valid host name')
         if not has_tls(url):
-            return zmq_endpoint(address)
+            endpoint = zmq_endpoint(address)
+            return endpoint if address.is_unix else decode_zone(endpoint)
         if url not in self.tunnels:
             self.tunnel_count += 1
             path = os.path.join(self._tls_folder(), f"to-{self.tunnel_count}")

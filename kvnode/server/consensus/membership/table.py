@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 
+from kvnode.base.connections.ports import canonical_urls
 from kvnode.config.node_config import Config
 from kvnode.net.frames import Members
 from kvnode.raft.node import RaftNode
@@ -26,7 +27,7 @@ def warn_if_moved(context: ProcessContext, table: MemberTable) -> None:
     row = table.members.get(context.member)
     given = context.config.initial_advertise_peer_urls
     is_default = given == Config.initial_advertise_peer_urls
-    if row and not is_default and set(given) != set(row.peer_urls):
+    if row and not is_default and canonical_urls(given) != canonical_urls(row.peer_urls):
         log.warning(
             f"the other members connect to {','.join(row.peer_urls)}, not to {','.join(given)}: "
             "--initial-advertise-peer-urls counts only for an empty data directory. If this member "
