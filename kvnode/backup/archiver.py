@@ -35,7 +35,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from http.server import ThreadingHTTPServer
 from itertools import count
+from threading import Thread
 from typing import NamedTuple, NoReturn
 
 import prometheus_client
@@ -54,11 +56,13 @@ from kvnode.backup.restore.recovery_windows import snapshots_of
 from kvnode.backup.retention import expire
 from kvnode.backup.timeline_choice import TimelineChooser
 from kvnode.base.backoff import Backoff
+from kvnode.base.connections.ports import Address
 from kvnode.base.errors import CompactedError, KvnodeError, StoreReplacedError, UnavailableError
 from kvnode.base.system import malloc
 from kvnode.base.system.clock import random_fraction
 from kvnode.client.client import Client
 from kvnode.client.concurrency.threads import in_thread
+from kvnode.net.listening_sockets import listen_all
 
 SNAPSHOT_SECONDS = 86_400.0
 CHECK_SECONDS = 5.0
@@ -541,8 +545,14 @@ def _free_closed_clients() -> None:
     malloc.trim()
 
 
-def serve_metrics(archiver: Archiver, host: str, port: int) -> None:
+def serve_metrics(archiver: Archiver, address: Address) -> None:
     """Serves /metrics in a thread, until the process exits. Errors: OSError."""
     registry = prometheus_client.CollectorRegistry()
     registry.register(archiver)
-    prometheus_client.start_http_server(port, host, registry)
+    handler = prometheus_client.MetricsHandler.factory(registry)
+    # The library's own server listens on only one address family.
+    for listener in listen_all(address):
+        server = ThreadingHTTPServer(listener.getsockname(), handler, bind_and_activate=False)
+        server.socket.close()
+        server.socket = listener
+        Thread(target=server.serve_forever, name="metrics", daemon=True).start()

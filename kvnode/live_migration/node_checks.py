@@ -20,15 +20,14 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from itertools import product
 
 from kvnode.base.connections.peer_certificate import is_for
-from kvnode.base.connections.ports import SCHEMES, Address, has_tls, parse_url
+from kvnode.base.connections.ports import ANY_HOSTS, SCHEMES, Address, has_tls, parse_url
 from kvnode.base.errors import ConfigError
 from kvnode.config.node_config import Config
 from kvnode.etcd_files.data_directory import is_log_locked
 from kvnode.live_migration.directory import MigrationDirectory, Setup
-from kvnode.net.listening_sockets import remedy
+from kvnode.net.listening_sockets import bind_targets, new_socket, remedy
 from kvnode.net.members import Member
 from kvnode.net.tls.certificate_names import names_of
 from kvnode.net.tls.certificates import PeerCertificates, certificates_in, load_used
@@ -131,12 +130,9 @@ def _overlap(*urls: str) -> bool:
         return first.is_unix == second.is_unix and first.host == second.host
     if not first.port or first.port != second.port:
         return False
-    rows = (socket.getaddrinfo(address.host, address.port) for address in (first, second))
-    for (family, *_, sockaddr), (other_family, *_, other_sockaddr) in product(*rows):
-        hosts = {sockaddr[0], other_sockaddr[0]}
-        if len(hosts) == 1 or "::" in hosts or ("0.0.0.0" in hosts and family == other_family):
-            return True
-    return False
+    if first.host in ANY_HOSTS or second.host in ANY_HOSTS:
+        return True
+    return not set(bind_targets(first)).isdisjoint(bind_targets(second))
 
 
 def _check_replaces(flag: str, urls: Sequence[str], advertised_urls: Sequence[str]) -> None:
@@ -172,12 +168,10 @@ def _is_in_use(url: str, flag: str) -> bool:
             raise ConfigError(f"can't listen on {url}: let the node write to that folder")
         return os.path.exists(address.host)
     try:
-        rows = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-        family, *_, sockaddr = min(rows)  # IPv4 first, because a machine may lack IPv6
-        with socket.socket(family) as sock:
-            # With this option and without `listen`, an etcd that is starting still gets the port.
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.bind(sockaddr)
+        family, target = min(bind_targets(address))  # IPv4 first, because a machine may lack IPv6
+        with new_socket(family) as sock:
+            # With SO_REUSEADDR and without `listen`, an etcd that is starting still gets the port.
+            sock.bind(target)
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             return True

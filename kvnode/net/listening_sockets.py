@@ -6,9 +6,10 @@ import errno
 import os
 import socket
 import stat
+from ipaddress import IPv4Address
 from typing import Any
 
-from kvnode.base.connections.ports import SCHEMES, Address, parse_url
+from kvnode.base.connections.ports import ANY_HOSTS, SCHEMES, Address, parse_url
 from kvnode.base.errors import ConfigError
 
 
@@ -32,11 +33,14 @@ def open_sockets(urls: tuple[str, ...], flag: str) -> dict[str, list[socket.sock
 
 def listen_all(address: Address) -> list[socket.socket]:
     """Returns a listening socket for each address of a host. Errors: OSError."""
+    if address.is_unix:
+        _remove_stale(address.host)
+        return [_listen(socket.AF_UNIX, address.host)]
     socks = []
     unavailable = OSError()
-    for family, kind, proto, _, target in _resolve(address):
+    for family, target in bind_targets(address):
         try:
-            socks.append(_listen(family, kind, proto, target))
+            socks.append(_listen(family, target))
         except OSError as error:
             # A machine may have only one of IPv4 and IPv6.
             if error.errno not in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
@@ -47,16 +51,37 @@ def listen_all(address: Address) -> list[socket.socket]:
     return socks
 
 
-def _resolve(address: Address) -> list[Any]:
-    """Returns the socket addresses to bind, in getaddrinfo's format."""
-    if address.is_unix:
-        _remove_stale(address.host)
-        return [(socket.AF_UNIX, socket.SOCK_STREAM, 0, "", address.host)]
-    rows = socket.getaddrinfo(
-        address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )
+def bind_targets(address: Address) -> list[tuple[int, Any]]:
+    """Returns the family and the socket address of each TCP socket to bind. Errors: OSError."""
+    host = address.host
+    if host in ANY_HOSTS:
+        # As in Go, 0.0.0.0 and [::] are the same: one socket that accepts both families.
+        host = "::" if _has_ipv6() else "0.0.0.0"
+    _refuse_ambiguous_ipv4(host)
+    rows = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)
+    targets: list[tuple[int, Any]] = [(family, target) for family, *_, target in rows]
     # With port 0, two addresses would get two different ports.
-    return list(dict.fromkeys(rows)) if address.port else rows[:1]
+    return list(dict.fromkeys(targets)) if address.port else targets[:1]
+
+
+def _has_ipv6() -> bool:
+    """Returns whether the kernel and the sandbox allow a socket for both families."""
+    try:
+        with new_socket(socket.AF_INET6) as sock:
+            sock.bind(("::", 0))
+    except OSError:
+        return False
+    return True
+
+
+def _refuse_ambiguous_ipv4(host: str) -> None:
+    """Raises OSError for a host such as 010.0.0.1, which the C library would read as 8.0.0.1."""
+    try:
+        address = IPv4Address(socket.inet_aton(host))
+    except OSError:
+        return
+    if str(address) != host:
+        raise OSError(errno.EINVAL, "an IPv4 address must be four numbers without leading zeros")
 
 
 def _remove_stale(path: str) -> None:
@@ -85,13 +110,25 @@ def remedy(error: OSError, flag: str) -> str:
     return f"set --{flag} to an address of this machine"
 
 
-def _listen(family: int, kind: int, proto: int, target: Any) -> socket.socket:
-    sock = socket.socket(family, kind, proto)
+def new_socket(family: int) -> socket.socket:
+    """Returns an unbound socket with the options of a listener. Errors: OSError."""
+    # asyncio sets TCP_NODELAY only on the connections of a socket that names its protocol.
+    protocol = 0 if family == socket.AF_UNIX else socket.IPPROTO_TCP
+    sock = socket.socket(family, socket.SOCK_STREAM, protocol)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            # As in Go, [::] also accepts IPv4, and any other address accepts only IPv6.
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(target[0] != "::"))
+            # Otherwise net.ipv6.bindv6only would decide whether [::] accepts IPv4.
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def _listen(family: int, target: Any) -> socket.socket:
+    sock = new_socket(family)
+    try:
         sock.bind(target)
         sock.listen(4096)
     except OSError:

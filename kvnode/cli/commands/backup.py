@@ -20,6 +20,7 @@ from functools import partial
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from kvnode.base.connections.ports import Address, decode_zone
 from kvnode.base.errors import CorruptionError, KvnodeError
 from kvnode.base.limits import REVISION_BUMP
 from kvnode.base.text.sizes import format_size
@@ -75,11 +76,11 @@ def _period_to_keep(text: str) -> float:
     return parse_seconds(text)
 
 
-def _address(text: str) -> tuple[str, int]:
+def _address(text: str) -> Address:
     host, _, port = text.removeprefix("http://").rpartition(":")
     if not port.isdecimal() or not 0 < int(port) < 1 << 16:
         raise ValueError("must be HOST:PORT, such as 127.0.0.1:2384")
-    return host.strip("[]") or "0.0.0.0", int(port)
+    return Address("http", decode_zone(host.strip("[]")) or "0.0.0.0", int(port))
 
 
 @client_command(
@@ -181,7 +182,7 @@ def _follow(args: Args, archive: Archive) -> None:
         keep=args.keep,
     )
     if args.listen_metrics:
-        _serve_metrics(archiver, *args.listen_metrics)
+        _serve_metrics(archiver, args.listen_metrics)
     warn_if_unavailable(args)
     if args.keep:
         _log(f"--keep is {duration(args.keep)}: anything older expires")
@@ -197,14 +198,14 @@ def _follow(args: Args, archive: Archive) -> None:
     asyncio.run(run())
 
 
-def _serve_metrics(archiver: Archiver, host: str, port: int) -> None:
+def _serve_metrics(archiver: Archiver, address: Address) -> None:
     from kvnode.backup.archiver import serve_metrics
 
     try:
-        serve_metrics(archiver, host, port)
+        serve_metrics(archiver, address)
     except OSError as error:
         raise Fault(
-            f"can't listen on {host}:{port}: {error.strerror}",
+            f"can't listen on {address.netloc}: {error.strerror}",
             EXIT_IO,
             "choose another --listen-metrics",
         ) from None

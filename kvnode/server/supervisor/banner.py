@@ -12,16 +12,13 @@ import os
 import shlex
 import shutil
 import sys
-from urllib.parse import urlsplit
 
 from kvnode import __version__
-from kvnode.base.connections.ports import DEFAULT_ENDPOINT, SCHEMES, has_tls, parse_url
+from kvnode.base.connections.ports import ANY_HOSTS, DEFAULT_ENDPOINT, SCHEMES, has_tls, parse_url
 from kvnode.base.text.phrases import READY
 from kvnode.config.node_config import Config
 
 log = logging.getLogger("supervisor")
-
-ANY_HOSTS = {"0.0.0.0": "127.0.0.1", "::": "[::1]", "*": "127.0.0.1"}
 
 
 def command() -> str:
@@ -38,9 +35,11 @@ def command() -> str:
 
 def reachable(url: str) -> str:
     """Returns the endpoint at which a client on this machine reaches the listener `url`."""
-    parts = urlsplit(url)
-    host = ANY_HOSTS.get(parts.hostname or "")
-    return url if host is None else f"tcp://{host}:{parts.port}"
+    address = parse_url(url, (*SCHEMES, "tcp"))
+    if address.host not in ANY_HOSTS:
+        return url
+    loopback = "[::1]" if address.host == "::" else "127.0.0.1"
+    return f"tcp://{loopback}:{address.port}"
 
 
 def is_local(url: str) -> bool:

@@ -130,7 +130,7 @@ def test_the_settings_bootstrap_one_cluster_with_a_token_of_its_own(bare: Run) -
     a, b = (load_config([], settings(f"new/settings/{name}.env")).config for name in "ab")
     cluster = "a=https://[fd00::1]:2380,b=https://z.example:2380"
     assert a.initial_cluster == b.initial_cluster == cluster
-    assert a.listen_peer_urls == ("https://[::]:2380",)
+    assert a.listen_peer_urls == ("https://0.0.0.0:2380",)
     other_token = settings("certs/settings/n1.env")["ETCD_INITIAL_CLUSTER_TOKEN"]
     assert a.initial_cluster_token == b.initial_cluster_token != other_token
 

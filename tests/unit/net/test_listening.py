@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from pathlib import Path
 
@@ -30,3 +31,23 @@ def test_only_a_stale_unix_socket_is_replaced(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="already in use"):
         open_sockets((url,), "listen-client-urls")
     assert path.read_text() == "mine"
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "[::]"])
+def test_a_machine_without_ipv6_listens_on_ipv4(host: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    class OnlyIPv4(socket.socket):
+        def __init__(self, family: int, *more: int) -> None:
+            if family == socket.AF_INET6:
+                raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+            super().__init__(family, *more)
+
+    monkeypatch.setattr(socket, "socket", OnlyIPv4)
+    ((sock,),) = open_sockets((f"http://{host}:0",), "listen-client-urls").values()
+    with sock:
+        assert sock.getsockname()[0] == "0.0.0.0"
+
+
+@pytest.mark.parametrize("host", ["127.000.000.001", "0177.0.0.1", "127.1", "0"])
+def test_an_ambiguous_ipv4_address_is_refused(host: str) -> None:
+    with pytest.raises(ConfigError, match="four numbers without leading zeros"):
+        open_sockets((f"http://{host}:0",), "listen-client-urls")

@@ -37,7 +37,7 @@ from kvnode.api.calls import spawn
 from kvnode.base.connections.authors import author_of
 from kvnode.base.connections.peer_certificate import common_name, named_user
 from kvnode.base.connections.ports import has_tls
-from kvnode.base.connections.source_address import host_of
+from kvnode.base.connections.source_address import address_of, host_of
 from kvnode.base.limits import (
     CONNECTION_BYTES,
     NATIVE_CONNECTION_FILES,
@@ -145,7 +145,7 @@ class ProtocolSniffer(asyncio.BufferedProtocol):
         except TlsError as error:
             is_refused = isinstance(error, CertificateError)
             if is_refused and self.listener.refusals.should_log(host_of(self.peer), str(error)):
-                fields = {"remote-addr": self.peer}
+                fields = {"remote-addr": address_of(self.peer)}
                 log.warning("a client was refused: %s", error, extra={"fields": fields})
             await linger(self.sock)
             raise
