@@ -81,4 +81,3 @@ podSecurityContext:
     type: RuntimeDefault
 
 clusterDomain: cluster.local
-listenAddress: 0.0.0.0    # "[::]" if pods have IPv6 addresses

@@ -1,7 +1,7 @@
 {{- $name := include "kvnode.name" . }}
 {{- $labels := include "kvnode.labels" (list . "member") | fromYaml | toJson }}
 {{- $self := list . "$(POD_NAME)" }}
-{{- $listen := .Values.listenAddress }}
+{{- $listen := .Values.listenAddress | default "0.0.0.0" }}
 {{- $tls := .Values.tls }}
 {{- $secrets := dict "server" $tls.serverSecret "client" $tls.clientSecret "peer" $tls.peerSecret "native" .Values.nativeSecret }}
 {{- $founders := list }}
