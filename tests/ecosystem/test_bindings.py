@@ -17,7 +17,9 @@ from kvnode.base.codes import Code
 from kvnode.base.connections.ports import DEFAULT_ENDPOINT
 from kvnode.cli.main import run
 from tests.ecosystem import programs
+from tests.ecosystem.readme_service import COMMAND_VARIABLE, LINK_LOCAL_ENDPOINT, assert_serves
 from tests.ecosystem.suite import need
+from tests.support.faults.netns import inside, missing
 from tests.support.servers.cluster import Cluster, serving
 from tests.support.servers.node import ROOT, Node
 from tests.support.servers.process import Server
@@ -99,27 +101,6 @@ def test_main_readme(tmp_path: Path, javascript: Path) -> None:
         assert client.get("shop/currency").value == b"EUR"
 
 
-def assert_serves(node: Node, *command: str) -> None:
-    """Runs a README's service twice. SIGTERM ends the first run, and a lost lease the second."""
-    with Client(node.endpoint, timeout=60) as client:
-        for revoked in False, True:
-            client.put("shop/currency", "EUR")
-            service = Server(list(command), lambda line: "shop/currency = EUR" in line)
-            service.start()
-            try:
-                lease = client.get("services/shop/1").lease
-                client.put("shop/currency", "CHF")
-                service.wait_line("PUT shop/currency = CHF")
-                if revoked:
-                    client.revoke(lease)
-                else:
-                    os.kill(service.pid, signal.SIGTERM)
-                assert bool(service.wait_end()) == revoked, "\n".join(service.tail)
-            finally:
-                service.kill()
-            assert client.get("services/shop/1") is None
-
-
 def test_javascript_readme(tmp_path: Path, javascript: Path) -> None:
     with Node(tmp_path / "data") as node:
         service = javascript / "service.js"
@@ -132,6 +113,26 @@ def test_go_readme(tmp_path: Path) -> None:
         source = tmp_path / "main.go"
         source.write_text(example(programs.BINDINGS / "go" / "README.md", "go", node.endpoint))
         assert_serves(node, str(need(programs.go_binding, str(source), tmp_path)))
+
+
+@pytest.mark.clients(seconds=150)
+@pytest.mark.parametrize("language", ["js", "go"])
+def test_a_link_local_endpoint(
+    language: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if reason := missing():
+        pytest.skip(reason)
+    if language == "js":
+        package = Path(str(need(programs.javascript_binding, tmp_path)))
+        source = package / "service.js"
+        source.write_text(example(package / "README.md", "js", LINK_LOCAL_ENDPOINT))
+        command = ["node", str(source)]
+    else:
+        source = tmp_path / "main.go"
+        source.write_text(example(programs.BINDINGS / "go/README.md", "go", LINK_LOCAL_ENDPOINT))
+        command = [str(need(programs.go_binding, str(source), tmp_path))]
+    monkeypatch.setenv(COMMAND_VARIABLE, json.dumps(command))
+    inside(Path(__file__).with_name("in_ipv6.py"), "test_the_example", 120)
 
 
 def wait_for_progress(program: Server) -> None:

@@ -14,6 +14,7 @@ FAULTS = Path(__file__).with_name("in_networks.py")
 SLOW = Path(__file__).with_name("in_slow_networks.py")
 LATE = Path(__file__).with_name("in_late_writes.py")
 GRAY = Path(__file__).with_name("in_gray_networks.py")
+IPV6 = Path(__file__).with_name("in_ipv6.py")
 SECURE = Path(__file__).with_name("in_secure_cluster.py")
 NEMESIS = Path(__file__).parents[1] / "consistency/test_nemesis.py"
 FAR_APART = Speed(50, round_trip_ms=80)
@@ -30,6 +31,12 @@ def _tools() -> None:
 def test_the_guide_to_a_secure_cluster() -> None:
     need_programs("rsync", "setpriv")
     print(inside(SECURE, "test_the_guide"))
+
+
+@pytest.mark.slow(seconds=20)
+@pytest.mark.parametrize("name", names_in(IPV6))
+def test_ipv6(name: str) -> None:
+    print(inside(IPV6, name))
 
 
 @pytest.mark.slow(seconds=90)

@@ -222,7 +222,9 @@ class EtcdMember(Server):
         if program is None:
             raise RuntimeError(why_missing())
         self.port, self.peer_url = port, peer_url
-        client_url = f"http://127.0.0.1:{port}"
+        host = peer_url.partition("://")[2].rpartition(":")[0]
+        self.client_url = client_url = f"http://{host}:{port}"
+        self.host = host
         super().__init__(
             [
                 str(program),
@@ -248,9 +250,9 @@ class EtcdMember(Server):
         )
 
 
-def etcd_cluster(folder: Path, count: int) -> list[EtcdMember]:
+def etcd_cluster(folder: Path, count: int, host: str = "127.0.0.1") -> list[EtcdMember]:
     """Returns the initial members n0, n1, ... of an etcd cluster without starting them."""
     ports = free_ports(2 * count)
-    urls = [f"http://127.0.0.1:{port}" for port in ports[count:]]
+    urls = [f"http://{host}:{port}" for port in ports[count:]]
     members = ",".join(f"n{i}={url}" for i, url in enumerate(urls))
     return [EtcdMember(folder / f"n{i}", f"n{i}", ports[i], urls[i], members) for i in range(count)]

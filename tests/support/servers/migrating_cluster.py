@@ -54,7 +54,7 @@ class Machine:
 
     def __init__(self, folder: Path, name: str, etcd: EtcdMember) -> None:
         self.etcd = etcd
-        self.url = f"http://127.0.0.1:{etcd.port}"
+        self.url = etcd.client_url
         self.data_dir = folder / f"{name}.kvnode"
         self.stop_file = folder / f"{name}.stop"
         stop_program = folder / f"{name}.sh"
@@ -66,6 +66,7 @@ class Machine:
             f"--listen-client-urls={self.url}",
             f"--listen-peer-urls={etcd.peer_url}",
             "--initial-cluster-state=existing",
+            host=etcd.host,
         )
         self.migrator = self.command(
             "--follow",
@@ -117,10 +118,17 @@ class MigratingCluster:
     `program` is the name of an etcd in tests/peers, and `flags` are added to its own.
     """
 
-    def __init__(self, folder: Path, size: int = 3, program: str = "etcd", *flags: str) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        size: int = 3,
+        program: str = "etcd",
+        *flags: str,
+        host: str = "127.0.0.1",
+    ) -> None:
         path = require(program)
         self.folder = folder
-        members = etcd_cluster(folder, size)
+        members = etcd_cluster(folder, size, host)
         self.machines = [Machine(folder, f"n{i}", etcd) for i, etcd in enumerate(members)]
         for etcd in members:
             etcd.argv = [str(path), *etcd.argv[1:], *flags]
