@@ -17,21 +17,38 @@ from fnmatch import fnmatchcase
 
 import pytest
 
+from bench.harness import other_build
+from tests.support.paths import ROOT
 from tests.upstream import report
-from tests.upstream.results import Outcome, Verdict, expected_failures, is_within, judge
+from tests.upstream.results import (
+    Outcome,
+    Verdict,
+    common_commit,
+    expected_failures,
+    is_within,
+    judge,
+    next_origin,
+)
 from tests.upstream.suites import ISOLATED, RUN_ALONE, SERVERS, SUITES, Runner, build, log_path
 
 
+def read_log(server: str, test: str) -> str:
+    """Returns an empty text if the test has not run yet."""
+    path = log_path(server, test)
+    return path.read_text(errors="replace") if path.exists() else ""
+
+
 def read_verdict(server: str, test: str) -> Verdict:
-    log = log_path(server, test)
-    if not log.exists():
+    if not (log := read_log(server, test)):
         return Verdict(Outcome.SKIPPED, "", [f"{test} has not run yet"])
-    return judge(test, log.read_text(errors="replace"), expected_failures(server))
+    return judge(test, log, expected_failures(server))
 
 
 def run_tests(server: str, tests: Sequence[str], jobs: int) -> None:
     def run(test: str) -> None:
-        runner.run(test)
+        commit = other_build.describe(ROOT)  # for each test, because files may change meanwhile
+        origin = next_origin(commit, read_log(server, test), read_verdict(server, test))
+        runner.run(test, origin.line)
         verdict = read_verdict(server, test)
         remark = "UNEXPECTED" if verdict.surprises else verdict.reason
         print(f"{verdict.outcome:8} {test}  {remark}".rstrip(), flush=True)
@@ -72,7 +89,7 @@ def main() -> int:
     parser.add_argument(
         "--publish",
         action="store_true",
-        help="run nothing, and write the last results of both servers into etcd.md and the README",
+        help="run nothing, and write the results of both servers into etcd.md and the README",
     )
     options = parser.parse_args()
     try:
@@ -85,7 +102,11 @@ def main() -> int:
         verdicts = {each: {t: read_verdict(each, t) for t in all_tests} for each in SERVERS}
         if not all([summarize(server, verdicts[server], all_tests) for server in SERVERS]):
             return 1
-        report.publish(verdicts)
+        try:
+            commit = common_commit(read_log(each, test) for each in SERVERS for test in all_tests)
+        except ValueError as error:
+            parser.error(str(error))
+        report.publish(verdicts, commit)
         return 0
 
     tests = [t for t in all_tests if any(fnmatchcase(t, pattern) for pattern in options.patterns)]

@@ -45,18 +45,24 @@ def summary(verdicts: Verdicts) -> str:
     def outcomes(server: str, *suites: str) -> list[Outcome]:
         return [verdict.outcome for verdict in _of_suites(verdicts[server], *suites)]
 
+    def passes(found: list[Outcome]) -> str:
+        repeated = found.count(Outcome.PASSED_WHEN_REPEATED)
+        remark = f" (and {repeated} more when repeated)" if repeated else ""
+        return f"{found.count(Outcome.PASSED)}{remark}"
+
     kvnode, etcd = outcomes("kvnode", "e2e", "common"), outcomes("etcd", "e2e", "common")
     contract = outcomes("kvnode", "kubernetes")
     return (
         f"`make test-upstream` runs etcd's own {len(kvnode)} end-to-end tests. "
-        f"kvnode passes {kvnode.count(Outcome.PASSED)}, [fails {kvnode.count(Outcome.FAILED)}]"
+        f"kvnode passes {passes(kvnode)}, [fails {kvnode.count(Outcome.FAILED)}]"
         "(docs/reference/etcd.md#the-tests-of-etcd-and-kubernetes) "
-        f"and skips {kvnode.count(Outcome.SKIPPED)}; etcd passes {etcd.count(Outcome.PASSED)}. "
-        f"kvnode also passes {contract.count(Outcome.PASSED)} of the {len(contract)} tests of "
+        f"and skips {kvnode.count(Outcome.SKIPPED)}; etcd passes {passes(etcd)}. "
+        f"kvnode also passes {passes(contract)} of the {len(contract)} tests of "
         "Kubernetes' storage contract."
     )
 
 
-def publish(verdicts: Verdicts) -> None:
-    replace_sections(ROOT / "docs/reference/etcd.md", {"upstream": table(verdicts)})
+def publish(verdicts: Verdicts, commit: str) -> None:
+    section = f"{table(verdicts)}\n\nAll these results are from commit {commit}."
+    replace_sections(ROOT / "docs/reference/etcd.md", {"upstream": section})
     replace_sections(ROOT / "README.md", {"upstream": summary(verdicts)})

@@ -1,13 +1,15 @@
 """Reads the output of a Go test, and compares it with expected_failures.toml.
 
-A name has the form SUITE/TEST, followed by /SUBTEST for each level of subtests.
+A name has the form SUITE/TEST, followed by /SUBTEST for each level of subtests. The first line of a
+test's log is its `Origin`, and the rest is its output.
 """
 
 from __future__ import annotations
 
 import re
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -15,10 +17,12 @@ from pathlib import Path
 EXPECTED_FAILURES = Path(__file__).with_name("expected_failures.toml")
 # With -test.v=test2json, Go starts its own lines with 0x16, which tells them from a server's.
 EVENT = re.compile(r"\x16(?:=== RUN|\s*--- (PASS|FAIL|SKIP):) +(\S+)")
+ORIGIN = re.compile(r"commit (\S+), after (\d+) unexpected results\n")
 
 
 class Outcome(StrEnum):
     PASSED = "passed"
+    PASSED_WHEN_REPEATED = "passed only when repeated"
     SKIPPED = "skipped"
     UNSTABLE = "unstable"
     FAILED = "failed"
@@ -36,6 +40,41 @@ class Verdict:
     outcome: Outcome
     reason: str  # of the first expected failure, or empty
     surprises: list[str]  # each one fails the run
+
+
+@dataclass(frozen=True)
+class Origin:
+    """Which code gave a log, and how often the test had an unexpected result on it before."""
+
+    commit: str = "unknown"  # ends with -dirty if files were changed
+    failed_attempts: int = 0
+
+    @classmethod
+    def of(cls, log: str) -> Origin:
+        found = ORIGIN.match(log)
+        return cls(found[1], int(found[2])) if found else cls()
+
+    @property
+    def line(self) -> str:
+        return f"commit {self.commit}, after {self.failed_attempts} unexpected results\n"
+
+
+def next_origin(commit: str, last_log: str, last_verdict: Verdict) -> Origin:
+    """Returns the origin of the log that replaces `last_log`."""
+    last = Origin.of(last_log)
+    if last.commit != commit:
+        return Origin(commit)
+    return Origin(commit, last.failed_attempts + bool(last_verdict.surprises))
+
+
+def common_commit(logs: Iterable[str]) -> str:
+    """Returns the commit that gave all these logs. Errors: ValueError if there is no such one."""
+    commits = Counter(Origin.of(log).commit for log in logs)
+    commit, *others = commits
+    if others or commit == Origin.commit or commit.endswith("-dirty"):
+        counts = ", ".join(f"{count} of {each}" for each, count in commits.most_common())
+        raise ValueError(f"all logs must come from one unchanged commit, but there are {counts}")
+    return commit
 
 
 def expected_failures(server: str) -> dict[str, Expectation]:
@@ -92,7 +131,10 @@ def judge(test: str, output: str, expected: Mapping[str, Expectation]) -> Verdic
     if listed and not reason and not surprises:
         return Verdict(Outcome.UNSTABLE, "", [])
     by_precedence = Outcome.FAILED, Outcome.PASSED, Outcome.SKIPPED
-    return Verdict(min(outcomes.values(), key=by_precedence.index), reason, surprises)
+    outcome = min(outcomes.values(), key=by_precedence.index)
+    if outcome is Outcome.PASSED and Origin.of(output).failed_attempts:
+        outcome = Outcome.PASSED_WHEN_REPEATED
+    return Verdict(outcome, reason, surprises)
 
 
 def _surprises(outcomes: Mapping[str, Outcome], listed: Mapping[str, Expectation]) -> Iterator[str]:

@@ -104,13 +104,15 @@ class Runner:
         else:
             _write_wrapper(self.programs / "etcd")
 
-    def run(self, test: str) -> None:
-        """Runs a test with its subtests, and writes the output to `log_path`."""
+    def run(self, test: str, first_line: str) -> None:
+        """Runs a test with its subtests, and writes `first_line` and the output to `log_path`."""
         suite, name = SUITES[test.partition("/")[0]], test.partition("/")[2]
         log = log_path(self.server, test)
         log.parent.mkdir(exist_ok=True)
         # The path is short, because it is part of the addresses of Unix sockets.
         with tempfile.TemporaryDirectory(dir="/tmp") as top, log.open("w") as output:
+            output.write(first_line)
+            output.flush()
             # The tests find these two files at their places in etcd's repository.
             folder = Path(top, "tests", suite.name)
             folder.mkdir(parents=True)

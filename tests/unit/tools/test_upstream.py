@@ -7,16 +7,19 @@ import tomllib
 import pytest
 
 from tests.support.paths import ROOT
-from tests.upstream.report import table
+from tests.upstream.report import summary, table
 from tests.upstream.results import (
     EXPECTED_FAILURES,
     Expectation,
+    Origin,
     Outcome,
     Verdict,
+    common_commit,
     judge,
+    next_origin,
 )
 
-PASSED, SKIPPED, UNSTABLE, FAILED = Outcome
+PASSED, REPEATED, SKIPPED, UNSTABLE, FAILED = Outcome
 KNOWN, FLAKY = Expectation("a reason", "printed"), Expectation("a race", "printed", unstable=True)
 
 
@@ -74,10 +77,41 @@ def test_table_counts_each_test_once_for_its_suite_and_server() -> None:
     lines = table({"etcd": etcd, "kvnode": etcd | {"e2e/B": failed}}).splitlines()
     assert lines[0].startswith("| tests | `e2e`, etcd | `e2e`, kvnode | `common`, etcd |")
     assert lines[2] == "| **passed** | 2 | 1 | 1 | 1 | 0 | 0 |"
-    assert lines[5:] == [
+    assert lines[6:] == [
         "| **failed** | 0 | 1 | 0 | 0 | 0 | 0 |",
         "| … a reason |  | 1 |  |  |  |  |",
     ]
+
+
+@pytest.mark.parametrize(
+    ("runs", "outcome"),
+    [
+        ("a:PASS a:PASS", PASSED),
+        ("a:FAIL a:PASS", REPEATED),
+        ("a:FAIL a:PASS a:PASS", REPEATED),
+        ("a:FAIL a:FAIL", FAILED),
+        ("a:FAIL b:PASS", PASSED),
+    ],
+)
+def test_a_repetition_does_not_hide_a_failure_of_its_commit(runs: str, outcome: Outcome) -> None:
+    log = ""
+    for run in runs.split():
+        commit, result = run.split(":")
+        log = next_origin(commit, log, judge("s/T", log, {})).line + output(f"T={result}")
+    assert judge("s/T", log, {}).outcome is outcome
+
+
+def test_the_readme_counts_repeated_tests_apart() -> None:
+    etcd = {"e2e/A": Verdict(PASSED, "", []), "e2e/B": Verdict(REPEATED, "", [])}
+    assert "etcd passes 1 (and 1 more when repeated)." in summary({"etcd": etcd, "kvnode": {}})
+
+
+def test_only_the_logs_of_one_unchanged_commit_are_published() -> None:
+    first, second, changed = (Origin(name).line for name in ("a", "b", "a-dirty"))
+    assert common_commit([first, Origin("a", 1).line]) == "a"
+    for logs in [first, second], [changed], [first, output("T=PASS")], [output("T=PASS")]:
+        with pytest.raises(ValueError, match="one unchanged commit"):
+            common_commit(logs)
 
 
 def test_the_tests_that_cover_an_expected_failure_exist() -> None:
