@@ -201,9 +201,8 @@ def test_leases_expire_although_their_keys_cannot_be_counted(error: Exception) -
 def test_a_copy_that_does_not_fit_waits_for_gc_that_has_not_begun() -> None:
     with fault_free_cluster() as sim, pytest.MonkeyPatch.context() as patch:
         applier = sim.others[0].applier.real
-        patch.setattr(
-            applier.garbage_collection.reads, "poll", lambda: 0
-        )  # nothing may be freed yet
+        # Nothing may be freed yet.
+        patch.setattr(applier.garbage_collection.reads, "poll", lambda compact_revision: 0)
         for request in (Put(b"k"), Put(b"k"), Compact(3)):
             sim.write(request)
         space = applier.state.database.flusher.target.space

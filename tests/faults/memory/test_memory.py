@@ -203,7 +203,7 @@ def send_and_close(node: Node, data: bytes) -> None:
     with Raw(node.zmq_port, timeout=30) as raw:
         raw.send(data)
         raw.sock.shutdown(socket.SHUT_WR)
-        assert raw.ended() == "closed"
+        assert "closed" in (raw.ended(), raw.ended())  # its own ERROR may arrive first
 
 
 def test_a_closed_connections_error_reaches_nobody_else(tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ def test_two_nodes_with_long_paths(tmp_path: Path) -> None:
                 assert client.put(b"key").header.revision == 2
                 client.defragment()
             run, pids = node.data_dir / "run", node.process_ids()
-            names = {"copier", "relay"}
+            names = {"copier", "relay", "native-0"}
             names |= {f"{role}.{pids[role]}" for role in ("consensus", "applier")}
             assert {address.rpartition("/")[2] for address in bound_addresses(node)} == names
             assert all((run / name).is_socket() for name in names)
