@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from kvnode.base.connections.ports import decode_zone, join_host_port, without_zone
+from kvnode.base.connections.ports import certified_host, decode_zone, join_host_port
 from kvnode.base.errors import CallerError, SettingError
 from kvnode.client.arguments import public
 from kvnode.client.concurrency.threads import in_thread
@@ -35,7 +35,7 @@ class Endpoint(NamedTuple):
     @property
     def tls_host(self) -> str:
         """The name that the server's certificate must have."""
-        return without_zone(self.host)
+        return certified_host(self.host)
 
     @property
     def url(self) -> str:

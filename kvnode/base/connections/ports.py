@@ -39,9 +39,9 @@ def decode_zone(text: str) -> str:
     return re.sub(r"%25(?=[^\]])", "%", text, count=1)
 
 
-def without_zone(host: str) -> str:
-    """Returns a host as a certificate names it."""
-    return host.partition("%")[0]
+def certified_host(host: str) -> str:
+    """Returns a host as a certificate names it: without a zone, an IPv4 mapping or a final dot."""
+    return _canonical_host(host.partition("%")[0]).removesuffix(".")
 
 
 def join_host_port(host: str, port: int) -> str:
@@ -73,7 +73,7 @@ class Address(NamedTuple):
     @property
     def tls_host(self) -> str:
         """The name that a server's certificate must have."""
-        return "localhost" if self.is_unix else without_zone(self.host)
+        return "localhost" if self.is_unix else certified_host(self.host)
 
     @property
     def is_loopback(self) -> bool:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import ssl
+from pathlib import Path
+
 import pytest
 
 from kvnode.base.connections.ports import SCHEMES, parse_url
 from kvnode.base.errors import ConfigError
+from kvnode.client.credentials import Credentials
 from kvnode.client.endpoints import parse_endpoints
 from kvnode.config.node_config import Config
 from kvnode.net.members import Member
 from kvnode.net.peers.peer_endpoints import PeerEndpoints
 from kvnode.state.members import MemberTable
+from tests.support.servers.authority import Authority
 
 
 @pytest.mark.parametrize(
@@ -52,3 +57,25 @@ def test_a_zone_is_decoded_once(zone: str) -> None:
 
 def test_a_mapped_loopback_address_is_loopback() -> None:
     assert parse_url("http://[::ffff:127.0.0.1]:1", SCHEMES).is_loopback
+
+
+@pytest.mark.parametrize(
+    ("host", "certified"),
+    [("etcd.example.", "etcd.example"), ("[::ffff:10.0.0.1]", "10.0.0.1")],
+)
+def test_a_certificate_covers_each_spelling_of_its_host(
+    tmp_path: Path, host: str, certified: str
+) -> None:
+    authority = Authority(tmp_path)
+    own = authority.member(hosts=[certified])
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(own.cert, own.key)
+    client = Credentials(str(authority.root.cert)).context("h2")
+    url = f"https://{host}:2379"
+    for address in (parse_url(url, SCHEMES), *parse_endpoints(url)):
+        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        connection = client.wrap_bio(to_client, to_server, server_hostname=address.tls_host)
+        for side in (connection, server.wrap_bio(to_server, to_client, server_side=True)):
+            with pytest.raises(ssl.SSLWantReadError):
+                side.do_handshake()
+        connection.do_handshake()
