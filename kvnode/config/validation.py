@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping
+from itertools import permutations
 from typing import Any
 
 from kvnode.base import limits
@@ -42,6 +43,11 @@ def complete(settings: Mapping[str, Any], machine_bytes: int, cores: float = 1) 
     _check_cluster(config)
     _check_one_scheme_per_port("listen-client-urls", config.listen_client_urls)
     _check_one_scheme_per_port("listen-client-http-urls", config.listen_client_http_urls)
+    _check_no_shared_port("listen-client-urls", config.listen_client_urls)
+    _check_no_shared_port("listen-client-http-urls", config.listen_client_http_urls)
+    _check_no_shared_port("listen-metrics-urls", config.listen_metrics_urls)
+    _check_no_shared_port("listen-peer-urls", config.listen_peer_urls)
+    _check_no_shared_port("listen-zmq-urls", config.listen_zmq_urls)
     _check_security(config)
     _check_late_parsed(config)
 
@@ -117,6 +123,18 @@ def _check_one_scheme_per_port(flag: str, urls: tuple[str, ...]) -> None:
             raise ConfigError(
                 f"--{flag} has {address.netloc} twice. Unlike etcd, kvnode can't serve clients "
                 "with and without TLS on one port: give each URL its own"
+            )
+
+
+def _check_no_shared_port(flag: str, urls: tuple[str, ...]) -> None:
+    """Refuses a second address beside 0.0.0.0. Binding it would blame another program."""
+    addresses = {url: ports.parse_url(url, (*ports.SCHEMES, "tcp")) for url in urls}
+    for (url, address), (other_url, other) in permutations(addresses.items(), 2):
+        is_shared = address.port and address.port == other.port and address.host != other.host
+        if is_shared and address.host in ports.ANY_HOSTS:
+            raise ConfigError(
+                f"--{flag}: {url} already listens on all IPv4 and IPv6 addresses: "
+                f"remove {other_url}"
             )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -203,6 +204,17 @@ def test_one_port_cannot_serve_with_and_without_tls() -> None:
         load(*flags, "http://localhost:2379,https://localhost:2379")
     load(*flags, "http://127.0.0.1:2379,https://127.0.0.2:2379")
     load(*flags, "http://localhost:0,https://localhost:0")
+
+
+@pytest.mark.parametrize("kind", ["client", "client-http", "metrics", "peer", "zmq"])
+@pytest.mark.parametrize("other", ["[::]", "[::1]", "127.0.0.1"])
+def test_a_listener_on_all_interfaces_shares_its_port_with_no_other(kind: str, other: str) -> None:
+    scheme = "tcp" if kind == "zmq" else "http"
+    flags = "--zmq-insecure", f"--listen-{kind}-urls"
+    with pytest.raises(ConfigError, match=re.escape(f"remove {scheme}://{other}:9")):
+        load(*flags, f"{scheme}://0.0.0.0:9,{scheme}://{other}:9")
+    load(*flags, f"{scheme}://0.0.0.0:9,{scheme}://{other}:8")
+    load(*flags, f"{scheme}://0.0.0.0:0,{scheme}://{other}:0")
 
 
 def test_unknown_variables_cause_a_warning() -> None:
