@@ -102,7 +102,7 @@ class ClusterRoutes:
 
     def _advertised(self, member: MemberInfo) -> list[str]:
         urls = member.zmq_urls if self._scheme == "tcp" else member.client_urls
-        return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+", url)]
+        return [url for url in urls if re.fullmatch(rf"{self._scheme}://[^@,/]+:\d+/?", url)]
 
     def _probe_all(self, urls: Iterable[str], scrape: bool) -> list[_ProbeResult]:
         with ThreadPoolExecutor() as pool:
