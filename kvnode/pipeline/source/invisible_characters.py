@@ -1,8 +1,9 @@
 """Finds the characters of a name that its author can't see, such as a zero-width space.
 
 They come from pasted text, and from concatenated files. The key then looks right, but no program
-finds it. All of them are *format characters*, Unicode's category Cf. Some scripts and emoji are
-spelled with such characters, so those don't count where they are needed.
+finds it. Most of them are *format characters*, Unicode's category Cf. Some scripts and emoji are
+spelled with such characters, so those don't count where they are needed. The others are control
+characters (Cc), and spaces such as U+00A0 (Zs) at either end of a name.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ _NEEDED = rf"""(?x)
 
 
 def invisible_code_points(name: str) -> list[str]:
-    """Returns each format character that a name has no need for, once, as in ["U+200B"]."""
-    characters = dict.fromkeys(re.sub(_NEEDED, "", name))
-    return [f"U+{ord(character):04X}" for character in characters if category(character) == "Cf"]
+    """Returns each invisible character that a name has no need for, once, as in ["U+200B"]."""
+    found = [char for char in re.sub(_NEEDED, "", name) if category(char) in ("Cf", "Cc")]
+    found += [char for char in name[:1] + name[-1:] if category(char) == "Zs"]
+    return [f"U+{ord(char):04X}" for char in dict.fromkeys(found) if char not in " \t\r\n"]

@@ -99,7 +99,8 @@ def test_files_for_kubernetes_are_plain_documents(tmp_path: Path) -> None:
 def test_a_file_name_cannot_forge_a_line_of_the_log(tmp_path: Path) -> None:
     write_files(tmp_path, {"a\n::stop\x1b.yml": "[", "b\n::stop\x1b": ""})
     contents = read(Files(tmp_path))
-    for [message] in (contents.problems, contents.warnings):
+    assert contents.problems and contents.warnings
+    for message in (*contents.problems, *contents.warnings):
         assert str(message).isprintable() and "::stop" in str(message)
 
 

@@ -91,6 +91,10 @@ def test_a_byte_order_mark_hides_no_profile_and_no_merge_conflict() -> None:
         ("a.yml", "a: 1\nb: [{c\u200b: secret}]", "200B"),
         ("a.json", '{"a": 1,\n"b\\u202e": "secret"}', "202E"),
         ("a.toml", 'a = 1\n"b\U000e0041" = "secret"', "E0041"),
+        ("a.yml", "a:\n\xa0\xa0b: secret", "00A0"),
+        ("a.properties", "a=1\nb\xa0= secret", "00A0"),
+        ("a.json", '{"a": 1,\n"b\u3000": "secret"}', "3000"),
+        ("a.env", b"A=1\n" + "B=secret".encode("utf-16-le"), "0000"),
     ],
 )
 def test_an_invisible_character_in_a_name_gets_a_warning(
@@ -171,3 +175,7 @@ def test_a_joiner_that_joins_nothing_gets_a_warning(name: str) -> None:
 def test_what_a_script_or_an_emoji_needs_gets_no_warning(name: str) -> None:
     write_files("c", {"a.json": json.dumps({name: "a\u200bb"}), "b.env": f"{name}=a\u200bb"})
     assert not validate("c").warnings
+
+
+def test_a_space_between_words_gets_no_warning() -> None:
+    assert not validate({"s": {"a\xa0b": 1, "姓\u3000名": 1, "c\td": 1, " e\n": 1}}).warnings
