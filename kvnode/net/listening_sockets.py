@@ -58,7 +58,10 @@ def bind_targets(address: Address) -> list[tuple[int, Any]]:
         # As in Go, 0.0.0.0 and [::] are the same: one socket that accepts both families.
         host = "::" if _has_ipv6() else "0.0.0.0"
     _refuse_ambiguous_ipv4(host)
-    rows = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)
+    try:
+        rows = socket.getaddrinfo(host, address.port, type=socket.SOCK_STREAM)
+    except UnicodeError:
+        raise OSError(errno.EINVAL, "the host name is not valid") from None
     targets: list[tuple[int, Any]] = [(family, target) for family, *_, target in rows]
     # With port 0, two addresses would get two different ports.
     return list(dict.fromkeys(targets)) if address.port else targets[:1]

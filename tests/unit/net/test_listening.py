@@ -51,3 +51,8 @@ def test_a_machine_without_ipv6_listens_on_ipv4(host: str, monkeypatch: pytest.M
 def test_an_ambiguous_ipv4_address_is_refused(host: str) -> None:
     with pytest.raises(ConfigError, match="four numbers without leading zeros"):
         open_sockets((f"http://{host}:0",), "listen-client-urls")
+
+
+def test_a_malformed_host_name_is_refused() -> None:
+    with pytest.raises(ConfigError, match="the host name is not valid"):
+        open_sockets(("http://a..b:0",), "listen-client-urls")
