@@ -24,7 +24,7 @@ from contextlib import aclosing, asynccontextmanager, closing
 from typing import Any, NamedTuple
 
 from kvnode.api.calls import Reply, spawn
-from kvnode.api.errors import Refused
+from kvnode.api.errors import Refused, refusal
 from kvnode.api.local_calls import AsyncCall, LocalServices, invoke
 from kvnode.api.rpc_table import RPCS
 from kvnode.api.task_throttle import wake_soon
@@ -50,7 +50,8 @@ def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> 
         except Refused as refused:
             # etcd reports every error of these services as UNKNOWN. But at a shutdown it closes
             # the connection, which a client sees as UNAVAILABLE.
-            reply.finish(Grpc.UNAVAILABLE if _is_shutdown(refused) else Grpc.UNKNOWN, refused.text)
+            is_leaving = _has_code(refused, Code.STOPPED) or _has_code(refused, Code.REMOVED)
+            reply.finish(Grpc.UNAVAILABLE if is_leaving else Grpc.UNKNOWN, refused.text)
             return None
 
     def on_done(done: asyncio.Task[Any]) -> None:
@@ -64,8 +65,8 @@ def handle(services: LocalServices, method: str, request: Any, reply: Reply) -> 
     task.add_done_callback(on_done)
 
 
-def _is_shutdown(error: BaseException) -> bool:
-    return isinstance(error, Refused) and (error.status, error.text) == STATUS[Code.STOPPED]
+def _has_code(error: BaseException, code: Code) -> bool:
+    return isinstance(error, Refused) and (error.status, error.text) == STATUS[code]
 
 
 def _first_key_range(name: bytes, order: str = "ASCEND") -> dict[str, Any]:
@@ -209,9 +210,12 @@ class Contender:
                 raise asyncio.CancelledError
         except BaseException as error:
             withdrawal = spawn(self._withdraw(entering, request.lease))
-            if _is_shutdown(error):
+            if _has_code(error, Code.STOPPED):
                 # The client retries on another member, where a later delete would remove its key.
                 await asyncio.shield(withdrawal)
+            elif _has_code(error, Code.REMOVED) and entering.exception() is None:
+                # REMOVED says that nothing was executed, but the key is in the queue.
+                raise refusal(Code.STOPPED) from None
             raise
 
     async def _withdraw(self, entering: Awaitable[QueuePosition], callers_lease: int) -> None:

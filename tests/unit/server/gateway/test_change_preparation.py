@@ -6,12 +6,14 @@ import asyncio
 from unittest.mock import Mock
 
 import pytest
+from google.protobuf.message import Message
 
 from kvnode.base.codes import STATUS, Code
 from kvnode.net.frames import ChangeNotice, Frame, Members
 from kvnode.net.link import LinkMessage
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.proto import rpc_pb2 as rpcpb
+from kvnode.proto.v3lock_pb2 import LockRequest, UnlockRequest
 from kvnode.server.gateway.gateway import Gateway
 from tests.support.in_memory.gateway import Applier, Call, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient, run_until
@@ -111,3 +113,45 @@ def test_a_learner_refuses_again_if_its_promotion_is_not_made(
     refused = put(gateway)
     applier.turn()
     assert (served.ended, refused.ended) == (DONE, STATUS[Code.NOT_FOR_LEARNER])
+
+
+def call_lock_service(gateway: Gateway, method: str, request: Message) -> Call:
+    """Returns once the call has made its first call to the KV service. It needs a running loop."""
+
+    async def start() -> Call:
+        return Call(gateway, f"/v3lockpb.Lock/{method}", request.SerializeToString())
+
+    call = gateway.turns.loop.run_until_complete(start())
+    run_until(gateway.turns.loop, lambda: gateway.paths.http2.open_streams == 2)
+    return call
+
+
+@pytest.mark.parametrize(
+    ("method", "message"),
+    [("Lock", LockRequest(name=b"l", lease=7)), ("Unlock", UnlockRequest(key=b"l/7"))],
+)
+def test_a_held_call_of_the_lock_service_may_be_repeated(
+    gateway: Gateway, applier: Applier, method: str, message: Message
+) -> None:
+    announce(gateway, MemberOp.REMOVE)
+    call = call_lock_service(gateway, method, message)
+    gateway.on_removed = Mock()
+    tell(gateway, Frame.REMOVED)
+    run_until(gateway.turns.loop, lambda: call.ended)
+    assert call.ended == STATUS[Code.REMOVED]
+
+
+def test_a_lock_that_has_put_its_key_is_never_said_to_be_refused(
+    gateway: Gateway, applier: Applier
+) -> None:
+    grant = rpcpb.LeaseGrantRequest(ID=7, TTL=60)
+    Call(gateway, "/etcdserverpb.Lease/LeaseGrant", grant.SerializeToString())
+    holder = rpcpb.PutRequest(key=b"l/holder")
+    Call(gateway, "/etcdserverpb.KV/Put", holder.SerializeToString())
+    applier.turn()
+    call = call_lock_service(gateway, "Lock", LockRequest(name=b"l", lease=7))
+    gateway.on_removed = Mock()
+    gateway.turns.loop.call_soon(applier.turn)
+    gateway.turns.loop.call_soon(tell, gateway, Frame.REMOVED)
+    run_until(gateway.turns.loop, lambda: call.ended)
+    assert applier.machine.revision == 3 and call.ended == STATUS[Code.STOPPED]
