@@ -167,12 +167,18 @@ class MemberRequests:
         if not request.removes(node.leader):
             return False
         others = sorted(set(node.configuration.voters) - {node.leader})
+        running = [
+            voter
+            for voter in others
+            if voter == node.id or not self.members.has_been_silent(voter, seconds=0)
+        ]
+        will_be_refused = len(running) <= len(others) // 2  # they would have no quorum
         is_late = self.loop.now > request.since + self.context.config.election_timeout / 1000
-        if is_late or not (others and node.leader):
+        if will_be_refused or is_late or not node.leader:
             return False
         if not request.has_asked_for_transfer:
             # A follower doesn't know who has caught up, but it knows that it is running itself.
-            own_choice = node.id if node.id in others else others[0]
+            own_choice = node.id if node.id in running else running[0]
             if successor := node.maybe_successor() if self.leads() else own_choice:
                 request.has_asked_for_transfer = True
                 node.transfer_leadership(successor, Cause.LEAVING)

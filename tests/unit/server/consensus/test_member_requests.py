@@ -221,10 +221,26 @@ def test_a_refused_removal_sends_no_notice() -> None:
 
 def test_a_leader_hands_over_before_its_own_gateway_removes_it() -> None:
     leader = Leader()
+    leader.links.has_been_silent.return_value = False
     last_index = leader.node.log.last_index
     leader.membership.requests.enqueue(change(MemberOp.REMOVE, ONE), Mock(), deadline=9.0)
     leader.membership.requests.end_turn()
     assert leader.node.transferee and leader.node.log.last_index == last_index
+
+
+@pytest.mark.parametrize("asked", ["leader", "follower"])
+def test_a_leader_whose_removal_will_be_refused_stays(asked: str) -> None:
+    leader = Leader()
+    if asked == "follower":
+        leader.depose()
+    leader.links.has_been_silent = lambda member, seconds: member == THREE
+    leader.links.last_seen = {TWO: 2.0}
+    leader.links.send = Mock()
+    leading = leader.node.leader
+    leader.membership.requests.enqueue(change(MemberOp.REMOVE, leading), Mock(), deadline=9.0)
+    leader.membership.requests.end_turn()
+    leader.cluster.stabilize()
+    assert leader.node.leader == leading
 
 
 @pytest.mark.parametrize("kind", [PeerFrame.MEMBER_REQUEST, PeerFrame.JOIN_REQUEST])
