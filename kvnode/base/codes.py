@@ -458,10 +458,12 @@ RETRYABLE = frozenset(
         Code.QUARANTINED,
         Code.UNHEALTHY,
         Code.RATE_LIMITED,
-        Code.REMOVED,
     }
 )
-"""After these, the request may be sent again. A write must keep its session and sequence."""
+"""After these, the request may be sent again. A write must keep its session and sequence.
+
+Every binding must know them. So REMOVED is not among them, because only gRPC clients get it.
+"""
 AMBIGUOUS = frozenset(
     {
         Code.TIMEOUT,

@@ -13,7 +13,7 @@ import pytest
 import zmq
 
 from kvnode import Client
-from kvnode.base.codes import Code
+from kvnode.base.codes import RETRYABLE, Code
 from kvnode.base.connections.ports import DEFAULT_ENDPOINT
 from kvnode.cli.main import run
 from tests.ecosystem import programs
@@ -75,6 +75,12 @@ def test_javascript_names_every_code() -> None:
     source = (programs.BINDINGS / "javascript" / "src" / "errors.js").read_text()
     named = dict(re.findall(r"([A-Z_]+): (\d+),", source))
     assert named == {code.name: str(code.value) for code in Code if code}
+
+
+def test_javascript_retries_every_retryable_code() -> None:
+    """`kvnode conformance` demands that of every binding, but takes minutes to run."""
+    source = (programs.BINDINGS / "javascript" / "src" / "errors.js").read_text()
+    assert {code.name for code in RETRYABLE} <= set(re.findall(r"Code\.([A-Z_]+)", source))
 
 
 def example(page: Path, language: str, endpoint: str) -> str:

@@ -69,7 +69,9 @@ def test_a_lost_read_is_repeated_a_write_is_not(stub: Callable[[Answer], GrpcStu
         assert client.put("k", "v").revision == 0
 
 
-@pytest.mark.parametrize("reply", ["refuse", (14, "etcdserver: no leader")])
+@pytest.mark.parametrize(
+    "reply", ["refuse", (14, "etcdserver: no leader"), (14, "there is no connection available")]
+)
 def test_an_unexecuted_request_is_retried_on_another_member(
     stub: Callable[[Answer], GrpcStub], reply: Reply
 ) -> None:
