@@ -20,7 +20,8 @@ def unscheduled_work(gateway: Gateway) -> list[str]:
     if gateway.turns.due is not None:
         return []
     paths, reads = gateway.paths, gateway.paths.reads.queue
-    must_hold_writes = paths.proposer.own_open_count > OWN_OPEN_MAX or paths.proposals.is_paused
+    waits_for_results = paths.proposals.open and paths.proposer.own_open_count > OWN_OPEN_MAX
+    must_hold_writes = waits_for_results or paths.proposals.is_paused
     work = {
         "HTTP/2 input or output": paths.http2.needs_flush,
         "responses to its own requests": paths.own.responses.wants_turn,

@@ -25,7 +25,9 @@ Invariants:
   1. A proposal is resent byte for byte. The sessions' deduplication windows make that safe.
   2. A proposal is sent only until its deadline, and resent only while one of its callers waits.
      Otherwise a write that has failed could undo newer ones (docs/internals/deadlines.md).
-  3. The gateway's deduplication window is never exceeded: above OWN_OPEN_MAX, requests are queued.
+  3. Above OWN_OPEN_MAX, writes are queued while any proposal is open. They share one sequence
+     number as long as they have the same user. If the writes of several users still exceed the
+     gateway's deduplication window, the applier refuses the last ones.
 """
 
 from __future__ import annotations
@@ -101,7 +103,8 @@ class OpenProposals:
     def send_queued(self) -> None:
         """Send the queued writes to consensus."""
         have_waited = self.is_window_full
-        self.is_window_full = self.proposer.own_open_count > OWN_OPEN_MAX
+        # Queued writes count too. If they alone fill the window, no result would ever make room.
+        self.is_window_full = self.proposer.own_open_count > OWN_OPEN_MAX and bool(self.open)
         if self.is_paused or (self.is_window_full and not self.is_stopped):
             return
         for number, batch, deadline in self.proposer.take_proposals():

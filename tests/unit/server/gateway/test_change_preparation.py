@@ -8,13 +8,15 @@ from unittest.mock import Mock
 import pytest
 from google.protobuf.message import Message
 
-from kvnode.base.codes import STATUS, Code
+from kvnode.base.codes import STATUS, Code, Kind
+from kvnode.base.limits import SESSION_WINDOW
 from kvnode.net.frames import ChangeNotice, Frame, Members
 from kvnode.net.link import LinkMessage
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.proto import rpc_pb2 as rpcpb
 from kvnode.proto.v3lock_pb2 import LockRequest, UnlockRequest
 from kvnode.server.gateway.gateway import Gateway
+from kvnode.server.gateway.requests.open_proposals import OWN_OPEN_MAX
 from tests.support.in_memory.gateway import Applier, Call, applier, gateway, store
 from tests.support.in_memory.native_client import NativeClient, run_until
 
@@ -90,6 +92,25 @@ def test_writes_go_on_if_the_removal_is_not_made(gateway: Gateway, applier: Appl
     run_until(gateway.turns.loop, lambda: gateway.paths.proposals.open)
     applier.turn()
     assert held.ended == DONE
+
+
+@pytest.mark.parametrize("count", [OWN_OPEN_MAX + 2, SESSION_WINDOW + 2])
+def test_held_writes_go_on_although_they_fill_the_deduplication_window(
+    gateway: Gateway, applier: Applier, count: int
+) -> None:
+    """Each change of the user takes a sequence number, even before the write is sent."""
+    announce(gateway, MemberOp.REMOVE, duration_ms=1)
+    codes: list[int] = []
+    body = rpcpb.PutRequest(key=b"k").SerializeToString()
+    for number in range(count):
+        gateway.paths.own.propose(Kind.PUT, body, lambda code, _: codes.append(code), number % 2)
+    run_until(gateway.turns.loop, lambda: not gateway.paths.proposals.is_paused)
+    applier.turn()
+    assert len(codes) == count
+    assert codes.count(Code.OK) == applier.machine.revision - 1 == min(count, SESSION_WINDOW)
+    later = put(gateway)
+    applier.turn()
+    assert later.ended == DONE
 
 
 @pytest.mark.parametrize("promote", [False, True])

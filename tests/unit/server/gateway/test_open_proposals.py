@@ -108,6 +108,7 @@ def test_a_result_extends_only_a_write_that_has_waited_for_the_window(
     follower = Follower()
     proposals, deadlines = follower.proposals, follower.proposer.deadlines
     deadlines.set_timeout(7)
+    follower.propose(b"earlier")
     follower.proposer.own_open_count, follower.proposer.take_proposals = open_count, list
     proposals.send_queued()
     follower.now = 5
