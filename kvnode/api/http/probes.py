@@ -13,8 +13,9 @@ whether clients should come here. It also needs a linearizable read, a voting me
 alarm.
 
 A member that is starting or in quarantine can't read, and a restart would only set it back. So
-`/livez` and `/health?serializable=true` then check only that its processes make progress. While it
-is starting, every other check that reads fails at once, and says what the member waits for.
+`/livez` and `/health?serializable=true` then skip the read, and check that its processes make
+progress. The latter still fails for an alarm, such as a quarantine's CORRUPT. While the member is
+starting, every other check that reads fails at once, and says what it waits for.
 
 Invariants:
   1. Linearizable checks use the same read index as a client's Range, so they fail when the member
