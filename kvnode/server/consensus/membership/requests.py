@@ -176,7 +176,8 @@ class MemberRequests:
         is_late = self.loop.now > request.since + self.context.config.election_timeout / 1000
         if will_be_refused or is_late or not node.leader:
             return False
-        if not request.has_asked_for_transfer:
+        # An earlier change must be applied first, because it may remove the successor.
+        if not (request.has_asked_for_transfer or self.proposer.in_log):
             # A follower doesn't know who has caught up, but it knows that it is running itself.
             own_choice = node.id if node.id in running else running[0]
             if successor := node.maybe_successor() if self.leads() else own_choice:

@@ -228,6 +228,18 @@ def test_a_leader_hands_over_before_its_own_gateway_removes_it() -> None:
     assert leader.node.transferee and leader.node.log.last_index == last_index
 
 
+def test_a_leader_does_not_hand_over_to_a_member_that_is_being_removed() -> None:
+    leader = Leader()
+    leader.links.has_been_silent.return_value = False
+    leader.ask(change(MemberOp.REMOVE, TWO))
+    leader.membership.requests.enqueue(change(MemberOp.REMOVE, ONE), Mock(), deadline=9.0)
+    leader.membership.requests.end_turn()
+    leader.cluster.stabilize()
+    leader.report_applied()
+    leader.membership.requests.end_turn()
+    assert leader.node.transferee == THREE
+
+
 @pytest.mark.parametrize("asked", ["leader", "follower"])
 def test_a_leader_whose_removal_will_be_refused_stays(asked: str) -> None:
     leader = Leader()
