@@ -60,6 +60,7 @@ cdef class Proposer:
         return self.open_writes.sealed_bytes + self.unsealed_bytes()
     cdef inline int open_scans(self) noexcept nogil:
         return self.open_writes.sealed_scans + self.batch_scans
+    cdef uint64_t own_window_used(self) noexcept nogil
     cdef uint64_t held_bytes(self) noexcept nogil
     cdef int add_write(self, const Write *write) except -1
     cdef int use_deadline(self, double deadline) except -1

@@ -59,7 +59,7 @@ from kvnode._core.shared.work cimport (
 from kvnode._core.storage.store cimport STATUS_OK, STATUS_PAUSED
 from kvnode._core.watch.watch_hub cimport WatchHub
 
-from kvnode.base.limits import OPEN_SCANS_MAX
+from kvnode.base.limits import OPEN_SCANS_MAX, SESSION_WINDOW
 
 
 cdef enum:
@@ -69,6 +69,9 @@ cdef enum:
     # A held write is released this long before its deadline, so that it still has time to commit.
     # It must not fail only because it was held.
     MARGIN_SECONDS = 3
+
+# The rest of the gateway's deduplication window is for requests from Python, which can't wait here.
+cdef uint64_t OWN_WINDOW_USED_MAX = SESSION_WINDOW * 3 // 4
 
 
 cdef inline bint passes_window(
@@ -206,6 +209,8 @@ cdef class WriteScheduler:
             return WAIT_EARLIER_WRITE
         if needs_estimate:
             return WAIT_DELETE_ESTIMATE
+        if self.proposer.own_window_used() >= OWN_WINDOW_USED_MAX:  # the applier would refuse it
+            return WAIT_WRITE_WINDOW
         if not self.fits_window(client, write.body.n, hold_until):
             return WAIT_WRITE_WINDOW
         if not self.accounts.may_start_write(client, write.returns_values):

@@ -26,8 +26,8 @@ Invariants:
   2. A proposal is sent only until its deadline, and resent only while one of its callers waits.
      Otherwise a write that has failed could undo newer ones (docs/internals/deadlines.md).
   3. Above OWN_OPEN_MAX, writes are queued while any proposal is open. They share one sequence
-     number as long as they have the same user. If the writes of several users still exceed the
-     gateway's deduplication window, the applier refuses the last ones.
+     number as long as they have the same user. Before those of several users exceed the gateway's
+     deduplication window, `write_scheduler` makes further ones wait.
 """
 
 from __future__ import annotations

@@ -104,13 +104,13 @@ def test_held_writes_go_on_although_they_fill_the_deduplication_window(
     body = rpcpb.PutRequest(key=b"k").SerializeToString()
     for number in range(count):
         gateway.paths.own.propose(Kind.PUT, body, lambda code, _: codes.append(code), number % 2)
+    last = put(gateway)  # a client's write waits for room in the window
     run_until(gateway.turns.loop, lambda: not gateway.paths.proposals.is_paused)
     applier.turn()
-    assert len(codes) == count
-    assert codes.count(Code.OK) == applier.machine.revision - 1 == min(count, SESSION_WINDOW)
-    later = put(gateway)
     applier.turn()
-    assert later.ended == DONE
+    assert last.ended == DONE
+    assert len(codes) == count
+    assert codes.count(Code.OK) == applier.machine.revision - 2 == min(count, SESSION_WINDOW)
 
 
 @pytest.mark.parametrize("promote", [False, True])
