@@ -85,12 +85,13 @@ def test_usage(words: list[str], explanation: str, capsys: pytest.CaptureFixture
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
 def test_interruption_leaves_nothing(tmp_path: Path, signum: int) -> None:
     adapter = ["sh", "-c", "echo $$ >&2; exec sleep 600"]
+    # A background job ignores SIGINT. `preexec_fn` would fork, which grpcio's threads can crash.
+    python = ["env", "--default-signal=INT", sys.executable]
     with subprocess.Popen(
-        [sys.executable, "-m", "kvnode", "conformance", "--trace", "--", *adapter],
+        [*python, "-m", "kvnode", "conformance", "--trace", "--", *adapter],
         stdout=subprocess.PIPE,
         text=True,
         env=os.environ | {"TMPDIR": str(tmp_path)},
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     ) as process:
         pid = next(line.split()[1] for line in process.stdout if "stderr" in line)
         process.send_signal(signum)
