@@ -8,7 +8,8 @@ The leader announces either change with a notice (server/consensus/membership/no
   - Before a promotion, the gateway stops refusing requests as a learner's. So it already serves
     when the promotion is acknowledged.
 
-If the change is not made, both end after the time that the notice gives.
+If the change is not made, both end by themselves. The member's own flags say when, so that no
+notice can stop its writes for long.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from kvnode.server.gateway.links import ReconnectingLink
 from kvnode.server.gateway.requests.open_proposals import OpenProposals
 from kvnode.server.gateway.turns import TurnScheduler
 
+PAUSE_PART = 0.8  # of an election timeout
 POLL_SECONDS = 0.001
 RESULTS_SECONDS = 0.5  # after a removal, the applier may still be executing the last entries
 
@@ -35,6 +37,8 @@ class ChangePreparation:
     consensus: ReconnectingLink
     availability: Availability
     proposals: OpenProposals
+    election_seconds: float
+    request_seconds: float
     notice: ChangeNotice | None = None
     """The notice that is in force."""
     timer: asyncio.TimerHandle | None = None
@@ -42,7 +46,9 @@ class ChangePreparation:
     def on_notice(self, notice: ChangeNotice) -> None:
         """Handle a CHANGE_NOTICE frame. It replaces an earlier one."""
         self._prepare_for(notice)
-        self.timer = self.turns.loop.call_later(notice.duration_ms / 1000, self._prepare_for, None)
+        is_removal = notice.op == MemberOp.REMOVE
+        seconds = PAUSE_PART * self.election_seconds if is_removal else self.request_seconds
+        self.timer = self.turns.loop.call_later(seconds, self._prepare_for, None)
         self._confirm_when_prepared(notice)
 
     def _prepare_for(self, notice: ChangeNotice | None) -> None:

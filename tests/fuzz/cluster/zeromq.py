@@ -180,6 +180,8 @@ def peer_payload(rng: Random, target: Target, kind: int) -> bytes:
             request = hostile_request(rng, asked.request.rpc).SerializeToString()
             member = rng.choice(target.ids)
             return frames.LoadQuery(a, target.learner, b % 256, member, asked, request).encode()
+        case PeerFrame.CHANGE_NOTICE | PeerFrame.CHANGE_PREPARED:
+            return frames.ChangeNotice(a, rng.choice((*MemberOp, b))).encode()
         case PeerFrame.LOAD_ANSWER:
             return frames.LoadAnswer(a, b, 0, target.learner, c % 256, d % 256, data).encode()
         case PeerFrame.REPORT:

@@ -24,9 +24,8 @@ from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.server.consensus.member_links import MemberLinks, decoding
 from kvnode.server.loop import Loop
 
-# In election timeouts, which operators raise for slow networks.
-WAIT_PART = 0.3  # the leader waits this long for the member
-PAUSE_PART = 0.8  # the member holds its new writes back for at most this long
+# The leader waits this long for the member, in election timeouts. Slow networks have longer ones.
+WAIT_PART = 0.3
 
 
 class NoticeSender:
@@ -36,10 +35,6 @@ class NoticeSender:
         self.loop = loop
         self.members = members
         self.wait_seconds = WAIT_PART * config.election_timeout / 1000
-        self.durations_ms = {
-            MemberOp.REMOVE: int(PAUSE_PART * config.election_timeout),
-            MemberOp.PROMOTE: int(1000 * config.request_seconds),
-        }
         self.request: object = None  # that the last notice was sent for
         self.notice: ChangeNotice | None = None
         self.sent_at = 0.0
@@ -56,7 +51,7 @@ class NoticeSender:
             return True
         if request is not self.request:
             self.request = request
-            self.notice = ChangeNotice(self.loop.clock_us(), op, self.durations_ms[op])
+            self.notice = ChangeNotice(self.loop.clock_us(), op)
             self.sent_at = self.loop.now
             self.is_confirmed = False
             members.send(member, PeerFrame.CHANGE_NOTICE, self.notice.encode(), urgent=True)

@@ -23,7 +23,7 @@ from tests.support.in_memory.native_client import NativeClient, run_until
 __all__ = ["applier", "gateway", "store"]  # fixtures
 
 DONE = 0, ""
-LONG_MS = 600_000
+LONG_SECONDS = 600
 
 
 def put(gateway: Gateway) -> Call:
@@ -34,10 +34,12 @@ def tell(gateway: Gateway, kind: Frame, payload: bytes = b"") -> None:
     gateway.on_consensus(LinkMessage(None, kind, payload))
 
 
-def announce(gateway: Gateway, op: MemberOp, duration_ms: int = LONG_MS) -> Mock:
+def announce(gateway: Gateway, op: MemberOp, seconds: float = LONG_SECONDS) -> Mock:
     """Returns the function that sends the gateway's confirmation."""
-    link = gateway.paths.preparation.consensus = Mock()
-    tell(gateway, Frame.CHANGE_NOTICE, ChangeNotice(1, op, duration_ms).encode())
+    preparation = gateway.paths.preparation
+    preparation.election_seconds = preparation.request_seconds = seconds
+    link = preparation.consensus = Mock()
+    tell(gateway, Frame.CHANGE_NOTICE, ChangeNotice(1, op).encode())
     return link.send
 
 
@@ -87,7 +89,7 @@ def test_a_native_client_gets_a_code_that_0_7_knows(gateway: Gateway, applier: A
 
 
 def test_writes_go_on_if_the_removal_is_not_made(gateway: Gateway, applier: Applier) -> None:
-    announce(gateway, MemberOp.REMOVE, duration_ms=1)
+    announce(gateway, MemberOp.REMOVE, seconds=0.001)
     held = put(gateway)
     run_until(gateway.turns.loop, lambda: gateway.paths.proposals.open)
     applier.turn()
@@ -99,7 +101,7 @@ def test_held_writes_go_on_although_they_fill_the_deduplication_window(
     gateway: Gateway, applier: Applier, count: int
 ) -> None:
     """Each change of the user takes a sequence number, even before the write is sent."""
-    announce(gateway, MemberOp.REMOVE, duration_ms=1)
+    announce(gateway, MemberOp.REMOVE, seconds=0.001)
     codes: list[int] = []
     body = rpcpb.PutRequest(key=b"k").SerializeToString()
     for number in range(count):
@@ -127,7 +129,7 @@ def test_a_learner_refuses_again_if_its_promotion_is_not_made(
     gateway: Gateway, applier: Applier
 ) -> None:
     become_learner(gateway, promote=False)
-    assert announce(gateway, MemberOp.PROMOTE, duration_ms=1).called
+    assert announce(gateway, MemberOp.PROMOTE, seconds=0.001).called
     served = put(gateway)
     applier.turn()
     run_until(gateway.turns.loop, lambda: gateway.paths.availability.refuses_as_learner)
