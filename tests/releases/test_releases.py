@@ -27,6 +27,7 @@ from tests.releases.stored import (
     AFTER_PLAN,
     PASSWORD,
     PLAN_PREFIX,
+    Step,
     checksum_of,
     export,
     node_on,
@@ -86,8 +87,14 @@ class Release:
             for name in conversations:
                 steps = self.expected[name]
                 for now, then in zip(play(node, steps, self.lines), steps, strict=True):
-                    assert now["replies"] == then["replies"], f"{name}: {then['what']}. {RECIPE}"
+                    assert replies_of(now) == replies_of(then), f"{name}: {then['what']}. {RECIPE}"
         node.fsck()
+
+
+def replies_of(step: Step) -> list[Step]:
+    """Leaves out the header of past events. It has the revision at which a turn's reading ended."""
+    header = re.compile(r"header: \{revision: \d+\}, (?=events: )")
+    return [reply | {"body": header.sub("", reply.get("body", ""))} for reply in step["replies"]]
 
 
 @pytest.fixture(params=FROZEN)
