@@ -1,8 +1,9 @@
 """Decides when clients are refused, for all protocols.
 
-A member is in *quarantine* while its corrupt database is being replaced, and serves only its
-status. So does a member whose quarantine is *pending*, because no leader can repair it yet.
-So does a member that has been removed.
+A member serves only its status in three cases:
+  - It is in *quarantine*: its corrupt database is being replaced.
+  - Its quarantine is *pending*, because no leader can repair it yet.
+  - It has been removed from the cluster.
 
 A learner also serves serializable reads, as in etcd. If it is about to be promoted, it serves
 everything: it can forward writes and confirm reads like any follower.
