@@ -57,7 +57,7 @@ class Membership:
         self.requests = requests = MemberRequests(
             context, loop, node, server, members, applied, stale_copy_guard, upgrade
         )
-        self.notices = NoticeReceiver(server, gateways, members)
+        self.notices = NoticeReceiver(server, gateways, members, context.heartbeats.is_any_overdue)
         self.joining = JoinHandler(context, node, members, applied, requests)
         self.promotion = LearnerPromoter(loop, node, applied, requests)
         self.attributes = AttributePublisher(context, applied, requests)

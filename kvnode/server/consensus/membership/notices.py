@@ -9,12 +9,15 @@ forwarded, and a promoted learner has refused the first requests. So the leader 
     leader <-CHANGE_PREPARED- the member's consensus <-- (server/gateway/change_preparation)
 
 The leader waits only briefly, because the member may be dead, or run kvnode 0.7, which ignores the
-notice. The preparation ends by itself, because the change may still fail.
+notice. A member with a hung process confirms at once, because it could never finish preparing. The
+preparation ends by itself, because the change may still fail.
 
 Invariant: only the success of requests depends on a notice, and never the safety of a change.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from kvnode.config.node_config import Config
 from kvnode.net.frames import ChangeNotice, Frame
@@ -67,7 +70,14 @@ class NoticeSender:
 class NoticeReceiver:
     """The side of the member concerned. `gateways` is the current list of its gateways."""
 
-    def __init__(self, server: Endpoint, gateways: list[Peer], members: MemberLinks) -> None:
+    def __init__(
+        self,
+        server: Endpoint,
+        gateways: list[Peer],
+        members: MemberLinks,
+        has_hung_process: Callable[[], bool],
+    ) -> None:
+        self.has_hung_process = has_hung_process
         self.server = server
         self.gateways = gateways
         self.members = members
@@ -80,7 +90,7 @@ class NoticeReceiver:
         """A new leader's notice can overtake its first entry, so any member may send one."""
         self.sender = sender
         self.notice = notice.encode()
-        self.unprepared = list(self.gateways)
+        self.unprepared = [] if self.has_hung_process() else list(self.gateways)
         for gateway in self.gateways:
             self.server.send(gateway, Frame.CHANGE_NOTICE, self.notice)
         self.maybe_confirm()

@@ -30,7 +30,7 @@ def test_start_count_of_a_member_is_kept_until_it_is_removed() -> None:
     net = SimpleNamespace(set_known=lambda *known: reported.append(deepcopy(known)))
     links: Any = SimpleNamespace(handlers={}, net=net, set_members=lambda urls, listen: None)
     node: Any = SimpleNamespace(configuration=Configuration(IDS), config=Mock())
-    start: Any = SimpleNamespace(config=Config(), member=9, initial_members=())
+    start = Mock(config=Config(), member=9, initial_members=())
     guard = StaleCopyGuard(start, Mock(), node, links, Mock(load=dict))
     membership = Membership(start, Mock(), node, Mock(), [], Mock(), links, guard, Mock(), Mock())
 
