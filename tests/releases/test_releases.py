@@ -47,6 +47,7 @@ FROZEN = {
     "0.5": "ec3b5b601bb777b62b1380180495e68edf0b30baf30388cb9b03fc6128bd9454",
     "0.6": "b1b109b3a486076d17a344437fbfd8f99c749f51f5060cb547abc9b875f4773c",
     "0.7": "81d3183b202c8ac12e0a9e0d1cc6a0403b344684c4e1b61d31bb9a3d28c26ff9",
+    "0.8": "fbc13b72d727845c2400270bb9e8917a72ced55d72254dde8ff34f2d5224eb66",
 }
 """The checksum of each release's folder. A line is added at the release, and never changes."""
 RESERVED = re.compile(r"PeerFrame\.\w+ = (38|39)|raft\.CONTEXT_\w+ = 3")
