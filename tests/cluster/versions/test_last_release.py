@@ -290,7 +290,7 @@ def test_each_version_continues_the_wal_of_the_other_after_kill_9(
 # --- key counts -----------------------------------------------------------------------------------
 
 LARGE_BLOCKS = {"KVNODE_TEST_BLOCK_ENTRIES": "1920"}
-"""Gives this version the blocks of an index with millions of entries. Version 0.6 ignores it."""
+"""Gives a node the blocks of an index with millions of entries."""
 
 
 def churn(client: Client, keys: set[bytes], rng: random.Random) -> None:
@@ -325,10 +325,11 @@ def largest_block(node: Node) -> int:
 
 
 def test_each_version_continues_the_blocks_of_the_other(tmp_path: Path, old: Build) -> None:
-    """Version 0.6 always splits a block at 512 entries. Neither version converts a database."""
+    """The previous version splits a block at 512 entries here. Neither converts a database."""
     node, keys, rng = Node(tmp_path), set[bytes](), random.Random(1)
-    node.env |= LARGE_BLOCKS
+    plain_env = node.env
     for build in [old, NEW] * 2:
+        node.env = plain_env | (LARGE_BLOCKS if build is NEW else {})
         with build.adopt(node), Client(node.endpoint, timeout=60) as client:
             check_pages(node, keys)
             churn(client, keys, rng)
