@@ -26,7 +26,6 @@ from kvnode.base.system.thread_activity import ActivityMonitor
 log = logging.getLogger("supervisor")
 
 INTERVAL_SECONDS = 2.0
-_OVERDUE_INTERVALS = 1.5  # a busy process sends its heartbeat a little late
 _NOT_JUDGED = 0.0  # in place of a time; new shared memory is filled with it
 
 Later = Callable[[float, Callable[[], None]], object]
@@ -91,9 +90,7 @@ class Heartbeats:
 
     def is_any_overdue(self) -> bool:
         """Returns whether a process has missed a heartbeat. That is long before it is logged."""
-        return any(
-            seconds > _OVERDUE_INTERVALS * self.interval for seconds in self.silences().values()
-        )
+        return any(seconds >= 2 * self.interval for seconds in self.silences().values())
 
     def report(self) -> set[str]:
         """Logs each process that has stalled, or has continued, since the last call.

@@ -21,7 +21,7 @@ INTERVAL_SECONDS = 1000
 def test_a_member_waits_for_its_gateways_unless_a_process_hangs(hung: str | None) -> None:
     heartbeats = Heartbeats(PROCESSES, INTERVAL_SECONDS)
     for title in PROCESSES:
-        heartbeats.beat(title, seconds_ago=INTERVAL_SECONDS * (2 if title == hung else 1))
+        heartbeats.beat(title, seconds_ago=INTERVAL_SECONDS * (3 if title == hung else 1))
     server, links, gateways = Mock(), Mock(handlers={}), [Mock(), Mock()]
     receiver = NoticeReceiver(server, gateways, links, heartbeats.is_any_overdue)
     receiver.on_notice(LEADER, NOTICE)
