@@ -139,7 +139,7 @@ def context(root: Path) -> Iterator[ProcessContext]:
     meters.create(f"fd:{fd}", Config().gateways)
     data = str(root.parent.parent)
     layout = NodeLayout(data, data, fd)
-    yield ProcessContext(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
+    yield ProcessContext(Config(), layout, 1, 9, (), False, 1, 0, -1, {}, {}, {}, {}, [])
     os.close(fd)
 
 
@@ -152,7 +152,7 @@ from kvnode.server.applier.applier_io import ApplierIO
 from kvnode.server.applier.quarantine import enter
 Loop().on_signal(lambda: None, signal.SIGTERM)
 layout = NodeLayout(sys.argv[1], sys.argv[1], int(sys.argv[2]))
-context = ProcessContext(Config(), layout, 1, 9, (), False, 1, True, 0, -1, {}, {}, {}, {}, [])
+context = ProcessContext(Config(), layout, 1, 9, (), False, 1, 0, -1, {}, {}, {}, {}, [])
 enter(ApplierIO(context), "why", b"table")
 """
 

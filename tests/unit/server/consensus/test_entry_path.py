@@ -106,7 +106,7 @@ class Member:
         context = ProcessContext(
             config, layout, initial_members[number].id, 9, initial_members,
             False, incarnation_of(1, number),
-            False, 0, self.status_out, {}, {}, {}, {}, ["kvnode"],
+            0, self.status_out, {}, {}, {}, {}, ["kvnode"],
         )  # fmt: skip
         self.wal = layout.wal
         self.loop = Loop()
