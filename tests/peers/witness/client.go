@@ -17,7 +17,9 @@ import (
 )
 
 const (
-	writerCount    = 8 // enough to keep the rate while a write takes several milliseconds
+	// Each writer waits for its response. At 250 writes a second, a client keeps its rate as long as
+	// a write takes less than 128 ms. A busy etcd on two slow cores can take 30 ms.
+	writerCount    = 32
 	attemptTimeout = 10 * time.Second
 )
 
