@@ -216,11 +216,11 @@ def javascript_binding(folder: Path) -> Path:
     return package
 
 
-def go_binding(program: str, folder: Path) -> Path:
+def go_binding(program: str, folder: Path, bindings: Path = BINDINGS) -> Path:
     """Builds a package or a file that uses the Go binding into `folder`, and returns its path."""
     compiler = tool("go", "/usr/local/go/bin")
-    fetch([compiler, "mod", "download"], BINDINGS / "go")
-    build([compiler, "build", "-o", str(folder / "program"), program], BINDINGS / "go")
+    fetch([compiler, "mod", "download"], bindings / "go")
+    build([compiler, "build", "-o", str(folder / "program"), program], bindings / "go")
     return folder / "program"
 
 

@@ -10,17 +10,17 @@ import sys
 from pathlib import Path
 
 import pytest
-import zmq
 
 from kvnode import Client
 from kvnode.base.codes import RETRYABLE, Code
 from kvnode.base.connections.ports import DEFAULT_ENDPOINT
-from kvnode.cli.main import run
 from tests.ecosystem import programs
+from tests.ecosystem.bindings import assert_conforms, run_javascript_tests
 from tests.ecosystem.readme_service import COMMAND_VARIABLE, LINK_LOCAL_ENDPOINT, assert_serves
 from tests.ecosystem.suite import need
 from tests.support.faults.netns import inside, missing
 from tests.support.servers.cluster import Cluster, serving
+from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import ROOT, Node
 from tests.support.servers.process import Server
 
@@ -28,10 +28,6 @@ from tests.support.servers.process import Server
 @pytest.fixture
 def javascript(tmp_path: Path) -> Path:
     return Path(str(need(programs.javascript_binding, tmp_path)))
-
-
-def assert_conforms(*adapter: object) -> None:
-    assert run(["conformance", "--", *map(str, adapter)]) == 0
 
 
 @pytest.mark.clients(seconds=240)
@@ -61,14 +57,9 @@ def test_go_tests(tmp_path: Path) -> None:
 
 
 def test_javascript_tests_with_curve(tmp_path: Path, javascript: Path) -> None:
-    public, secret = (key.decode() for key in zmq.curve_keypair())
-    (tmp_path / "key").write_text(secret)
-    (tmp_path / "allowed").write_text(public)
-    curve = {"curveServerKey": public, "curvePublicKey": public, "curveSecretKey": secret}
-    flags = f"--zmq-key-file={tmp_path}/key", f"--zmq-allowed-keys-file={tmp_path}/allowed"
-    with Node(tmp_path / "data", *flags) as node:
-        server = {"KVNODE_TEST_ENDPOINT": node.endpoint, "KVNODE_TEST_CURVE": json.dumps(curve)}
-        programs.build(["node", "--test"], javascript, {**programs.ENV, **server})
+    keys = CurveKeys(tmp_path)
+    with Node(tmp_path / "data", *keys.flags) as node:
+        run_javascript_tests(javascript, node.endpoint, keys)
 
 
 def test_javascript_names_every_code() -> None:
