@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import struct
 
+from kvnode.base.codes import Code
 from kvnode.net import native
 from kvnode.net.native import Hello, Opcode
 from tests.support.clients.curve import HIDDEN_COMMAND, HIDDEN_MORE, CurveSession
@@ -119,10 +120,16 @@ class Raw:
         self.sock.sendall(self.encode(body, flags))
 
     def hello(self, token: str = "") -> None:
-        """Sends HELLO without a session and waits for HELLO_OK."""
+        """Sends HELLO without a session and waits for HELLO_OK.
+
+        Errors: ConnectionRefusedError if the gateway is out of memory.
+        """
         self.message(native.encode_hello(Hello(1, 1, "raw", token, 0, False)))
-        header = native.decode_header(self.read_frame())
-        assert header.opcode == Opcode.HELLO_OK
+        answer = self.read_frame()
+        opcode = native.decode_header(answer).opcode
+        if opcode == Opcode.ERROR and native.decode_error(answer)[0] == Code.TOO_MANY_REQUESTS:
+            raise ConnectionRefusedError("the gateway is out of memory")
+        assert opcode == Opcode.HELLO_OK
 
     def request(self, kind: int, body: bytes) -> None:
         """Sends one request, in one frame."""
