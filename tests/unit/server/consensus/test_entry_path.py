@@ -259,6 +259,7 @@ def members(
 def test_every_member_receives_the_same_entries(members: Members) -> None:
     leader = members.leader()
     followers = [member for member in members.all if member is not leader]
+    members.connect()  # a follower forwards a proposal only once, even if its link is still down
     expected = []
     for tag in range(400):
         expected.append(tag)
