@@ -19,7 +19,7 @@ from kvnode.base.limits import MIB
 from kvnode.net import native
 from tests.support.clients import users
 from tests.support.clients.binding import Binding, get, put
-from tests.support.clients.zmtp import COMMAND, MORE, PING, PONG, Raw, frame
+from tests.support.clients.zmtp import COMMAND, MORE, PING, PONG, GatewayFullError, Raw, frame
 from tests.support.faults.zmtp_floods import EMPTY_FRAMES, SINGLE_PARTS, FrameFlood, ping_flood
 from tests.support.servers.curve_keys import CurveKeys
 from tests.support.servers.node import Node
@@ -109,7 +109,7 @@ def assert_serves(node: Node, keys: CurveKeys | None) -> None:
             client.request(Kind.PUT, put(b"k", b"v"))
             return client.response()[0] == Code.OK
 
-    wait_until(try_put, "a put", retry_on=ConnectionError)
+    wait_until(try_put, "a put", retry_on=(ConnectionError, GatewayFullError))
 
 
 @pytest.mark.slow(seconds=15)

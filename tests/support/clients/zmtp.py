@@ -31,6 +31,10 @@ def properties(routing_id: bytes = b"") -> bytes:
     return b"\x0bSocket-Type\0\0\0\x06DEALER\x08Identity" + len(routing_id).to_bytes(4) + routing_id
 
 
+class GatewayFullError(AssertionError):
+    """HELLO was refused for lack of memory. Tests that allow a closed connection still fail."""
+
+
 class Raw:
     """A connection that sends arbitrary bytes. `handshake=False` skips the ZMTP greeting.
 
@@ -122,13 +126,13 @@ class Raw:
     def hello(self, token: str = "") -> None:
         """Sends HELLO without a session and waits for HELLO_OK.
 
-        Errors: ConnectionRefusedError if the gateway is out of memory.
+        Errors: GatewayFullError, or AssertionError for any other answer.
         """
         self.message(native.encode_hello(Hello(1, 1, "raw", token, 0, False)))
         answer = self.read_frame()
         opcode = native.decode_header(answer).opcode
         if opcode == Opcode.ERROR and native.decode_error(answer)[0] == Code.TOO_MANY_REQUESTS:
-            raise ConnectionRefusedError("the gateway is out of memory")
+            raise GatewayFullError(native.decode_error(answer)[1])
         assert opcode == Opcode.HELLO_OK
 
     def request(self, kind: int, body: bytes) -> None:
