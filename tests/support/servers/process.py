@@ -125,11 +125,17 @@ def _stat(pid: int) -> list[str] | None:
     return text[text.rindex(")") + 2 :].split()
 
 
+def _has_exited(stat: Sequence[str]) -> bool:
+    """The state is that of the main thread. Other threads may still hold the files and locks."""
+    state, threads = stat[0], int(stat[17])
+    return state == "Z" and threads <= 1
+
+
 def descendants(root: int) -> list[int]:
-    """Returns the descendants of `root`, parents first, without zombies."""
+    """Returns the descendants of `root` that are alive, parents first."""
     parents: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
-        if name.isdigit() and (stat := _stat(int(name))) and stat[0] != "Z":
+        if name.isdigit() and (stat := _stat(int(name))) and not _has_exited(stat):
             parents.setdefault(int(stat[1]), []).append(int(name))
     found: list[int] = []
     todo = [root]
@@ -141,9 +147,9 @@ def descendants(root: int) -> list[int]:
 
 
 def alive(pid: int) -> bool:
-    """Returns whether the process exists and is not a zombie."""
+    """Returns whether the process has a thread that has not exited."""
     stat = _stat(pid)
-    return stat is not None and stat[0] != "Z"
+    return stat is not None and not _has_exited(stat)
 
 
 def send_signal(pid: int, number: int) -> None:
