@@ -60,7 +60,7 @@ test-clients: setup ## etcdctl, etcd's clients in five languages, pandas and Pol
 test-deploy: setup ## the release tarball, and the files in deploy/
 	@$(PY) -m pytest -m deploy -rs $(ARGS)
 
-test-upstream: setup ## the tests that etcd and Kubernetes have written; needs root
+test-upstream: setup ## the tests that etcd and Kubernetes have written
 	@$(PY) -m tests.upstream $(ARGS)
 
 test-fresh: setup ## `make run` and `make test` on a bare Debian; needs root
