@@ -245,6 +245,8 @@ class MemberRequests:
             self.transfer.reply(Code.OK, member=node.leader)
             self.transfer = None
         self.proposer.on_role()
+        if self.queue:  # it may have waited for a change that has just failed
+            self.loop.turn_within(0)  # this turn is already past `end_turn`
         for request in self.forwarded.values():
             if request.sent_to != node.leader and request.leader_lost_at is None:
                 request.leader_lost_at = self.loop.now

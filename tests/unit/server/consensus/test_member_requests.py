@@ -240,6 +240,21 @@ def test_a_leader_does_not_hand_over_to_a_member_that_is_being_removed() -> None
     assert leader.node.transferee == THREE
 
 
+def test_a_request_that_waited_for_a_failed_change_goes_on_without_further_input() -> None:
+    """Consensus reports the new role after the step of its turn that processes the queue."""
+    leader = Leader()
+    leader.links.has_been_silent.return_value = False
+    leader.cluster.cut = {(ONE, TWO), (ONE, THREE)}
+    leader.ask(change(MemberOp.ADD, 4))
+    leader.membership.requests.enqueue(change(MemberOp.REMOVE, TWO), Mock(), deadline=9.0)
+    leader.membership.requests.end_turn()
+    leader.cluster.stabilize()
+    leader.loop.turn_within.reset_mock()
+    leader.depose()
+    assert leader.codes == [Code.LEADER_CHANGED]
+    leader.loop.turn_within.assert_called_once_with(0)
+
+
 @pytest.mark.parametrize("asked", ["leader", "follower"])
 def test_a_leader_whose_removal_will_be_refused_stays(asked: str) -> None:
     leader = Leader()
