@@ -198,14 +198,20 @@ class KnownCluster(ClusterView):
 
 class CheckedGateway(real.Gateway):
     host: Member
+    applier: Link
 
     def turn(self) -> None:
+        has_earlier_snapshot = self.view.has_snapshot
         super().turn()
-        self.check_invariants()
+        self.check_invariants(has_earlier_snapshot)
 
-    def check_invariants(self) -> None:
+    def check_invariants(self, had_earlier_snapshot: bool) -> None:
         """Unlike the compiled `check`, this shows in a stack, so profiles can leave it out."""
         self.check()
+        # A snapshot from before the turn, such as that of a Status call, may lack a step of GC.
+        # The gateway won't sleep if the HEAD frame for that step has arrived (its invariant 3).
+        if had_earlier_snapshot and any(frame.kind == Frame.HEAD for frame in self.applier.inbox):
+            return
         if self.turns.due is None and self.turns.timer is None:
             self.host.sim.world.check_no_work(f"the gateway of {self.host.id}", self.pump)
 
@@ -252,7 +258,7 @@ class Gateway:
             on_session_lost=self.on_session_lost,
             on_removed=lambda: self.shutdown.drain(),
         )
-        self.real.host = host
+        self.real.host, self.real.applier = host, self.applier
         self.clients = LocalClients()
         self.paths.writers.add(self.clients)
         self.users: Any = Users(self) if host.sim.accounts is not None else None
