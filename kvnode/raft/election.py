@@ -257,6 +257,7 @@ def maybe_successor(r: RaftState, excluded: Collection[int] = ()) -> MemberID | 
     """Return the voter with the longest log among those that could take over from this leader.
 
     A voter can't if it is silent, in quarantine, waiting for a snapshot, or in `excluded`.
+    Just after a quorum check, none has responded yet. Those that passed the check will do then.
     """
     eligible = [
         member
@@ -264,10 +265,11 @@ def maybe_successor(r: RaftState, excluded: Collection[int] = ()) -> MemberID | 
         if member in r.configuration.voters
         and member not in r.quarantined_peers
         and member not in excluded
-        and progress.recent_active
+        and (progress.recent_active or not progress.silent_checks)
         and progress.state != SNAPSHOT
     ]
-    return max(eligible, key=lambda member: r.progress[member].match, default=None)
+    responding = [member for member in eligible if r.progress[member].recent_active]
+    return max(responding or eligible, key=lambda member: r.progress[member].match, default=None)
 
 
 def give_up_leadership(r: RaftState, cause: Cause) -> None:

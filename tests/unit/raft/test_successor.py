@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from kvnode.base.integer_types import MemberID
+from kvnode.raft.election import check_quorum
 from kvnode.raft.node import RaftNode
 from kvnode.raft.transitions import set_configuration
 from kvnode.raft.types import TIMEOUT_NOW
@@ -55,6 +56,15 @@ def test_a_member_that_cannot_lead_is_passed_over(leader: RaftNode, flaw: str) -
     FLAWS[flaw](leader, AHEAD)
     assert leader.maybe_successor() == LAGGING
     assert asked_to_take_over(leader) == [LAGGING]
+
+
+def test_a_quorum_check_makes_no_voter_silent(leader: RaftNode) -> None:
+    """Their next responses take a round trip, and the leader may stop meanwhile."""
+    check_quorum(leader)
+    assert leader.maybe_successor() == AHEAD
+    for progress in leader.progress.values():
+        progress.on_quorum_check()  # now a whole election timeout has passed without a response
+    assert leader.maybe_successor() is None
 
 
 def test_there_may_be_no_successor(leader: RaftNode) -> None:
