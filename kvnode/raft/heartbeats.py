@@ -19,7 +19,7 @@ from kvnode.raft.types import APPEND_RESPONSE, HEARTBEAT_RESPONSE, NUMBER_MAX, M
 
 
 def on_heartbeat_response(r: RaftState, message: Message) -> None:
-    """Mark the follower as active, and resend entries that may have been lost."""
+    """Mark the follower as active, and resend what may have been lost."""
     progress = r.progress[message.sender]
     progress.on_response(message.commit)
     if message.index > progress.match:
@@ -27,6 +27,9 @@ def on_heartbeat_response(r: RaftState, message: Message) -> None:
     if progress.start_loss_check(r.now, r.log.last_index):
         # If the flow-control window is full, this APPEND is empty. Its rejection reveals losses.
         replication.send_append(r, message.sender, progress)
+    if r.transferee == message.sender:
+        # A new voter ignores a TIMEOUT_NOW that overtakes the commit of its promotion.
+        replication.maybe_send_timeout_now(r)
 
 
 def _raise_match(r: RaftState, message: Message, progress: Progress) -> None:

@@ -196,8 +196,14 @@ def on_append_response(r: RaftState, message: Message) -> None:
     if advanced:
         maybe_commit(r)
         trim_tail(r)
-    if r.transferee == member and progress.match == log.last_index:
-        r.send_to(member, TIMEOUT_NOW)
+    if r.transferee == member:
+        maybe_send_timeout_now(r)
+
+
+def maybe_send_timeout_now(r: RaftState) -> None:
+    """Tell the target of a leadership transfer to campaign, if it has the whole log."""
+    if r.progress[r.transferee].match == r.log.last_index:
+        r.send_to(r.transferee, TIMEOUT_NOW)
 
 
 def _on_rejection(r: RaftState, message: Message, progress: Progress) -> None:
