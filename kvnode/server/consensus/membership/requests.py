@@ -164,20 +164,21 @@ class MemberRequests:
         starts the transfer, because only it may pass the request on afterwards (invariant 3).
         """
         node = self.node
-        if not request.removes(node.leader):
+        if not (node.leader and request.removes(node.leader)):
             return False
+        if self.loop.now > request.since + self.context.config.election_timeout / 1000:
+            return False
+        if node.log.changes or self.proposer.in_log:
+            return True  # an earlier change may promote the successor, or remove it
         others = sorted(set(node.configuration.voters) - {node.leader})
         running = [
             voter
             for voter in others
             if voter == node.id or not self.members.has_been_silent(voter, seconds=0)
         ]
-        will_be_refused = len(running) <= len(others) // 2  # they would have no quorum
-        is_late = self.loop.now > request.since + self.context.config.election_timeout / 1000
-        if will_be_refused or is_late or not node.leader:
-            return False
-        # An earlier change must be applied first, because it may remove the successor.
-        if not (request.has_asked_for_transfer or self.proposer.in_log):
+        if len(running) <= len(others) // 2:
+            return False  # the removal will be refused, because they would have no quorum
+        if not request.has_asked_for_transfer:
             # A follower doesn't know who has caught up, but it knows that it is running itself.
             own_choice = node.id if node.id in running else running[0]
             if successor := node.maybe_successor() if self.leads() else own_choice:

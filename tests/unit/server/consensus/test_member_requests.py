@@ -15,6 +15,7 @@ from kvnode.net.frames import ChangeMember, MemberChanged, Members
 from kvnode.net.members import Member, MemberOp, encode_members
 from kvnode.net.peers.peer_frames import PeerFrame
 from kvnode.net.peers.peer_header import ReceivedFrame
+from kvnode.raft.configuration import Change, ChangeType
 from kvnode.raft.events import Cause
 from kvnode.raft.types import APPEND, ENTRY_NORMAL, TIMEOUT_NOW, Entry, Message
 from kvnode.server.consensus.membership.membership import Membership
@@ -238,6 +239,28 @@ def test_a_leader_does_not_hand_over_to_a_member_that_is_being_removed() -> None
     leader.report_applied()
     leader.membership.requests.end_turn()
     assert leader.node.transferee == THREE
+
+
+def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader() -> None:
+    """Until it knows of that commit, it sees no voter to which the leader could hand over."""
+    member = Leader(2)
+    member.depose()
+    cluster, requests = member.cluster, member.membership.requests
+    leader = cluster.members[TWO]
+    leader.node.propose_configuration(Change(ChangeType.ADD_LEARNER, ONE), b"")
+    cluster.stabilize()
+    leader.node.propose_configuration(Change(ChangeType.PROMOTE, ONE), b"")
+    cluster.settle(leader)
+    cluster.deliver(cluster.network.pop(0))  # the entry, without its commit
+    assert member.node.log.changes and not member.node.is_voter()
+    member.links.send = Mock()
+    requests.enqueue(change(MemberOp.REMOVE, TWO), Mock(), deadline=9.0)
+    requests.end_turn()
+    member.links.send.assert_not_called()
+    cluster.stabilize()
+    requests.end_turn()
+    cluster.stabilize()
+    assert member.node.leader == ONE
 
 
 def test_a_request_that_waited_for_a_failed_change_goes_on_without_further_input() -> None:
