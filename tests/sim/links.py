@@ -75,6 +75,7 @@ class Net:
     def __init__(self, member: Member) -> None:
         self.member = member
         self.senders = SenderCheck(CLUSTER_ID, member.id)
+        self.peers: list[int] = []
         self.inbox: list[ReceivedFrame] = []
         self.gone: set[int] = set()
         self.reconnected: set[int] = set()
@@ -87,7 +88,8 @@ class Net:
         return False
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
-        """Does nothing, because the simulated network needs no addresses."""
+        """The simulated network needs no addresses."""
+        self.peers = [member for member in urls if member != self.member.id]
 
     def set_known(self, removed: frozenset[int], starts: Mapping[int, int], format: int) -> None:
         self.senders.on_member_table(removed, starts, format)
@@ -173,10 +175,12 @@ class Net:
         return received
 
     def ping(self) -> None:
-        """Does nothing, because round-trip times are only used for metrics."""
+        """A follower knows only by these frames that the other followers are running."""
+        for peer in self.peers:
+            self.send(peer, PeerFrame.PING, b"", urgent=True)
 
     def on_ping(self, frame: ReceivedFrame) -> None:
-        """The simulator sends no pings."""
+        """Sends no PONG, because round-trip times are only used for metrics."""
 
     def on_pong(self, frame: ReceivedFrame) -> None:
         """The simulator sends no pongs."""
