@@ -57,8 +57,7 @@ def summary(verdicts: Verdicts) -> str:
         f"kvnode passes {passes(kvnode)}, [fails {kvnode.count(Outcome.FAILED)}]"
         "(docs/reference/etcd.md#the-tests-of-etcd-and-kubernetes) "
         f"and skips {kvnode.count(Outcome.SKIPPED)}; etcd passes {passes(etcd)}. "
-        f"kvnode also passes {passes(contract)} of the {len(contract)} tests of "
-        "Kubernetes' storage contract."
+        f"kvnode also passes {passes(contract)} of Kubernetes' {len(contract)} storage tests."
     )
 
 
