@@ -177,7 +177,9 @@ class MemberRequests:
             if voter == node.id or not self.members.has_been_silent(voter, seconds=0)
         ]
         if len(running) <= len(others) // 2:
-            return False  # the removal will be refused, because they would have no quorum
+            # They would have no quorum, so the removal will be refused. But a learner waits,
+            # because its own promotion may be committed already, and not have reached it yet.
+            return not node.is_voter()
         if not request.has_asked_for_transfer:
             # A follower doesn't know who has caught up, but it knows that it is running itself.
             own_choice = node.id if node.id in running else running[0]

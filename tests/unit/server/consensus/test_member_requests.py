@@ -241,8 +241,12 @@ def test_a_leader_does_not_hand_over_to_a_member_that_is_being_removed() -> None
     assert leader.node.transferee == THREE
 
 
-def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader() -> None:
-    """Until it knows of that commit, it sees no voter to which the leader could hand over."""
+@pytest.mark.parametrize("has_entry", [True, False])
+def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader(has_entry: bool) -> None:
+    """Until it knows of that commit, it sees no voter to which the leader could hand over.
+
+    A sole voter commits the promotion, and answers its client, before the learner has the entry.
+    """
     member = Leader(2)
     member.depose()
     cluster, requests = member.cluster, member.membership.requests
@@ -251,8 +255,9 @@ def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader() -> Non
     cluster.stabilize()
     leader.node.propose_configuration(Change(ChangeType.PROMOTE, ONE), b"")
     cluster.settle(leader)
-    cluster.deliver(cluster.network.pop(0))  # the entry, without its commit
-    assert member.node.log.changes and not member.node.is_voter()
+    if has_entry:
+        cluster.deliver(cluster.network.pop(0))  # the entry, without its commit
+    assert bool(member.node.log.changes) == has_entry and not member.node.is_voter()
     member.links.send = Mock()
     requests.enqueue(change(MemberOp.REMOVE, TWO), Mock(), deadline=9.0)
     requests.end_turn()
@@ -261,6 +266,22 @@ def test_a_learner_waits_for_its_promotion_before_it_removes_the_leader() -> Non
     requests.end_turn()
     cluster.stabilize()
     assert member.node.leader == ONE
+
+
+def test_a_learner_that_is_not_promoted_passes_the_leaders_removal_on_in_the_end() -> None:
+    """The client then gets the leader's refusal, instead of a timeout."""
+    member = Leader(2)
+    member.depose()
+    cluster, requests = member.cluster, member.membership.requests
+    cluster.members[TWO].node.propose_configuration(Change(ChangeType.ADD_LEARNER, ONE), b"")
+    cluster.stabilize()
+    member.links.send = Mock()
+    requests.enqueue(change(MemberOp.REMOVE, TWO), Mock(), deadline=9.0)
+    requests.end_turn()
+    member.links.send.assert_not_called()
+    member.loop.now += 2 * Config().election_timeout / 1000
+    requests.end_turn()
+    member.links.send.assert_called_once()
 
 
 def test_a_request_that_waited_for_a_failed_change_goes_on_without_further_input() -> None:
