@@ -62,17 +62,26 @@ class Referee:
         self.pending: dict[int, RequestItem] = {}
         self.limits = HelloOk()
         self.lowest_open = 0
+        self.resumed_session = 0  # the one that the last HELLO named
 
     def on_delivered(self, frame: Frame) -> None:
         """Records a frame for the binding."""
         if frame.opcode == Opcode.HELLO_OK:
             self.limits = HelloOk.FromString(frame.body)
             self.lowest_open = 0
+            if self.limits.session != self.resumed_session:
+                self._on_session_ended(self.resumed_session)
         elif frame.opcode == Opcode.CREDIT:
             self.limits.credit_bytes = int.from_bytes(frame.body, "little")
         for response in frame.responses:
             if response.id in self.pending and not response.state & State.MORE:
                 self._on_answered(self.pending.pop(response.id), response)
+
+    def _on_session_ended(self, session: int) -> None:
+        """The binding now abandons its writes. An older connection's `lowest_open` may show it."""
+        for write in self.writes.values():
+            if write.session == session:
+                write.answered = True
 
     def _on_answered(self, request: RequestItem, response: ResponseItem) -> None:
         request.response = response
@@ -89,6 +98,7 @@ class Referee:
             hello = _parse(Hello, frame.body, Rule.HELLO_FIRST, frame)
             if not hello.version_min <= VERSION <= hello.version_max:
                 raise Violation(Rule.VERSION, FIRST_HELLO, frame)
+            self.resumed_session = hello.session
         elif not self.limits.version and frame.opcode != Opcode.GOODBYE:
             raise Violation(Rule.HELLO_FIRST, FIRST_HELLO, frame)
         for request in frame.requests:

@@ -9,7 +9,7 @@ from kvnode.base.wire.protocol import Opcode
 from kvnode.conformance.frames import Frame, RequestItem, ResponseItem, decode
 from kvnode.conformance.referee import Referee
 from kvnode.conformance.rules import Rule, Violation
-from kvnode.proto.kvnodepb_pb2 import HelloOk
+from kvnode.proto.kvnodepb_pb2 import Hello, HelloOk
 from kvnode.proto.rpc_pb2 import PutRequest
 
 
@@ -72,3 +72,27 @@ def test_only_a_refused_write_may_get_a_new_sequence(referee: Referee) -> None:
     referee.on_delivered(Frame(Opcode.RESPONSES, responses=[ResponseItem(1, Code.TIMEOUT)]))
     with pytest.raises(Violation, match=r"(?s)expected:.*sequence=2.*actual:.*sequence=3"):
         referee.check(decode(put(1, 3, b"a")))
+
+
+def reconnect(referee: Referee, resumed: int, granted: int) -> None:
+    """Opens a second connection of the same binding. The first one stays open."""
+    second = Referee(referee.writes)
+    hello = Hello(version_min=1, version_max=1, session=resumed)
+    second.check(Frame(Opcode.HELLO, body=hello.SerializeToString()))
+    limits = HelloOk(version=1, session=granted)
+    second.on_delivered(Frame(Opcode.HELLO_OK, body=limits.SerializeToString()))
+
+
+@pytest.mark.parametrize("granted", [0, 10])
+def test_the_writes_of_an_ended_session_count_as_seen(referee: Referee, granted: int) -> None:
+    """The binding reports them as unknown, while its first connection may still be sending."""
+    reconnect(referee, resumed=9, granted=granted)
+    referee.check(decode(put(2, 2, b"b", lowest_open=2)))
+
+
+@pytest.mark.parametrize(("resumed", "granted"), [(9, 9), (8, 0), (0, 10)])
+def test_a_new_connection_alone_ends_no_write(referee: Referee, resumed: int, granted: int) -> None:
+    reconnect(referee, resumed, granted)
+    with pytest.raises(Violation) as caught:
+        referee.check(decode(put(2, 2, b"b", lowest_open=2)))
+    assert caught.value.rule is Rule.LOWEST_OPEN
