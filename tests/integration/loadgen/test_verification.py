@@ -14,6 +14,7 @@ from kvnode import Client
 from kvnode._core.loadgen.requests import KINDS, LEASE_SECONDS
 from kvnode.base.errors import CallerError, RequestError
 from kvnode.loadgen.prefix_sandbox import PrefixSandbox
+from kvnode.loadgen.quota import CLAIM_TAG
 from kvnode.loadgen.target import Target
 from kvnode.loadgen.workload import Workload, build_workload, read_workload
 from kvnode.proto import rpc_pb2
@@ -168,6 +169,12 @@ def resume_too_late(response: Any) -> None:
         del response.events[:1]
 
 
+def ignore_revocation(request: Any) -> Any:
+    """Spares the run's claims on the quota. They would leave no room for the next tests."""
+    is_claim = request.ID >> 32 == CLAIM_TAG
+    return None if is_claim else rpc_pb2.LeaseRevokeResponse()
+
+
 class Lie(NamedTuple):
     operations: str
     method: str
@@ -279,10 +286,7 @@ LIES = {
         request=lambda r: None if r.ID else rpc_pb2.LeaseGrantResponse(ID=7, TTL=r.TTL),
     ),
     "revoke-ignored": Lie(
-        "grant",
-        "LeaseRevoke",
-        "a lease that was revoked still exists",
-        request=lambda _: rpc_pb2.LeaseRevokeResponse(),
+        "grant", "LeaseRevoke", "a lease that was revoked still exists", request=ignore_revocation
     ),
     "compact-ignored": Lie(
         "put compact",
