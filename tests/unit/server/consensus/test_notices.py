@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from unittest.mock import Mock
 
 import pytest
@@ -9,17 +10,19 @@ import pytest
 from kvnode.net.frames import ChangeNotice
 from kvnode.net.members import MemberOp
 from kvnode.server.consensus.membership.notices import NoticeReceiver
-from kvnode.server.heartbeats import Heartbeats
+from kvnode.server.heartbeats import INTERVAL_SECONDS, Heartbeats
 
 LEADER = 1
 NOTICE = ChangeNotice(7, MemberOp.REMOVE)
 PROCESSES = "applier", "gateway 0", "gateway 1"
-INTERVAL_SECONDS = 1000
 
 
 @pytest.mark.parametrize("hung", [None, *PROCESSES])
-def test_a_member_waits_for_its_gateways_unless_a_process_hangs(hung: str | None) -> None:
-    heartbeats = Heartbeats(PROCESSES, INTERVAL_SECONDS)
+def test_a_member_waits_for_its_gateways_unless_a_process_hangs(
+    monkeypatch: pytest.MonkeyPatch, hung: str | None
+) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: 1000.0)
+    heartbeats = Heartbeats(PROCESSES)
     for title in PROCESSES:
         heartbeats.beat(title, seconds_ago=INTERVAL_SECONDS * (3 if title == hung else 1))
     server, links, gateways = Mock(), Mock(handlers={}), [Mock(), Mock()]
