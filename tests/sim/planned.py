@@ -37,6 +37,7 @@ FAILURES = (
     Code.STOPPED,
     Code.QUARANTINED,
     Code.NOT_FOR_LEARNER,
+    Code.REMOVED,
 )
 RESENT_BY_CLIENTS = Kind.LEASE_KEEP_ALIVE, Kind.LEASE_TIME_TO_LIVE
 """A gateway that stops doesn't wait for these. Their clients send them to another member."""
@@ -62,12 +63,15 @@ class PlannedOperations:
     def on_accepted(self, gateway: Gateway, kind: Kind) -> Callable[[int], None]:
         """Returns what to call with the code of the request's answer."""
         member, what = gateway.host, kind.name
-        may_refuse = member.id in self.real_learners - self.maintenance.promoted
+        is_learner = member.id in self.real_learners - self.maintenance.promoted
         codes: list[int] = []
 
         def on_answer(code: int) -> None:
             codes.append(code)
-            if code in FAILURES and not (may_refuse and code == Code.NOT_FOR_LEARNER):
+            is_allowed = (code == Code.NOT_FOR_LEARNER and is_learner) or (
+                code == Code.REMOVED and member.id in self.maintenance.removals
+            )
+            if code in FAILURES and not is_allowed:
                 raise self.sim.violated(f"{what} fails on {member.id} with {Code(code).name}")
 
         def on_deadline() -> None:

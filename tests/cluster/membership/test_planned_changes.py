@@ -69,6 +69,7 @@ def test_a_removed_member_executes_each_write_or_refuses_it(
     assert len(response.members) == 2 and node.wait_end() == 0
     cluster.nodes.remove(node)
     for writer in writers:
+        assert writer.result().code() != grpc.StatusCode.DEADLINE_EXCEEDED
         # A call that the client has not sent before the GOAWAY finds no connection.
         text = writer.result().details()
         assert text == Code.REMOVED.status[1] or not text.startswith(("etcdserver", "kvnode"))
