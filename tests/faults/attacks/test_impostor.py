@@ -141,7 +141,9 @@ def test_an_impostor_cannot_read_the_clients_memory(listener: socket.socket) -> 
     short_ping, command = b"\x04PING", 2
     with asked_for_proof(listener) as connection:
         own_frame = connection.encrypt(short_ping, command)
-        connection.socket.sendall(own_frame)
+        # This lies behind the PING in the client's buffer. It is incomplete, so it is never parsed.
+        next_frame = zmtp.frame(bytes(range(128, 192)))[:-1]
+        connection.socket.sendall(own_frame + next_frame)
         echoed = connection.receive().removeprefix(b"\x04PONG")
         assert set(echoed) <= {*own_frame, *short_ping, command}
 

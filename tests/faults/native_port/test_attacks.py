@@ -94,7 +94,8 @@ def test_small_frames_and_reconnections_stay_within_the_memory_limit(
     with Node(tmp_path / "data", *flags, f"--max-all-clients-bytes={limit}") as node:
         (gateway,) = node.gateway_pids()
         before = peak_bytes(gateway)
-        for _ in flood.run(node.zmq_port, keys, seconds=4):
+        for sent_bytes in flood.run(node.zmq_port, keys, seconds=4):
+            assert sent_bytes, "no client of the flood has connected"
             assert (peak_bytes(gateway) - before) // MIB <= 1.2 * limit // MIB
         assert_serves(node, keys)
         assert node.gateway_pids() == [gateway]
