@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
 from tests.support.faults.netns import INSIDE, run
 
 
@@ -15,6 +17,8 @@ def _change(*words: str) -> None:
 
 def add_addresses(*addresses: str) -> None:
     """Enables loopback, and adds the device eth0 with these addresses. It leads nowhere."""
+    if any(":" in address for address in addresses) and not Path("/proc/net/if_inet6").exists():
+        pytest.skip("this kernel has no IPv6")
     _change("ip", "link", "set", "lo", "up")
     _change("ip", "link", "add", "eth0", "up", "type", "veth", "peer", "name", "far")
     _change("ip", "link", "set", "far", "up")
