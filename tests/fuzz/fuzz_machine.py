@@ -14,12 +14,22 @@ from kvnode._core.state.machine import Machine
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import NewerFormatError
 from tests.ext.memory_store import MemStore
-from tests.oracle.requests import Group, Poison, Put, PutBatch, SessionOpen, decode_results
+from tests.oracle.requests import (
+    EndSessions,
+    Group,
+    Poison,
+    Put,
+    PutBatch,
+    SessionClose,
+    SessionOpen,
+    decode_results,
+)
 from tests.support.in_memory.state_machine import LogMaker, encode_entry
 
 END = 0xE0D
 KINDS = [*Kind, 0, 99, 255]
 STORED = (Code.OK, Code.NO_SPACE, Code.CORRUPT)  # the entry may have raised an alarm
+ENDED_A_SESSION = (Code.OK, Kind.SESSION_CLOSE), (Code.OK, Kind.END_SESSIONS)
 OPENING = [
     Group([SessionOpen(7)], client=True),
     Group([PutBatch(tuple(Put(bytes([c]), b"v") for c in b"abcxyz"))]),
@@ -47,6 +57,8 @@ def seeds() -> list[bytes]:
             number = list(Kind).index(Kind(request.kind)) if request.kind in list(Kind) else i
             out.append(bytes([number << 1]) + request.encode())
         out.append(bytes([i << 1]) + maker.txn().encode())
+    for ending in (SessionClose(7), EndSessions(all=True)):
+        out.append(bytes([KINDS.index(ending.kind) << 1]) + ending.encode())
     for _ in range(20):
         out.append(b"\x01" + encode_entry(2, 1, maker.entry())[24:])
     return out
@@ -71,6 +83,10 @@ def fuzz(data: bytes) -> None:
     assert answers[END][-1].results[0][0] in STORED
     if not data[0] & 1:
         executed, repeated = answers[1][-2:]
-        assert (executed.state, repeated.state) == (0, 1)
-        assert executed.results[1][0] in STORED
-        assert repeated.results[0][0] in (executed.results[0][0], Code.APPLIED)
+        assert executed.state == 0 and executed.results[1][0] in STORED
+        if first.session_count:
+            assert repeated.state == 1
+            assert repeated.results[0][0] in (executed.results[0][0], Code.APPLIED)
+        else:  # The request has ended its own session, so its repetition is refused.
+            assert executed.results[0][:2] in ENDED_A_SESSION
+            assert (repeated.state, repeated.code) == (2, Code.OUTCOME_UNKNOWN)
