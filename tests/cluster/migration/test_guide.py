@@ -31,6 +31,8 @@ def test_migration_and_rollback_lose_nothing(tmp_path: Path, release: str) -> No
         operator.wait_for_nodes()
         operator.on_one("kvnode user add early:one")
         operator.finish()
+        # An etcd that shuts down gracefully can end watches for good, so it must be killed.
+        assert "received signal" not in first.run("cat /run/etcd.log")
         witness.wait_for_writes()
         operator.clean_up()
         with pytest.raises(AssertionError, match="permission denied"):
