@@ -1,6 +1,8 @@
 package main
 
 import (
+	"strings"
+
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
@@ -82,6 +84,12 @@ func init() {
 			return err == rpctypes.ErrPermissionDenied
 		})
 		must(root.UserGrantRole(t, "ann", "ann"))
-		must(other.Put(t, t.key("a"), "5"))
+		// A member of etcd that has not yet applied the grant proposes the put with the former revision
+		// of the auth store. Clients up to 3.5.1 don't retry the resulting error.
+		t.until("the member knows the grant", func() bool {
+			_, err = other.Put(t, t.key("a"), "5")
+			return err == nil || !strings.Contains(err.Error(), "revision of auth store is old")
+		})
+		t.equal("the error of the put", err, nil)
 	}))
 }
