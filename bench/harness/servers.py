@@ -275,10 +275,12 @@ class Pair:
             {"load": load}, clients=50, total=-(-options.keys // 100), duration=0, warm_up=0
         )
         self.loads = run_rounds(1, sides, lambda side: side.run(workload))
-        if any(
-            metered.measurement.operations["load"].keys != options.keys for (metered,) in self.loads
-        ):
-            raise RuntimeError("not all keys were loaded")
+        for side, (metered,) in zip(sides, self.loads, strict=True):
+            loaded = metered.measurement.operations["load"]
+            if loaded.keys != options.keys:
+                raise RuntimeError(
+                    f"{side.name} loaded {loaded.keys} of {options.keys} keys: {loaded.errors}"
+                )
 
     def workload(self, operations: dict[str, Any], **fields: Any) -> Workload:
         """Returns a workload on these keys, with a watch on all of them and a new seed."""
