@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 
 from kvnode.base.text.times import (
     format_iso,
-    format_time,
     maybe_meant_time,
     parse_period,
     parse_when,
@@ -193,11 +192,10 @@ def seconds(names: str, help: str, default: float | None, allow_zero: bool = Fal
     )
 
 
-def when(names: str, help: str, begins: bool = False, default: int | None = 0) -> Flag:
+def when(names: str, help: str, default: int | None = 0) -> Flag:
     """Returns a flag that accepts a revision or a time. Its value is an int or a datetime.
 
-    A time that was pasted from `history` gets a note, unless the flag `begins` a period. So does a
-    revision that looks like a time.
+    A revision that looks like a time gets a note.
     """
 
     def parse(text: str) -> object:
@@ -206,12 +204,6 @@ def when(names: str, help: str, begins: bool = False, default: int | None = 0) -
             report(
                 f"Note: {text} looks like a time, but a plain number is always a revision",
                 f"for that time, write {format_iso(meant)}",
-            )
-        if not begins and not isinstance(value, int) and text == format_time(value):
-            report(
-                f"Note: {text} is the start of that second, so it is before the changes that "
-                "`kvnode history` lists with this time",
-                "to include one, give its revision",
             )
         return value
 

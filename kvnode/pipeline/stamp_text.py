@@ -17,7 +17,7 @@ UNKNOWN = "unknown"
 
 
 def time_text(stamp: Stamp | None) -> str:
-    """Returns a text such as 2027-01-05 14:03:11 UTC."""
+    """Returns a text such as 2027-01-05 14:03:11.250 UTC."""
     return format_time(stamp.time) if stamp else UNKNOWN
 
 
@@ -34,7 +34,7 @@ def author_text(stamp: Stamp | None) -> str:
 
 
 def by_text(stamp: Stamp) -> str:
-    """Returns a text such as "by alice, 2027-01-05 14:03:11 UTC"."""
+    """Returns a text such as "by alice, 2027-01-05 14:03:11.250 UTC"."""
     return f"by {author_text(stamp)}, {time_text(stamp)}"
 
 

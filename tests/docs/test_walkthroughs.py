@@ -171,8 +171,16 @@ def test_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
         ("a\n...\nd\n", "a\nb\nc\nd\n", True),
         ("a\n...\nd\n", "a\nb\n", False),
         ("", "a\n", False),
-        ("revision 2  2027-01-05 14:00:00 UTC\n", "revision 2  2030-02-06 01:02:03 UTC\n", True),
-        ("revision 2  2027-01-05 14:00:00 UTC\n", "revision 3  2027-01-05 14:00:00 UTC\n", False),
+        (
+            "revision 2  2027-01-05 14:00:00.256 UTC\n",
+            "revision 2  2030-02-06 01:02:03.695 UTC\n",
+            True,
+        ),
+        (
+            "revision 2  2027-01-05 14:00:00.256 UTC\n",
+            "revision 3  2027-01-05 14:00:00.256 UTC\n",
+            False,
+        ),
     ],
 )
 def test_only_what_varies_may_differ(shown: str, printed: str, fits: bool) -> None:

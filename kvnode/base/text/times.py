@@ -129,8 +129,11 @@ def just_before(time: datetime) -> datetime:
 
 
 def format_time(time: datetime) -> str:
-    """Returns a time for people: 2027-01-05 14:03:11 UTC."""
-    return time.astimezone(UTC).isoformat(" ", "seconds").replace("+00:00", " UTC")
+    """Returns a time for people: 2027-01-05 14:03:11.250 UTC.
+
+    It is as exact as a stamp, so that a time that is pasted into --at selects the same change.
+    """
+    return time.astimezone(UTC).isoformat(" ", "milliseconds").replace("+00:00", " UTC")
 
 
 def format_iso(time: datetime) -> str:

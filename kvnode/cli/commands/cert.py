@@ -13,7 +13,6 @@ from kvnode.base.connections.peer_certificate import common_name
 from kvnode.base.extras import need
 from kvnode.base.limits import CA_VALID_DAYS, CERTIFICATE_VALID_DAYS, COMMON_NAME_BYTES_MAX
 from kvnode.base.text.log_text import log_text
-from kvnode.base.text.times import format_time
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag, command, seconds
 from kvnode.cli.output.stdio import write_line
@@ -163,7 +162,7 @@ def _describe(path: Path, certificate: x509.Certificate) -> str:
     shown = ", ".join(log_text(name.encode()) for name in names if name)
     end = certificate.not_valid_after_utc
     state = "valid until" if end > datetime.now(UTC) else "EXPIRED since"
-    return f"{path}: {shown}; {state} {format_time(end)}"
+    return f"{path}: {shown}; {state} {end:%Y-%m-%d %H:%M:%S %Z}"
 
 
 def _items(text: str) -> list[str]:

@@ -87,8 +87,7 @@ def _history(status: StatusResult) -> str:
         return ""
     text = f"since revision {status.oldest_revision}"
     if status.oldest_time_ms:
-        # Rounded up, so that --at accepts the printed time.
-        text += f", {format_time(from_ms(status.oldest_time_ms + 999))}"
+        text += f", {format_time(from_ms(status.oldest_time_ms))}"
     return text
 
 

@@ -28,7 +28,7 @@ from kvnode.client.results import Event, Header, WatchResult
 
 FLAGS = (
     switch("prefix", "Watch all keys that start with KEY"),
-    when("rev", "Revision or time to start from", begins=True),
+    when("rev", "Revision or time to start from"),
     switch("prev-kv", "Also print the previous key-value pair"),
     switch("progress-notify", "Print the server's progress notifications"),
 )

@@ -38,7 +38,7 @@ _HISTORY_ON_TERMINAL = 20  # revisions
         default=None,
         metavar="NAME",
     ),
-    when("since", f"Begin with {WHEN_HELP}", begins=True),
+    when("since", f"Begin with {WHEN_HELP}"),
     when("until", "End with this revision or time"),
     *VALUE_FLAGS,
     *ARCHIVE_FLAGS,

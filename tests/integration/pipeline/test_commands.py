@@ -33,7 +33,7 @@ def test_diff_import_and_undo(store: StoreUnderTest) -> None:
     keys = "- /app/gone\n~ /app/password\n+ /app/port\n"
     diff = f"{keys}1 to add, 1 to change, 1 to delete, 0 unchanged; compared at revision {start}\n"
     printed = store.run("diff a.yml --prefix /app --prune", 1)
-    blame = r"  \(last changed by 127.0.0.1 \(unverified\), [-0-9: ]+ UTC\)"
+    blame = r"  \(last changed by 127.0.0.1 \(unverified\), [-0-9:. ]+ UTC\)"
     assert re.subn(blame, "", printed) == (diff, 0 if store.is_etcd else 2)
     assert store.run("import a.yml --prefix /app --prune --dry-run") == printed
     printed = store.run("import a.yml --prefix /app --prune")

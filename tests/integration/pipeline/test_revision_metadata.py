@@ -21,6 +21,7 @@ from kvnode.client.reads.watch import AsyncWatch
 from kvnode.client.results import WatchResult
 from kvnode.pipeline import stamp_text
 from tests.integration.pipeline.store import StoreUnderTest, on_etcd, on_kvnode, on_one_store
+from tests.support.checkers.pages import TIME
 from tests.support.files.pipeline_sources import write_files
 from tests.support.servers.node import Node
 
@@ -173,8 +174,7 @@ def test_status_shows_where_the_history_begins(store: StoreUnderTest) -> None:
     store.client.compact(revision, physical=True)
     assert from_ms(store.client.status(history=True).oldest_time_ms) == oldest
     assert store.client.status().oldest_revision == 0
-    rounded_up = format_time(oldest + timedelta(milliseconds=999))
-    assert f"since revision {revision}, {rounded_up}\n" in store.run("status")
+    assert f"since revision {revision}, {format_time(oldest)}\n" in store.run("status")
 
 
 @pytest.mark.smoke
@@ -250,20 +250,19 @@ def test_a_rollback_to_a_time_names_its_revision(store: StoreUnderTest) -> None:
 
 
 @on_one_store
-def test_a_time_pasted_from_history_is_explained(store: StoreUnderTest) -> None:
-    first = write(store.client, "/p/a", "1")
-    pasted, note = format_time(first + timedelta(seconds=1)), "is the start of that second"
-    for command in (
-        "get /p/a --at",
-        "export --at",
-        "blame --at",
-        "history --until",
-        "rollback --prefix /p --at",
-    ):
-        assert note in store.run(f"{command} '{pasted}'")
-        assert note not in store.run(f"{command} {format_iso(first)}")
-    assert note not in store.run(f"history --since '{pasted}'")
-    assert "in quotes" in store.refused(f"rollback --prefix /p --at {pasted}", 128)
+def test_a_printed_time_means_that_change(store: StoreUnderTest) -> None:
+    for value in ("before", "meant", "after"):  # usually within one second
+        write(store.client, "/p/a", value)
+    meant = store.revision - 1
+    printed = store.run(f"history /p/a --since {meant} --until {meant}")
+    [time] = TIME.findall(printed)
+    assert time in store.run(f"blame /p/a --at '{time}'")
+    assert "meant" in store.run(f"get /p/a --at '{time}'")
+    assert "meant" in store.run(f"export --at '{time}'")
+    assert store.run(f"history /p/a --since '{time}' --until '{time}'") == printed
+    assert "in quotes" in store.refused(f"rollback --prefix /p --at {time}", 128)
+    store.run(f"rollback --prefix /p --at '{time}'")
+    assert store.contents() == {"/p/a": "meant"}
 
 
 @on_one_store

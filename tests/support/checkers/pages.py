@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 CONSOLE = re.compile(r"^```console\n(.*?)^```", re.S | re.M)
 PYTHON = re.compile(r"^```python\n(.*?)^```\n\n```text\n(.*?)^```", re.S | re.M)
-TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC")
+TIME = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3} UTC")
 DIGEST = re.compile(r"--digest [0-9a-f]{6}\b")
 
 

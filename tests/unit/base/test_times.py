@@ -106,7 +106,8 @@ def test_python_values_are_not_guessed_either() -> None:
 
 def test_printed_times_read_back() -> None:
     time = times.from_ms(times.to_ms(NOON) + 1)
-    assert times.format_time(time) == "2027-01-05 12:00:00 UTC"
+    assert times.format_time(time) == "2027-01-05 12:00:00.001 UTC"
     assert times.format_iso(time) == "2027-01-05T12:00:00.001Z"
+    assert times.parse_time(times.format_iso(time)) == times.parse_time(times.format_time(time))
     assert times.parse_time(times.format_iso(time)) == time
     assert times.from_ms(1 << 62).year == 9999
