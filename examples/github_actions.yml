@@ -14,11 +14,11 @@
 #   a rule for main   requires a review, the check "plan", and a branch that is up to date
 #
 # WHO CAN READ THE PLAN: everyone who can read this repository, because the plan is an artifact. In a
-# public repository, that is everyone with an account. It holds all values of the files, including
-# any that you decrypt here. It also holds hashes of the stored values, which give away a weak
-# password. The comment has keys, authors, and the values that SHOWN names. Whoever can push a branch
-# can read /shop/ itself, with READ_PASSWORD. A pull request from a fork gets no secrets, so its
-# check fails.
+# public repository, that is everyone with an account. It holds the new values of the keys that it
+# adds or changes, including any that you decrypt here. On etcd, it also holds hashes of the stored
+# values. Those give away a weak password, and so does the digest in the log of "publish". The
+# comment has keys, authors, and the values that SHOWN names. Whoever can push a branch can read
+# /shop/ itself, with READ_PASSWORD. A pull request from a fork gets no secrets, so its check fails.
 #
 # The check also fails if a pull request would delete many keys. To confirm that you mean it, put a
 # line such as "Max-Deletes: 12" into its description.

@@ -278,7 +278,7 @@ class _SqliteExcerpt(Excerpt):
         )
 
     def past_events(
-        self, key: bytes, range_end: bytes, *, start_revision: int
+        self, key: bytes, range_end: bytes, *, start_revision: int, **options: bool
     ) -> Iterator[list[Event]]:
         parts = [(self._window, start_revision, self._last)] if self._window else []
         return _replay(parts, key, range_end, self._progress)

@@ -1,27 +1,24 @@
 """A change of one key, and a summary of many.
 
 A *plan* compares a *source*, such as a folder of files, with the store, and then writes the
-differences. Its result has a *digest*, a hash that goes into the command for undoing it. On another
-cluster the same revisions have another digest, so the command reverts nothing there.
+differences.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from hashlib import sha256
 from typing import Literal
 
 import msgspec
 
 from kvnode.base.errors import KvnodeError, UncertainError
-from kvnode.client.results import KeyValue, StoreIdentity
+from kvnode.client.results import KeyValue
 from kvnode.pipeline.argument_names import with_argument_names
 from kvnode.pipeline.keys import printable
 
 Action = Literal["added", "changed", "deleted"]
 """What a change does to its key."""
 FIRST_KEYS_MAX = 100
-_DIGEST_CHARACTERS = 6
 
 
 class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -87,7 +84,7 @@ class Result(Summary):
     prefix: bytes
     """The plan's prefix, or else the folder that holds all changes, if there is one."""
     digest: str
-    """A short hash of the cluster's ID and of what was written, for `plan_revert`."""
+    """A short hash that identifies the store and these revisions, for `plan_revert`."""
     message_lost: bool = False
     """Whether changes were written without their message, because the server can't store one."""
 
@@ -122,33 +119,6 @@ def changes_between(
         )
         for key in keys
     ]
-
-
-class ChangeSetDigest:
-    """Identifies what some revisions did. The writer and a later revert compute the same one."""
-
-    def __init__(self) -> None:
-        self._hashes: list[tuple[int, bytes]] = []
-
-    def add(self, revision: int, changes: list[Change]) -> None:
-        """Adds all changes of a revision, sorted by key. Revisions may come in any order."""
-        data = msgspec.msgpack.encode(
-            [(change.key, change.previous, change.value) for change in changes]
-        )
-        self._hashes.append((revision, sha256(data).digest()))
-
-    def text(self, store: StoreIdentity) -> str:
-        """Returns six hexadecimal digits."""
-        return self._with_id(store.store_id or store.cluster_id)
-
-    def matches(self, text: str, store: StoreIdentity) -> bool:
-        """Returns whether `text` was made on this store, also before its upgrade gave it an ID."""
-        is_from_before = store.from_upgrade and text == self._with_id(store.cluster_id)
-        return is_from_before or text == self.text(store)
-
-    def _with_id(self, number: int) -> str:
-        data = msgspec.msgpack.encode([number, sorted(self._hashes)])
-        return sha256(data).hexdigest()[:_DIGEST_CHARACTERS]
 
 
 class PartialWriteError(KvnodeError):

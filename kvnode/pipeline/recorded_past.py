@@ -52,9 +52,12 @@ class Excerpt(ABC):
 
     @abstractmethod
     def past_events(
-        self, key: bytes, range_end: bytes, *, start_revision: int
+        self, key: bytes, range_end: bytes, *, start_revision: int, **options: bool
     ) -> Iterator[list[Event]]:
-        """Yields the changes up to the excerpt's last revision, in lists of whole revisions."""
+        """Yields the changes up to the excerpt's last revision, in lists of whole revisions.
+
+        They have their stamps, whatever the `options`.
+        """
 
 
 class RecordedPast(ABC):

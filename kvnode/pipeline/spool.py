@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import weakref
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from tempfile import SpooledTemporaryFile
 from typing import Generic, TypeVar
@@ -57,6 +57,17 @@ class Spool(Generic[T]):
                 start += len(page)
         self.item_count += len(items)
         return slice(first, len(self._pages))
+
+    def fill(self, items: Iterable[T], size_of: Callable[[T], int]) -> None:
+        """Appends items that may not fit into memory together. `size_of` counts an item's bytes."""
+        batch, size = [], 0
+        for item in items:
+            batch.append(item)
+            size += size_of(item)
+            if size >= PIPELINE_PAGE_BYTES:
+                self.extend(batch)
+                batch, size = [], 0
+        self.extend(batch)
 
     def pages(self, which: slice = slice(None)) -> Iterator[list[T]]:
         """Yields the pages. No page is empty."""

@@ -81,7 +81,7 @@ def validate(args: Args) -> None:
     *ARCHIVE_FLAGS,
     Flag(
         "save",
-        "Save a plan for `kvnode import --plan`; it holds the values",
+        "Save a plan for `kvnode import --plan`; it holds the new values",
         default=None,
         metavar="FILE",
     ),

@@ -1,7 +1,7 @@
 """Finds the arguments of the `kvnode revert` that undoes a plain delete.
 
-That command has a *digest*: a hash of the store's ID, the deleted keys and their values. If it is
-pasted into a shell for another cluster, the digest differs, and nothing is reverted there.
+The deleted keys and their values decide its prefix, whether it can be atomic, and on etcd its
+digest (see undo_digest).
 
 The delete could return the old values itself, with `prev_kv`. But that needs read permission and a
 larger response, so a hint could make the delete fail. Instead they are read afterwards, at the
@@ -17,8 +17,9 @@ from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end, prefix_range
 from kvnode.client.reads.readable_keys import require_read_permission
 from kvnode.client.results import DeleteResult
-from kvnode.pipeline.changes import Change, ChangeSetDigest
+from kvnode.pipeline.changes import Change
 from kvnode.pipeline.keys import common_folder
+from kvnode.pipeline.planning.undo_digest import UndoDigest
 from kvnode.pipeline.store_reader import StoreReader
 
 
@@ -44,8 +45,10 @@ def undo_of_delete(client: Client, key: bytes, range_end: bytes, done: DeleteRes
     folder = common_folder(changes[0].key, changes[-1].key)
     require_read_permission(client, *prefix_range(folder))  # the revert will read the whole folder
     store = client.store_identity()
-    digest = ChangeSetDigest()
+    digest = UndoDigest(with_values=store.is_etcd)
     digest.add(done.revision, changes)
+    if not store.is_etcd:
+        digest.read_time(client, changes[0].key, done.revision)
     return DeleteUndo(folder, digest.text(store), atomic=not store.is_etcd or _fits_a_txn(changes))
 
 

@@ -1,14 +1,17 @@
 """Writes and reads the file of a saved plan.
 
-`kvnode diff --save` stores a *plan*, so that exactly what was reviewed can be published later. Its
-*records* are the wanted keys and values. Its *reviewed* keys say what the store had at that time,
-so that publishing can notice if someone has changed them since.
+`kvnode diff --save` stores a *plan*, so that exactly what was reviewed can be published later. It
+lists each compared key with its last write, so that publishing can notice if someone has changed it
+since. Only a key that the plan adds or changes has a value.
 
 It is text inside gzip, whose checksum detects a corrupt or truncated file:
 
-    kvnode plan 2           the version of the format
+    kvnode plan 3           the version of the format
     {"cluster_id": ...}     a `_PlanHead` in JSON, with bytes in base64
-    {"records": [...]}      a `_Page` in each further line
+    {"keys": [...]}         a `_Page` in each further line
+
+Formats 1 and 2 have two lists instead: the `records` of the whole source, and the `reviewed` keys,
+each with the hashes of its stored and its planned state.
 
 The file is not signed. Whoever can write it decides what is published.
 """
@@ -17,6 +20,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Iterable
 from gzip import BadGzipFile, GzipFile
 from itertools import chain
 
@@ -25,13 +29,18 @@ import msgspec
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.planning.comparison import Target
-from kvnode.pipeline.planning.reviewed_state import ReviewedKey, ReviewedState
+from kvnode.pipeline.planning.reviewed_state import (
+    LastWrite,
+    ReviewedKey,
+    ReviewedState,
+    join_by_key,
+    spool_of,
+)
 from kvnode.pipeline.private_file import private_file
-from kvnode.pipeline.source.collector import Record, SourceContents
 from kvnode.pipeline.source.files import PathName
 from kvnode.pipeline.spool import Spool
 
-VERSION = 2
+VERSION = 3
 
 
 class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
@@ -44,14 +53,27 @@ class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     store_id: int | None = None  # since version 2
 
 
-class _Page(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    records: list[Record] = []
-    reviewed: list[ReviewedKey] = []
+class _Page(msgspec.Struct, forbid_unknown_fields=True):
+    keys: list[ReviewedKey]
 
 
-def write_plan(
-    path: PathName, contents: SourceContents, target: Target, review: ReviewedState
-) -> None:
+class _RecordOfFormat2(msgspec.Struct, array_like=True):
+    key: bytes
+    value: bytes
+
+
+class _KeyOfFormat2(msgspec.Struct, array_like=True):
+    key: bytes
+    seen: LastWrite = LastWrite()
+    planned_state: bytes = b""
+
+
+class _PageOfFormat2(msgspec.Struct, forbid_unknown_fields=True):
+    records: list[_RecordOfFormat2] = []
+    reviewed: list[_KeyOfFormat2] = []
+
+
+def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
     """Replaces the file atomically, with mode 0600. Errors: OSError."""
     head = _PlanHead(
         cluster_id=review.cluster_id,
@@ -62,24 +84,18 @@ def write_plan(
         skip_existing=target.skip_existing,
         store_id=review.store_id,
     )
-    lines = chain(
-        [head],
-        (_Page(records=page) for page in contents.records.pages()),
-        (_Page(reviewed=page) for page in review.keys.pages()),
-    )
+    lines = chain([head], map(_Page, review.keys.pages()))
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
         file.write(b"kvnode plan %d\n" % VERSION)
         for line in lines:
             file.write(msgspec.json.encode(line) + b"\n")
 
 
-def read_plan(path: PathName) -> tuple[SourceContents, Target, ReviewedState]:
+def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
     """Returns what `write_plan` was given. Errors: PipelineError, OSError."""
     corrupted = PipelineError(
         f"{path} is not a plan, or it is corrupt; `kvnode diff --save FILE` makes one"
     )
-    contents = SourceContents()
-    keys = Spool(list[ReviewedKey])
     try:
         with GzipFile(path) as file:
             first_line = re.fullmatch(rb"kvnode plan ([0-9]{1,9})\n", file.readline())
@@ -92,12 +108,28 @@ def read_plan(path: PathName) -> tuple[SourceContents, Target, ReviewedState]:
                     f"formats up to {VERSION}; use one version to plan and to publish"
                 )
             head = msgspec.json.decode(file.readline(), type=_PlanHead)
-            for line in file:
-                page = msgspec.json.decode(line, type=_Page)
-                contents.records.extend(page.records)
-                keys.extend(page.reviewed)
+            keys = _read_keys(file) if version == VERSION else _read_keys_of_format_2(file)
     except (BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError):
         raise corrupted from None
     exclusions = Exclusions(head.prefix, head.exclude)
     target = Target(head.prefix, exclusions, head.prune, head.skip_existing)
-    return contents, target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)
+    return target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)
+
+
+def _read_keys(lines: Iterable[bytes]) -> Spool[ReviewedKey]:
+    return spool_of(key for line in lines for key in msgspec.json.decode(line, type=_Page).keys)
+
+
+def _read_keys_of_format_2(lines: Iterable[bytes]) -> Spool[ReviewedKey]:
+    records, reviewed = Spool(list[_RecordOfFormat2]), Spool(list[_KeyOfFormat2])
+    for line in lines:
+        page = msgspec.json.decode(line, type=_PageOfFormat2)
+        records.extend(page.records)
+        reviewed.extend(page.reviewed)
+    return spool_of(
+        ReviewedKey(key, old.seen, is_kept=True)
+        if old.planned_state == old.seen.state
+        else ReviewedKey(key, old.seen, value=record.value if record else None)
+        for key, old, record in join_by_key(reviewed, records)
+        if old
+    )

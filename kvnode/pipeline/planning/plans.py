@@ -165,7 +165,8 @@ def load_plan(client: Client, path: PathName, *, progress: Progress = no_progres
 
     Errors: PipelineError if the file is not a complete plan, OSError, and the client's errors.
     """
-    contents, target, review = read_plan(path)
+    target, review = read_plan(path)
+    contents = SourceContents(despite_compactions(lambda: review.records(StoreReader(client))))
     return Plan(client, contents, target, revision=0, progress=progress, review=review)
 
 
@@ -362,14 +363,15 @@ class Plan:
     ) -> None:
         """Checks the safeguards as `apply` does, and writes a file for `load_plan`.
 
-        The file has all values of the source, and hashes of the stored ones. Its mode is 0600.
+        The file has the new values of the added and changed keys, so its mode is 0600. On etcd,
+        it also has a hash of each compared key's stored value.
         Errors: PipelineError, OSError, and the client's errors. An existing file is then unchanged.
         """
         if self._is_past or self._comparison_type is Reversal:
             raise OptionError("a revert or a comparison with the past can't be saved as a plan")
         self._contents.check_outside(path, "--save")
         self.check(atomic=atomic, max_deletes=max_deletes, allow_empty_source=allow_empty_source)
-        write_plan(path, self._contents, self._target, review_of(self._comparison))
+        write_plan(path, self._target, review_of(self._comparison))
 
     def save_skipped(self, path: PathName) -> None:
         """Lists `skipped` in a JSONL file with mode 0600.

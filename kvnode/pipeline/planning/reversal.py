@@ -23,11 +23,12 @@ from kvnode.base.progress import Progress
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_range
 from kvnode.client.results import Event, KeyValue
-from kvnode.pipeline.changes import Change, ChangeSetDigest, changes_between
+from kvnode.pipeline.changes import Change, changes_between
 from kvnode.pipeline.errors import CompactedReadError, OptionError, PipelineError, check_revision
 from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison, Target, existence_guards
 from kvnode.pipeline.planning.conflicts import Conflicts
+from kvnode.pipeline.planning.undo_digest import UndoDigest
 from kvnode.pipeline.recorded_past import Excerpt, RecordedPast
 from kvnode.pipeline.source.collector import Collector, Record, SourceContents
 from kvnode.pipeline.spool import Spool
@@ -66,7 +67,7 @@ class _StepCollector(Collector):
 
 def read_steps(
     past: Client | RecordedPast, revisions: Revisions, target: Target, progress: Progress
-) -> tuple[SourceContents, ChangeSetDigest]:
+) -> tuple[SourceContents, UndoDigest]:
     """Returns a record for each key of the target that the revisions changed, and their digest.
 
     The digest includes excluded keys, so that --exclude can be added to a printed undo.
@@ -85,7 +86,7 @@ def read_steps(
     _check_readable(client, target.prefix, before_first, last)
     wanted = set(chain(*ranges))
     with_changes = set()
-    digest = ChangeSetDigest()
+    digest = UndoDigest(with_values=True)
     collector = _StepCollector(target.prefix, progress)
     collector.begin("<history>")
     for revision, group in groupby(_events(client, target.prefix, first, last), _revision_of):
@@ -97,6 +98,8 @@ def read_steps(
         before = StoreReader(client, revision - 1).find(keys)
         after = {key: event.kv for key, event in events.items() if event.type == "PUT"}
         digest.add(revision, changes_between(keys, before, after))
+        if stamp := events[keys[0]].kv.stamp:
+            digest.set_time(revision, stamp.time_ms)
         for key in keys:
             if key in target.exclusions:
                 target.exclusions.note_match(key)
@@ -152,7 +155,7 @@ def _check_readable(client: Client | Excerpt, prefix: bytes, oldest: int, newest
 
 def _events(client: Client | Excerpt, prefix: bytes, first: int, last: int) -> Iterator[Event]:
     try:
-        for events in client.past_events(*prefix_range(prefix), start_revision=first):
+        for events in client.past_events(*prefix_range(prefix), start_revision=first, stamps=True):
             for event in events:
                 if _revision_of(event) > last:
                     return

@@ -2,8 +2,11 @@
 
 A plan may be saved on Monday, reviewed, and published on Wednesday. If someone has changed one of
 its keys in between, publishing would overwrite a value that the reviewer never saw. So the plan
-holds a *review*: the last write of each key that was compared, and the state that is planned for
-it.
+holds a *review*: the last write of each key that was compared, and what is planned for it.
+
+Plans are kept as artifacts of CI jobs, so a review holds no value that stays or is replaced. On
+kvnode, a write is known by its revision and its time. etcd has no times, so there it also needs a
+hash of the value.
 
 A review lists every compared key, so a compaction doesn't invalidate it. Only a key that was
 created and deleted again looks unchanged. On kvnode, the remaining history is searched for those.
@@ -19,12 +22,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain
 from typing import TypeVar
 
 import msgspec
 
-from kvnode.base.limits import PAGE_KEYS_MAX
 from kvnode.client.client import Client
 from kvnode.client.results import KeyValue, StoreIdentity
 from kvnode.pipeline.errors import ConflictError, PipelineError
@@ -32,29 +34,42 @@ from kvnode.pipeline.keys import printable
 from kvnode.pipeline.planning.comparison import Comparison
 from kvnode.pipeline.planning.conflicts import Conflicts
 from kvnode.pipeline.planning.past_deletions import deletions_after
+from kvnode.pipeline.source.collector import Record
 from kvnode.pipeline.spool import Spool, key_of
+from kvnode.pipeline.store_reader import AnyReader
 
 _Left = TypeVar("_Left")
 _Right = TypeVar("_Right")
 
-_ABSENT = b""
 
-
-class _LastWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class LastWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The last write of a key. The defaults stand for a key that does not exist."""
 
     mod_revision: int = 0
     time_ms: int = 0
-    state: bytes = _ABSENT
-    """A hash of its value and its lease."""
+    state: bytes = b""
+    """A hash of its value and its lease. It is empty unless the review needs it."""
 
 
 class ReviewedKey(msgspec.Struct, array_like=True, gc=False):
-    """A compared key: how it was `seen`, and which state the plan leaves it in."""
+    """A compared key: how it was `seen`, and which `value` and `lease` the plan gives it.
+
+    Without a value, the key is deleted, unless it `is_kept` as it was seen.
+    """
 
     key: bytes
-    seen: _LastWrite = _LastWrite()
-    planned: bytes = _ABSENT
+    seen: LastWrite = LastWrite()
+    is_kept: bool = False
+    value: bytes | None = None
+    lease: int = 0
+
+    def is_as_planned(self, stored: KeyValue | None, last_write: LastWrite) -> bool:
+        """Returns whether the key is known to be in the state that the plan leaves it in."""
+        if stored is None:
+            return self.value is None and not self.is_kept
+        if not self.is_kept:
+            return (stored.value, stored.lease) == (self.value, self.lease)
+        return last_write.state == self.seen.state if self.seen.state else last_write == self.seen
 
 
 @dataclass(frozen=True)
@@ -67,6 +82,25 @@ class ReviewedState:
     revision: int
     keys: Spool[ReviewedKey]
 
+    def records(self, reader: AnyReader) -> Spool[Record]:
+        """Returns the plan's source, with the stored value of each key that it keeps.
+
+        If such a key has changed since the review, `check` refuses. Errors: those of `reader`.
+        """
+
+        def wanted() -> Iterator[Record]:
+            for page in self.keys.pages():
+                kept = reader.pages_around([reviewed.key for reviewed in page if reviewed.is_kept])
+                for key, reviewed, stored in join_by_key(page, chain.from_iterable(kept)):
+                    if reviewed and reviewed.value is not None:
+                        yield Record(key, reviewed.value, file=0, line=0, column=0)
+                    elif reviewed and reviewed.is_kept and stored:
+                        yield Record(key, stored.value, file=0, line=0, column=0)
+
+        records = Spool(list[Record])
+        records.fill(wanted(), lambda record: len(record.key) + len(record.value))
+        return records
+
     def check(self, current: Comparison, atomic: bool) -> None:
         """Raises ConflictError, unless the keys are all as they were seen, or all as planned.
 
@@ -75,21 +109,20 @@ class ReviewedState:
         identity = _maybe_identity(current)
         self._check_store(current, identity)
         conflicts = Conflicts()
-        all_as_planned = True
-        for key, listed, stored in _join(self.keys, current.stored_keys()):
+        all_as_planned = not current.summary
+        for key, listed, stored in join_by_key(self.keys, current.stored_keys()):
             reviewed = listed or ReviewedKey(key)
-            version = _last_write(stored)
-            is_as_planned = version.state == reviewed.planned
+            last_write = _last_write(stored, with_hash=bool(reviewed.seen.state))
+            is_as_planned = reviewed.is_as_planned(stored, last_write)
             if not is_as_planned:
                 all_as_planned = False
-            if version == reviewed.seen:
+            if last_write == reviewed.seen:
                 continue
             # Suppose that the review was at revision 50, and this key was last written at 40. On
             # the same cluster, the review would have seen exactly that write.
             if stored and stored.mod_revision <= self.revision:
                 raise _other_cluster(f"the key {printable(key)} has another history here")
-            is_planned_change = is_as_planned and reviewed.planned != reviewed.seen.state
-            if atomic or not is_planned_change:
+            if atomic or reviewed.is_kept or not is_as_planned:
                 conflicts.add(key, stored)
         if all_as_planned:  # the plan is already published, and repeating it is no conflict
             return
@@ -125,20 +158,27 @@ class ReviewedState:
 
 def review_of(comparison: Comparison) -> ReviewedState:
     """Reads the compared keys. Errors: PipelineError after a compaction, and the client's."""
+    identity = _maybe_identity(comparison)
+    with_hash = identity is not None and identity.is_etcd
 
     def reviewed_keys() -> Iterator[ReviewedKey]:
-        for key, stored, change in _join(comparison.stored_keys(), comparison.changes):
-            seen = _last_write(stored)
-            planned = _state(change.value, change.lease) if change else seen.state
-            yield ReviewedKey(key, seen, planned)
+        for key, stored, change in join_by_key(comparison.stored_keys(), comparison.changes):
+            seen = _last_write(stored, with_hash)
+            if change:
+                yield ReviewedKey(key, seen, value=change.value, lease=change.lease)
+            else:
+                yield ReviewedKey(key, seen, is_kept=True)
 
-    keys = Spool(list[ReviewedKey])
-    remaining = reviewed_keys()
-    while page := [*islice(remaining, PAGE_KEYS_MAX)]:
-        keys.extend(page)
-    identity = _maybe_identity(comparison)
     store_id = identity.store_id if identity else None
+    keys = spool_of(reviewed_keys())
     return ReviewedState(comparison.cluster_id, store_id, comparison.revision, keys)
+
+
+def spool_of(keys: Iterable[ReviewedKey]) -> Spool[ReviewedKey]:
+    """Stores sorted keys for a `ReviewedState`."""
+    spool = Spool(list[ReviewedKey])
+    spool.fill(keys, lambda reviewed: len(reviewed.key) + len(reviewed.value or b""))
+    return spool
 
 
 def _maybe_identity(comparison: Comparison) -> StoreIdentity | None:
@@ -153,18 +193,16 @@ def _other_cluster(evidence: str) -> ConflictError:
     )
 
 
-def _last_write(stored: KeyValue | None) -> _LastWrite:
+def _last_write(stored: KeyValue | None, with_hash: bool) -> LastWrite:
     if stored is None:
-        return _LastWrite()
+        return LastWrite()
     time_ms = stored.stamp.time_ms if stored.stamp else 0
-    return _LastWrite(stored.mod_revision, time_ms, _state(stored.value, stored.lease))
+    return LastWrite(stored.mod_revision, time_ms, _state(stored) if with_hash else b"")
 
 
-def _state(value: bytes | None, lease: int) -> bytes:
+def _state(stored: KeyValue) -> bytes:
     """Saved plans contain this hash, so it can't change. Errors: PipelineError."""
-    if value is None:
-        return _ABSENT
-    content = b"%d %b" % (lease, value)
+    content = b"%d %b" % (stored.lease, stored.value)
     try:
         return hashlib.blake2b(content, digest_size=16, usedforsecurity=False).digest()
     except (AttributeError, TypeError, ValueError) as error:  # absent, of a fixed size, or refused
@@ -174,7 +212,7 @@ def _state(value: bytes | None, lease: int) -> bytes:
         ) from error
 
 
-def _join(
+def join_by_key(
     lefts: Iterable[_Left], rights: Iterable[_Right]
 ) -> Iterator[tuple[bytes, _Left | None, _Right | None]]:
     """Yields each key of two sorted lists, with its item in either list or None."""

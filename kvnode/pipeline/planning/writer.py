@@ -41,11 +41,12 @@ from kvnode.base.progress import Progress
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, mod_revision, put
 from kvnode.client.messages import RangeGuard
-from kvnode.pipeline.changes import Change, ChangeSetDigest, Result, Summary, count_changes
+from kvnode.pipeline.changes import Change, Result, Summary, count_changes
 from kvnode.pipeline.errors import ConflictError, PipelineError
 from kvnode.pipeline.keys import Exclusions, common_folder
 from kvnode.pipeline.planning.comparison import Comparison, existence_guards
 from kvnode.pipeline.planning.lost_writes import find_write
+from kvnode.pipeline.planning.undo_digest import UndoDigest
 
 _NOT_WRITTEN = 0  # in the place of a revision
 _RESENDS_MAX = 4
@@ -97,10 +98,10 @@ class ChangeWriter:
         self.uncertain_error: UncertainError | None = None  # why an outcome has stayed unknown
         self._unknown = 0
         self._revisions: list[int] = []
-        self._digest = ChangeSetDigest()
         self._outer_keys: list[bytes] = []  # the first and last of each request
         self._client = client
         self._identity = client.store_identity()  # now, because `finish` must not fail
+        self._digest = UndoDigest(with_values=self._identity.is_etcd)
         self._exclusions = exclusions
         self._progress = progress
         self._message = message
@@ -198,6 +199,8 @@ class ChangeWriter:
         self._record(changes, revision)
         if revision == _NOT_WRITTEN:
             raise ConflictError("someone else has changed the compared keys")
+        if not self._identity.is_etcd:
+            self._digest.read_time(self._client, changes[0].key, revision)
 
     def _resolve_lost_response(
         self,
