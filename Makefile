@@ -132,6 +132,9 @@ bench-core: setup ## micro-benchmarks of the Cython modules
 bench-costs: setup ## search for requests that stall a node
 	@$(PY) -m bench.costs $(ARGS)
 
+bench-imports: setup ## the importer's CPU time, against a minimal script
+	@$(PY) -m bench.imports $(ARGS)
+
 bench-storm: setup ## connection storms and bursts, against etcd
 	@$(PY) -m bench.storm $(ARGS)
 
@@ -181,4 +184,4 @@ release: ## build the release tarball in dist/
   bench bench-large bench-publish bench-core bench-costs bench-storm bench-network bench-stores \
   sim sim-many sim-bugs sim-coverage fuzz fuzz-sanitized fuzz-guided soak leaks coverage docs \
   docs-serve test-full test-upstream help bench-first-run bench-instructions lint wheel release \
-  data-rewrite peers clean bench-planned
+  data-rewrite peers clean bench-planned bench-imports
