@@ -24,7 +24,7 @@ ETCD_STORAGE_VERSION = "3.7.0"
 API_VERSION = "3.7"
 """The API version as etcdctl prints it."""
 
-FORMAT = 3
+FORMAT = 4
 """The newest format that this kvnode reads and writes. See docs/internals/common-changes.md."""
 
 FORMAT_FIRST = 2

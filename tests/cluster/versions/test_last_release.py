@@ -1,7 +1,6 @@
 """This version beside a real build of the previous one: its members, archiver and commands.
 
-Both have the same format, so a cluster can always downgrade. test_upgrade.py and tests/releases
-show what `upgrade finish` changes.
+A cluster can downgrade until `upgrade finish`. test_upgrade.py shows how the members agree on it.
 """
 
 from __future__ import annotations
@@ -29,6 +28,7 @@ from kvnode.base.codes import Kind
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import BLOCK_ENTRIES_MAX, REQUEST_WORK_MAX
 from kvnode.base.trees import TREE_BLOCKS
+from kvnode.base.versions import FORMAT
 from kvnode.client.load import fetch_load
 from kvnode.proto import rpc_pb2 as rpcpb
 from tests.cluster.nemesis import Trial, under_load
@@ -161,6 +161,17 @@ class Upgrade:
         self.check_versions(self.old, self.old, self.old)
         self.check_archive(self.old)
 
+    def finish(self) -> None:
+        for node in self.cluster.nodes:
+            self.replace(node, NEW)
+        self.new_archiver.start()
+        try:
+            assert f"Format {FORMAT} is in force" in NEW.output(FINISH)
+            self.check_under_leader(self.cluster.nodes[1])
+            self.check_archive(NEW)
+        finally:
+            self.new_archiver.stop()
+
     @contextmanager
     def old_tools(self) -> Iterator[None]:
         """Starts the release's archiver and its watch. The watch must still work at the end."""
@@ -208,11 +219,11 @@ def test_upgrade_finish_and_downgrade(cluster: SecureCluster, old: Build, gatewa
         with upgrade.old_tools():
             old.output(PREPARE)
             upgrade.go_forward()
-            assert "Format 3 is in force" in NEW.output(FINISH)
             upgrade.check_snapshot()
             upgrade.check_archive(old, NEW)
             upgrade.go_back()
             upgrade.check_under_leader(cluster.nodes[0])
+        upgrade.finish()
     cluster.stop()
     cluster.fsck()
     NEW.output("kvnode snapshot restore before.db --data-dir restored")
