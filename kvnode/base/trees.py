@@ -37,8 +37,9 @@ class TreeInfo(NamedTuple):
     since_format: int = FORMAT_FIRST
     """A tree of a later format is absent until the first write, so an upgrade can be undone."""
     store_crc: bool = True
-    """The store adds a CRC to each value, and checks it at every read. The other trees have CRCs
-    of their own, or are indexes that the scrubber compares with the records."""
+    """The store adds a CRC to each value, and checks it at every read. In the key index, it does
+    so for the values that ask for it (_core/storage/store.pxd). The other trees have CRCs of their
+    own, or are indexes that the scrubber compares with the records."""
     entry_check: bool = False
     """The scrubber passes each entry to a function in _core/state/fsck. Records, keys and blocks
     have longer checks there, which read several entries at once."""

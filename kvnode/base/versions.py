@@ -42,6 +42,12 @@ FORMAT_GRANT_REPLACES = 3
 FORMAT_LEASE_OWNERS = 3
 """From this format on, a lease remembers who granted it (_core/lease/owners)."""
 
+FORMAT_INDEX_CHECKSUMS = 4
+"""From this format on, each entry of the key index gets a CRC (_core/state/index_checksums)."""
+
+FORMAT_PAGE_CHUNKS = 4
+"""From this format on, a large record is cut into chunks of one page (_core/mvcc/records)."""
+
 
 def require_readable(what: str, format: int) -> None:
     """Raises NewerFormatError if this kvnode can't read `what`, which has this format."""

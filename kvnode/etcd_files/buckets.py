@@ -52,6 +52,7 @@ from kvnode._core.mvcc.meta_values import (
     put_compaction,
     put_revision,
     put_state_hash,
+    require_index_checksums,
     stored_auth_epoch,
 )
 from kvnode._core.storage.lmdb_store import LmdbStore
@@ -62,6 +63,7 @@ from kvnode.base.fence import is_fence
 from kvnode.base.files.folders import scratch
 from kvnode.base.limits import NAME_BYTES_MAX, RESTORED_COUNTER_MAX
 from kvnode.base.trees import TREE_AUTH, TREE_META
+from kvnode.base.versions import FORMAT_INDEX_CHECKSUMS
 from kvnode.etcd_files.without_history import ArchivedEvents, LiveChanges
 from kvnode.etcd_snapshot.meta_bucket import encode_meta, read_meta
 from kvnode.net.members import Member, decode_members, decode_table
@@ -213,6 +215,10 @@ def fill_store(
     Blocking. Errors: CorruptionError, DiskError, CallerError, OSError.
     """
     meta = read_meta(file)
+    if meta.format >= FORMAT_INDEX_CHECKSUMS:
+        with WriteTxn(store) as txn:
+            require_index_checksums(txn)
+            txn.commit()
     history = HistoryFilter()
     with scratch() as waiting, TemporaryFile(dir=store.path) as key_file:
         importer = Importer(store, key_file, history)

@@ -1,6 +1,6 @@
 """Lets tests and benchmarks use the key index, its records and its counts directly."""
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_buf_free, kv_buf_init, kv_slice
 from kvnode._core.bytes.slices cimport bytes_of, slice_of
@@ -126,6 +126,7 @@ def write(
     bytes key not None,
     bytes value,
     uint64_t lease=0,
+    uint8_t format=0,
 ):
     """Puts `key`, or deletes it if `value` is None. Returns the new record's CRC, or None."""
     cdef KeyValue kv = KeyValue(
@@ -142,7 +143,7 @@ def write(
     if value is not None:
         kv.value = slice_of(value)
         kv.lease = lease
-    written = write_version(txn.txn, &kv, sub, value is None, &unknown, &old, &crc)
+    written = write_version(txn.txn, &kv, sub, value is None, &unknown, format, &old, &crc)
     return crc if written else None
 
 
@@ -161,7 +162,9 @@ def write_all(WriteTxn txn not None, uint64_t main, list keys not None, bytes va
     cdef Stamp unknown = Stamp(time_ms=0, author=0, has_message=False)
     for key in keys:
         kv.key = slice_of(key)
-        write_version(txn.txn, &kv, sub=0, tombstone=False, stamp=&unknown, old=&old, crc=&crc)
+        write_version(
+            txn.txn, &kv, sub=0, tombstone=False, stamp=&unknown, format=0, old=&old, crc=&crc
+        )
         kv.mod_revision += 1
 
 

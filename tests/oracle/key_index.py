@@ -15,6 +15,8 @@ from kvnode._core.storage.store_txn import ReadTxn
 from kvnode.base.trees import TREE_KEYS, TREE_TAILS
 
 STRIDE = 64
+CHECKED = b"\xff"
+"""It precedes an entry or a link that has a checksum."""
 
 
 @dataclass(frozen=True)
@@ -134,6 +136,7 @@ def encode(e: Entry) -> bytes:
 
 def decode(value: bytes) -> Entry:
     """Reverses `encode`."""
+    value = value.removeprefix(CHECKED)
     numbers = [
         sum((byte & 0x7F) << 7 * i for i, byte in enumerate(varint))
         for varint in re.findall(rb"[\x80-\xff]*[\x00-\x7f]", value[1:])
@@ -163,7 +166,8 @@ def stored_entries(txn: ReadTxn) -> list[Stored]:
 
     def read(node: bytes, level: int, above: bytes) -> list[Stored]:
         found = []
-        for name, value in nodes.pop(node):
+        for name, stored in nodes.pop(node):
+            value = stored.removeprefix(CHECKED)
             assert name[510:] in (b"", b"\0")
             start = above + name[len(node) : 510]
             if value[0] == 0xC0:

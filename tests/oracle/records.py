@@ -44,9 +44,10 @@ class Record:
     kv: bytes
     time_ms: int = 0
     author: int = 0
+    version: int = 1
 
 
-def split(kv: bytes) -> list[bytes]:
+def split(kv: bytes, version: int = 1) -> list[bytes]:
     """Cuts a message into the parts of its chunks. The sizes are part of the format."""
     if len(kv) <= 1978:
         return [kv]
@@ -56,7 +57,10 @@ def split(kv: bytes) -> list[bytes]:
     least, head, parts = numbers.match(kv, key_end).end(), 36, []
     while kv:
         rest = min(len(kv), (16 + head + len(kv)) % 4096)
-        if head + len(kv) > 65520:
+        if version == 2:
+            rest = len(kv) % 4076
+            take = min(rest, 654 - head) if 0 < rest <= 2568 else 4080 - head
+        elif head + len(kv) > 65520:
             take = 65520 - head
         else:
             take = min(rest, 654 - head) if 0 < rest <= 2568 else len(kv)
@@ -67,9 +71,9 @@ def split(kv: bytes) -> list[bytes]:
 
 def encode(r: Record) -> tuple[list[tuple[bytes, bytes]], int]:
     """Returns the record's entries in TREE_REVS and the CRC over all of them."""
-    parts = split(r.kv)
+    parts = split(r.kv, r.version)
     head = struct.pack(
-        "<BBBBQIIQI", 1, r.flags, r.depth, 0, *r.prev, len(r.kv), r.time_ms, r.author
+        "<BBBBQIIQI", r.version, r.flags, r.depth, 0, *r.prev, len(r.kv), r.time_ms, r.author
     )
     crc = crc32c(head + parts[0])
     out = [(struct.pack(">QII", r.main, r.sub, 0), struct.pack("<I", crc) + head + parts[0])]
@@ -86,7 +90,7 @@ def decode(entries: list[tuple[bytes, bytes]]) -> Record:
     main, sub, _ = struct.unpack(">QII", key)
     flags, depth, prev_main, prev_sub, *stamp = struct.unpack_from("<5xBBxQI4xQI", value)
     kv = value[36:] + b"".join(v[4:] for _, v in rest)
-    record = Record(main, sub, flags, depth, (prev_main, prev_sub), kv, *stamp)
-    if encode(record)[0] != entries:
+    record = Record(main, sub, flags, depth, (prev_main, prev_sub), kv, *stamp, value[4])
+    if record.version not in (1, 2) or encode(record)[0] != entries:
         raise ValueError("not a record")
     return record

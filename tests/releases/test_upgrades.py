@@ -7,12 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.base.trees import TREE_META
 from kvnode.base.versions import FORMAT
 from kvnode.cli.main import run
 from tests.releases.stored import PASSWORD, node_on
+from tests.support.files.live_database import read_database
 from tests.support.files.other_lmdb import unpack_release
 from tests.support.paths import DATA
 from tests.support.servers.node import Node
+from tests.support.waiting import wait_until
 
 
 def login(node: Node) -> tuple[str, str]:
@@ -33,4 +36,5 @@ def test_one_upgrade_leads_from_any_format_to_the_newest(
         assert format_in_force() == before
         assert run(["upgrade", "finish", *login(node)]) == 0
         assert format_in_force() == FORMAT
+        wait_until(lambda: read_database(node, lambda txn: txn.get(TREE_META, b"unchecked")) == b"")
     node.fsck()

@@ -61,6 +61,7 @@ from kvnode._core.mvcc.lease_keys cimport (
     lease_detach,
     lease_entry,
 )
+from kvnode._core.mvcc.meta_values cimport read_layout_format
 from kvnode._core.mvcc.records cimport RecordHead, Stamp, append_record, check_memory
 from kvnode._core.mvcc.revision_times cimport intervals_add, intervals_store
 from kvnode._core.mvcc.stamps cimport hold_message, number_author
@@ -275,6 +276,7 @@ cdef class Importer:
     cdef WriteTxn begin(self):
         cdef WriteTxn txn = WriteTxn(self.store)
         self.writer.txn = txn.txn
+        self.raise_if_failed(read_layout_format(txn.txn, &self.writer.format))
         return txn
 
     cdef int raise_if_failed(self, Status rc) except -1 nogil:
@@ -337,7 +339,7 @@ cdef class Importer:
         while spent_bytes < STEP_BYTES:
             if not self.keys.next(&key, &entry):
                 return False
-            self.raise_if_failed(index_write(self.writer.txn, key, &entry))
+            self.raise_if_failed(index_write(self.writer.txn, key, &entry, self.writer.format))
             spent_bytes += key.n + sizeof(IndexEntry)
         return True
 
@@ -358,7 +360,7 @@ cdef class Importer:
                 return rc
         new.depth = (old.depth + 1) % HIST_STRIDE
         if waiting == NULL:
-            return index_write(self.writer.txn, key, new)
+            return index_write(self.writer.txn, key, new, self.writer.format)
         waiting[0] = new[0]
         return STATUS_OK
 
@@ -433,7 +435,7 @@ cdef class Importer:
         if rc != STATUS_OK:
             return rc
         cdef RecordHead head = head_of_version(new, &old, &writer.stamp)
-        rc = append_record(writer.txn, &head, kv, &crc)
+        rc = append_record(writer.txn, &head, kv, writer.format, &crc)
         # Every 64th version of a key is indexed, so that a read of an old revision can jump to it.
         if rc == STATUS_OK and new.depth == 0:
             rc = hist_put(writer.txn, kv.key, new.mod_main, new.mod_sub)

@@ -38,7 +38,13 @@ cdef inline bint entry_is_live(const IndexEntry *entry) noexcept nogil:
 
 cdef Status index_get(StoreTxn txn, kv_slice key, IndexEntry *entry) noexcept nogil
 
-cdef Status index_write(StoreTxn txn, kv_slice key, const IndexEntry *entry) noexcept nogil
+cdef Status index_write(
+    StoreTxn txn, kv_slice key, const IndexEntry *entry, uint8_t format
+) noexcept nogil
+
+cdef const char *entry_mismatch(
+    const IndexEntry *entry, const Record *record, const KeyValue *kv
+) noexcept nogil
 
 # --- versions of a key -------------------------------------------------------------------------
 
@@ -62,6 +68,7 @@ cdef bint write_version(
     uint32_t sub,
     bint tombstone,
     const Stamp *stamp,
+    uint8_t format,
     IndexEntry *old,
     uint32_t *crc,
 ) except -1 nogil

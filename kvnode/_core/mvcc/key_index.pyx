@@ -15,7 +15,8 @@ every flush rewrites most pages of this tree:
     varints: mod_main, mod_sub. A tombstone ends here.
     varints: mod_main - create, version, size_code, and the lease if there is one
 
-`size_code` is the length of the value + 1, or 0 if that is too large.
+`size_code` is the length of the value + 1, or 0 if that is too large. From FORMAT_INDEX_CHECKSUMS
+on, each entry and each link is written with CHECKED_TAG before it, so that the store adds a CRC.
 
 A key of up to 510 bytes is stored as it is. LMDB's limit is 511, so the *name* of a longer key is
 cut: its first 510 bytes and 0x00. The full key is read from the entry's record. If keys share a
@@ -85,6 +86,7 @@ from kvnode._core.mvcc.stamps cimport release_message
 from kvnode._core.mvcc.tombstone_gaps cimport gap_work_min, gaps_add, gaps_make_room, gaps_skip
 from kvnode._core.shared.work cimport BYTES_PER_WORK, work_done
 from kvnode._core.storage.store cimport (
+    CHECKED_TAG,
     STATUS_CORRUPT,
     STATUS_NOT_FOUND,
     STATUS_NO_MEMORY,
@@ -104,7 +106,11 @@ from kvnode._core.storage.store cimport (
     store_put,
 )
 
+from kvnode.base.versions import FORMAT_INDEX_CHECKSUMS
+
 kv_crc_init()
+
+cdef uint8_t format_index_checksums = FORMAT_INDEX_CHECKSUMS
 
 cdef enum:
     ENTRY_TOMBSTONE = 0x40
@@ -130,11 +136,13 @@ ctypedef struct TrieNode:
 ctypedef struct TrieLink:
     TrieNode node
     uint64_t keys  # in the node and in all nodes below it
+    bint is_checked
 
 # A key's name in one node.
 ctypedef struct EntryPosition:
     int tree
     kv_slice name
+    bint is_checked  # the value that `follow_links` has found there
     uint8_t space[ST_KEY_MAX]
 
 # A link that an iterator has followed.
@@ -145,7 +153,24 @@ ctypedef struct TrieStep:
     bint has_end  # the range ends inside the node
 
 
+cdef inline bint is_checked(kv_slice value) noexcept nogil:
+    return value.n != 0 and value.p[0] == CHECKED_TAG
+
+
+cdef inline kv_slice without_tag(kv_slice value) noexcept nogil:
+    return kv_slice(value.p + 1, value.n - 1) if is_checked(value) else value
+
+
+cdef inline Status value_put(
+    StoreTxn txn, int tree, kv_slice name, uint8_t *space, size_t n, bint checked
+) noexcept nogil:
+    """Stores the n bytes that follow the first of `space`. That one is for CHECKED_TAG."""
+    space[0] = CHECKED_TAG
+    return store_put(txn, tree, name, kv_slice(space, n + 1) if checked else kv_slice(space + 1, n))
+
+
 cdef inline Status entry_decode(kv_slice value, IndexEntry *entry) noexcept nogil:
+    value = without_tag(value)
     cdef kv_rd reader = kv_rd(p=value.p, end=value.p + value.n, bad=False)
     cdef uint8_t head = kv_get_u8(&reader)
     cdef uint64_t code = 0
@@ -169,8 +194,8 @@ cdef inline Status entry_decode(kv_slice value, IndexEntry *entry) noexcept nogi
     return STATUS_OK
 
 
-cdef kv_slice entry_encode(uint8_t *space, const IndexEntry *entry) noexcept nogil:
-    """Builds an entry in `space` (ENTRY_BYTES_MAX)."""
+cdef size_t entry_encode(uint8_t *space, const IndexEntry *entry) noexcept nogil:
+    """Builds an entry in `space` (ENTRY_BYTES_MAX), and returns its size."""
     cdef uint8_t *p = kv_varint_write(kv_varint_write(space + 1, entry.mod_main), entry.mod_sub)
     space[0] = entry.depth
     if entry.is_tombstone:
@@ -182,7 +207,7 @@ cdef kv_slice entry_encode(uint8_t *space, const IndexEntry *entry) noexcept nog
     if entry.lease:
         space[0] |= ENTRY_LEASE
         p = kv_varint_write(p, entry.lease)
-    return kv_slice(space, p - space)
+    return p - space
 
 
 # --- long keys ----------------------------------------------------------------------------------
@@ -197,6 +222,7 @@ cdef inline bint is_cut(kv_slice name) noexcept nogil:
 
 
 cdef inline bint is_link(kv_slice name, kv_slice value) noexcept nogil:
+    value = without_tag(value)
     return is_cut(name) and value.n == LINK_BYTES and value.p[0] == LINK_TAG
 
 
@@ -225,6 +251,8 @@ cdef void locate(EntryPosition *position, const TrieNode *node, kv_slice key) no
 
 cdef Status link_decode(kv_slice value, uint32_t level, TrieLink *link) noexcept nogil:
     """Decodes a link that is stored at `level`."""
+    link.is_checked = is_checked(value)
+    value = without_tag(value)
     link.node.level = level + 1
     memcpy(link.node.revision, value.p + 1, REVISION_BYTES)
     link.keys = kv_load_u64(value.p + LINK_KEYS_AT)
@@ -237,14 +265,15 @@ cdef Status link_write(
     StoreTxn txn, const EntryPosition *position, const TrieLink *link
 ) noexcept nogil:
     """Stores the link, or deletes it if it has no keys."""
-    cdef uint8_t value[LINK_BYTES]
+    cdef uint8_t space[1 + LINK_BYTES]
+    cdef uint8_t *value = &space[1]
     if link.keys == 0:
         return store_delete(txn, position.tree, position.name)
     value[0] = LINK_TAG
     memcpy(&value[1], link.node.revision, REVISION_BYTES)
     kv_store_u64(&value[LINK_KEYS_AT], link.keys)
     kv_store_u32(&value[LINK_CRC_AT], kv_crc32c(0, value, LINK_CRC_AT))
-    return store_put(txn, position.tree, position.name, kv_slice(&value[0], LINK_BYTES))
+    return value_put(txn, position.tree, position.name, space, LINK_BYTES, link.is_checked)
 
 
 cdef Status read_long_key(StoreTxn txn, const IndexEntry *entry, kv_slice *key) noexcept nogil:
@@ -271,10 +300,11 @@ cdef bint has_longer_key(StoreTxn txn, const IndexEntry *entry, size_t key_n) no
 
 cdef Status follow_links(
     StoreTxn txn, kv_slice key, EntryPosition *position, TrieNode *node,
-    IndexEntry *occupant, int added
+    IndexEntry *occupant, int added, bint checked
 ) noexcept nogil:
     """Finds the last node and the position of a long key, and adds `added` keys to each link.
 
+    With `checked`, each link also gets a checksum.
     *occupant is the entry there, and may be another key's. STATUS_NOT_FOUND: there is none.
     """
     cdef kv_slice value
@@ -284,23 +314,27 @@ cdef Status follow_links(
     while rc == STATUS_OK:
         locate(position, node, key)
         rc = store_get(txn, position.tree, position.name, &value)
-        if rc != STATUS_OK or not is_link(position.name, value):
-            return rc or entry_decode(value, occupant)
+        if rc != STATUS_OK:
+            return rc
+        if not is_link(position.name, value):
+            position.is_checked = is_checked(value)
+            return entry_decode(value, occupant)
         rc = link_decode(value, node.level, &link)
         node[0] = link.node
-        if rc == STATUS_OK and added:
+        if rc == STATUS_OK and (added or (checked and not link.is_checked)):
             link.keys += added
+            link.is_checked |= checked
             rc = link_write(txn, position, &link)
     return rc
 
 
 cdef Status long_get(
-    StoreTxn txn, kv_slice key, EntryPosition *position, IndexEntry *entry
+    StoreTxn txn, kv_slice key, EntryPosition *position, IndexEntry *entry, bint checked
 ) noexcept nogil:
     cdef kv_slice owner = key
     cdef TrieNode node
     cdef IndexEntry occupant
-    cdef Status rc = follow_links(txn, key, position, &node, &occupant, added=0)
+    cdef Status rc = follow_links(txn, key, position, &node, &occupant, added=0, checked=checked)
     # A name that is not cut identifies its key. A cut one may belong to another key with the same
     # first bytes, so the whole key has to be read from its record.
     if rc == STATUS_OK and is_cut(position.name):
@@ -314,26 +348,27 @@ cdef Status long_get(
 
 
 cdef Status entry_put(
-    StoreTxn txn, int tree, kv_slice name, const IndexEntry *entry
+    StoreTxn txn, int tree, kv_slice name, const IndexEntry *entry, bint checked
 ) noexcept nogil:
-    cdef uint8_t space[ENTRY_BYTES_MAX]
-    return store_put(txn, tree, name, entry_encode(space, entry))
+    cdef uint8_t space[1 + ENTRY_BYTES_MAX]
+    return value_put(txn, tree, name, space, entry_encode(&space[1], entry), checked)
 
 
 cdef Status make_position(
-    StoreTxn txn, kv_slice key, const IndexEntry *entry, EntryPosition *position
+    StoreTxn txn, kv_slice key, const IndexEntry *entry, EntryPosition *position, bint checked
 ) noexcept nogil:
     """Finds a position for a new long key. If another key has it, both move into a new node."""
     cdef kv_slice owner
     cdef EntryPosition moved
     cdef IndexEntry occupant
     cdef TrieLink link
-    cdef Status rc = follow_links(txn, key, position, &link.node, &occupant, added=1)
+    cdef Status rc = follow_links(txn, key, position, &link.node, &occupant, added=1, checked=checked)
     # STATUS_NOT_FOUND means that the position is free.
     if rc != STATUS_OK:
         return STATUS_OK if rc == STATUS_NOT_FOUND else rc
     # Another key has the position. The new nodes hold both keys, and are named after this put.
     link.keys = 2
+    link.is_checked = checked
     kv_store_be64(link.node.revision, entry.mod_main)
     kv_store_be32(&link.node.revision[8], entry.mod_sub)
     rc = read_long_key(txn, &occupant, &owner)
@@ -351,8 +386,9 @@ cdef Status make_position(
         link.node.level += 1
         rc = link_write(txn, position, &link)
         locate(position, &link.node, key)
-    # The caller writes the new key's entry at *position.
-    return rc or entry_put(txn, moved.tree, moved.name, &occupant)
+    # The caller writes the new key's entry at *position. The other entry was not compared with its
+    # record, so it gets no new checksum.
+    return rc or entry_put(txn, moved.tree, moved.name, &occupant, position.is_checked)
 
 
 cdef bint leads_to(kv_slice name, uint32_t level, kv_slice key) noexcept nogil:
@@ -371,20 +407,23 @@ cdef Status index_get(StoreTxn txn, kv_slice key, IndexEntry *entry) noexcept no
     cdef kv_slice value
     cdef EntryPosition position
     if key.n > SHORT_KEY_MAX:
-        return long_get(txn, key, &position, entry)
+        return long_get(txn, key, &position, entry, checked=False)
     return store_get(txn, TREE_KEYS, key, &value) or entry_decode(value, entry)
 
 
-cdef Status index_write(StoreTxn txn, kv_slice key, const IndexEntry *entry) noexcept nogil:
-    """Writes the key's entry as given, for imported records."""
+cdef Status index_write(
+    StoreTxn txn, kv_slice key, const IndexEntry *entry, uint8_t format
+) noexcept nogil:
+    """Writes the key's entry. If the data format allows, it and its links get checksums."""
+    cdef bint checked = format >= format_index_checksums
     cdef EntryPosition position
     cdef IndexEntry old
     if key.n <= SHORT_KEY_MAX:
-        return entry_put(txn, TREE_KEYS, key, entry)
-    cdef Status rc = long_get(txn, key, &position, &old)
+        return entry_put(txn, TREE_KEYS, key, entry, checked)
+    cdef Status rc = long_get(txn, key, &position, &old, checked)
     if rc == STATUS_NOT_FOUND:
-        rc = make_position(txn, key, entry, &position)
-    return rc or entry_put(txn, position.tree, position.name, entry)
+        rc = make_position(txn, key, entry, &position, checked)
+    return rc or entry_put(txn, position.tree, position.name, entry, checked)
 
 
 cdef Status index_remove(StoreTxn txn, kv_slice key) noexcept nogil:
@@ -394,7 +433,7 @@ cdef Status index_remove(StoreTxn txn, kv_slice key) noexcept nogil:
     cdef IndexEntry old
     if key.n <= SHORT_KEY_MAX:
         return store_delete(txn, TREE_KEYS, key)
-    cdef Status rc = follow_links(txn, key, &position, &node, &old, added=-1)
+    cdef Status rc = follow_links(txn, key, &position, &node, &old, added=-1, checked=False)
     return rc or store_delete(txn, position.tree, position.name)
 
 
@@ -412,6 +451,31 @@ cdef size_t entry_kv_bytes(size_t key_n, const IndexEntry *entry) noexcept nogil
     return kv_size(&kv)
 
 
+cdef const char *entry_mismatch(
+    const IndexEntry *entry, const Record *record, const KeyValue *kv
+) noexcept nogil:
+    """Returns how an index entry differs from its record, or NULL if they agree."""
+    cdef bint is_tombstone = (record.flags & REC_TOMBSTONE) != 0
+    if is_tombstone != entry.is_tombstone:
+        return b"key tree and record disagree whether the key is deleted"
+    if record.depth != entry.depth:
+        return b"key tree and record disagree in depth"
+    if (
+        <uint64_t>kv.create_revision != entry.create
+        or <uint64_t>kv.version != entry.version
+        or <uint64_t>kv.lease != entry.lease
+    ):
+        return b"key tree and record disagree in create revision, version or lease"
+    # The size code is the value's length plus 1, or 0 if the entry does not have the length.
+    cdef bint wrong_code = not is_tombstone and entry.size_code != size_code(kv.value.n)
+    cdef bint wrong_size = (
+        entry.size_code != 0 and entry_kv_bytes(kv.key.n, entry) != record.kv_bytes
+    )
+    if wrong_code or wrong_size:
+        return b"key tree and record disagree in the value's length"
+    return NULL
+
+
 cdef bint make_successor(const IndexEntry *old, bint tombstone, IndexEntry *new) except -1 nogil:
     """Turns *new from a first version into the successor of *old. False: nothing to delete."""
     if old.mod_main > new.mod_main or (old.mod_main == new.mod_main and old.mod_sub >= new.mod_sub):
@@ -426,10 +490,10 @@ cdef bint make_successor(const IndexEntry *old, bint tombstone, IndexEntry *new)
     return entry_is_live(old) or not tombstone
 
 
-cdef bint index_upsert(
+cdef bint next_version(
     StoreTxn txn, const KeyValue *kv, uint32_t sub, bint tombstone, IndexEntry *old, IndexEntry *new
 ) except -1 nogil:
-    """Updates the index for write_version."""
+    """Reads the key's entry, and makes its successor. False: nothing to delete."""
     memset(old, 0, sizeof(IndexEntry))
     new[0] = IndexEntry(
         mod_main=kv.mod_revision,
@@ -446,10 +510,7 @@ cdef bint index_upsert(
         return False
     # This raises on a failure. For a key without an entry, *old stays all zeros.
     exists(index_get(txn, kv.key, old))
-    if not make_successor(old, tombstone, new):
-        return False
-    must(index_write(txn, kv.key, new))
-    return True
+    return make_successor(old, tombstone, new)
 
 
 # --- writing and freeing versions ---------------------------------------------------------------
@@ -460,6 +521,7 @@ cdef bint write_version(
     uint32_t sub,
     bint tombstone,
     const Stamp *stamp,
+    uint8_t format,
     IndexEntry *old,
     uint32_t *crc,
 ) except -1 nogil:
@@ -469,12 +531,13 @@ cdef bint write_version(
     record. Returns False, and changes nothing, for a tombstone of a key that is not live.
     """
     cdef IndexEntry new
-    if not index_upsert(txn, kv, sub, tombstone, old, &new):
+    if not next_version(txn, kv, sub, tombstone, old, &new):
         return False
+    must(index_write(txn, kv.key, &new, format))
     kv.create_revision = new.create
     kv.version = new.version
     cdef RecordHead head = head_of_version(&new, old, stamp)
-    must(append_record(txn, &head, kv, crc))
+    must(append_record(txn, &head, kv, format, crc))
     if new.depth == 0:
         must(hist_put(txn, kv.key, new.mod_main, sub))
     return True

@@ -1,6 +1,6 @@
 """Declarations of meta_values.pyx."""
 
-from libc.stdint cimport int32_t, int64_t, uint32_t, uint64_t
+from libc.stdint cimport int32_t, int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_slice
 from kvnode._core.storage.store cimport Status, StoreTxn
@@ -39,6 +39,8 @@ cdef Status read_number(StoreTxn txn, const char *name, uint64_t *number) noexce
 cdef Status read_revision(StoreTxn txn, uint64_t *revision) noexcept nogil
 cdef Status read_alarms(StoreTxn txn, kv_slice *rows) noexcept nogil
 
+cdef Status read_unchecked(StoreTxn txn, kv_slice *key) noexcept nogil
+cdef Status read_layout_format(StoreTxn txn, uint8_t *format) noexcept nogil
 cdef Status read_compaction(
     StoreTxn txn, StoredCompaction *compaction, int64_t if_never
 ) noexcept nogil

@@ -16,6 +16,8 @@ Numbers are little-endian u64:
     "eras"     the times of the revisions (mvcc/revision_times); missing before the first one
     "backup"   the Unix time of the last backup in ms; missing before the first one
     "downgrade"  the etcd version that a downgrade has set, such as "3.6.0"; else empty or missing
+    "unchecked"  the key from which this member's key index may lack checksums; empty if it has them
+               all, and missing before data format 4 (state/index_checksums)
 
 A compaction only sets the compact revision. Garbage collection (GC) then deletes the discarded
 records in the background, in *passes* over the revisions. Its *cursor* is the position of the
@@ -40,6 +42,9 @@ from kvnode._core.storage.store cimport (
 )
 from kvnode._core.storage.store_txn cimport ReadTxn, WriteTxn
 
+from kvnode.base.versions import FORMAT_INDEX_CHECKSUMS
+
+cdef uint8_t format_index_checksums = FORMAT_INDEX_CHECKSUMS
 cdef uint64_t AT_LIMIT = <uint64_t>1 << 63
 
 
@@ -49,6 +54,8 @@ cdef inline kv_slice key_of(const char *name) noexcept nogil:
 
 cdef bint is_local(kv_slice key) noexcept nogil:
     """Whether this value may differ between members with the same state, so that hashes skip it."""
+    if key.n == 9:
+        return memcmp(key.p, b"unchecked", 9) == 0
     return key.n == 7 and (memcmp(key.p, b"applied", 7) == 0 or memcmp(key.p, b"compact", 7) == 0)
 
 
@@ -89,6 +96,20 @@ cdef Status read_alarms(StoreTxn txn, kv_slice *rows) noexcept nogil:
     """Returns STATUS_NOT_FOUND, and leaves *rows unchanged, if the value is missing."""
     cdef Status rc = store_get(txn, TREE_META, key_of("alarms"), rows)
     return STATUS_CORRUPT if rc == STATUS_OK and rows.n % sizeof(StoredAlarm) else rc
+
+
+cdef Status read_unchecked(StoreTxn txn, kv_slice *key) noexcept nogil:
+    """Returns STATUS_NOT_FOUND if the value is missing."""
+    return store_get(txn, TREE_META, key_of("unchecked"), key)
+
+
+cdef Status read_layout_format(StoreTxn txn, uint8_t *format) noexcept nogil:
+    """Raises *format if the store has begun to add checksums, so that no entry loses its own."""
+    cdef kv_slice key
+    cdef Status rc = read_unchecked(txn, &key)
+    if rc == STATUS_OK:
+        format[0] = max(format[0], format_index_checksums)
+    return optional(rc)
 
 
 cdef Status read_compaction(
@@ -270,3 +291,9 @@ def put_alarms(WriteTxn txn not None, alarms):
         row = StoredAlarm(member=member, alarm=kind, flags=0)
         rows.append(bytes_of(kv_slice(<const uint8_t *>&row, sizeof(row))))
     txn.put(TREE_META, b"alarms", b"".join(rows))
+
+
+def require_index_checksums(WriteTxn txn not None):
+    """Makes a store whose key index is still empty give a checksum to each entry."""
+    txn.require_open()
+    txn.raise_if_failed(write_value(txn.txn, "unchecked", NULL, 0))

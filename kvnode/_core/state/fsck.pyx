@@ -64,13 +64,12 @@ from kvnode._core.mvcc.key_index cimport (
     IndexEntry,
     IndexIter,
     decode_hist_key,
-    entry_kv_bytes,
+    entry_mismatch,
     hist_key,
     index_get,
     iter_close,
     iter_init,
     iter_next,
-    size_code,
 )
 from kvnode._core.mvcc.lease_keys cimport LEASE_KEY_BYTES, decode_lease_entry, lease_entry
 from kvnode._core.mvcc.meta_values cimport StoredCompaction, read_compaction
@@ -183,31 +182,6 @@ cdef bint must_pause(CheckedStep step) noexcept nogil:
 
 cdef int pause_at(CheckedStep step, kv_slice key) except -1 with gil:
     step.after = bytes_of(key)
-
-
-cdef const char *compare_head(
-    const Record *record, const KeyValue *kv, const IndexEntry *entry
-) noexcept nogil:
-    """Returns how an index entry differs from its record, or NULL if they agree."""
-    cdef bint is_tombstone = (record.flags & REC_TOMBSTONE) != 0
-    if is_tombstone != entry.is_tombstone:
-        return b"key tree and record disagree whether the key is deleted"
-    if record.depth != entry.depth:
-        return b"key tree and record disagree in depth"
-    if (
-        <uint64_t>kv.create_revision != entry.create
-        or <uint64_t>kv.version != entry.version
-        or <uint64_t>kv.lease != entry.lease
-    ):
-        return b"key tree and record disagree in create revision, version or lease"
-    # The size code is the value's length plus 1, or 0 if the entry does not have the length.
-    cdef bint wrong_code = not is_tombstone and entry.size_code != size_code(kv.value.n)
-    cdef bint wrong_size = (
-        entry.size_code != 0 and entry_kv_bytes(kv.key.n, entry) != record.kv_bytes
-    )
-    if wrong_code or wrong_size:
-        return b"key tree and record disagree in the value's length"
-    return NULL
 
 
 # ---- the cache ---------------------------------------------------------------------------------
@@ -328,8 +302,8 @@ cdef int check_record(CheckedStep step, kv_slice at, Record *record) except -1 n
         report(step, at, b"record is newer than its key's entry in the key tree")
     elif entry.mod_main == record.main and entry.mod_sub == record.sub:
         step.heads += 1
-        if compare_head(record, &kv, &entry) != NULL:
-            report(step, at, compare_head(record, &kv, &entry))
+        if entry_mismatch(&entry, record, &kv) != NULL:
+            report(step, at, entry_mismatch(&entry, record, &kv))
     if read_stamp(step.txn, record.main, &record.stamp, &stamp) != STATUS_OK:
         report(step, at, b"record's author or message is missing or corrupt (CRC)")
     # Check 3. A predecessor above the compact revision must exist. An older one is still needed if
@@ -416,8 +390,8 @@ cdef int check_entry(CheckedStep step, kv_slice key, const IndexEntry *entry) ex
         # The record has only one chunk. Larger ones are compared only by `check_record`.
         if decode_kv(record.kv.p, record.kv.n, &kv) != CODE_OK:
             report(step, key, b"the key's latest record holds no KeyValue message")
-        elif compare_head(&record, &kv, entry) != NULL:
-            report(step, key, compare_head(&record, &kv, entry))
+        elif entry_mismatch(entry, &record, &kv) != NULL:
+            report(step, key, entry_mismatch(entry, &record, &kv))
 
 
 cdef bint scan_keys(CheckedStep step, kv_slice start, uint64_t count_max) except -1 nogil:

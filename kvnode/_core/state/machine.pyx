@@ -76,6 +76,7 @@ from kvnode._core.mvcc.meta_values cimport (
     read_alarms,
     read_compaction,
     read_heads,
+    read_layout_format,
     read_number,
     write_applied,
     write_compaction,
@@ -118,6 +119,7 @@ from kvnode._core.state.outboxes cimport (
     outboxes_free,
     outboxes_reset,
 )
+from kvnode._core.state.index_checksums cimport add_checksums
 from kvnode._core.state.outcomes cimport outcome_requests, put_results
 from kvnode._core.state.requests cimport (
     ALARM_CORRUPT,
@@ -405,6 +407,7 @@ cdef int apply_batch(MachineState *machine, const uint8_t *p, size_t n) except -
     if rc != ITEM_READ:
         return refuse_entry(machine, p, n, envelope_code(rc))
     machine.executor.format = envelope_format(p)
+    machine.executor.writer.format = max(machine.executor.writer.format, machine.executor.format)
     while envelope_next_group(&reader, &left, &group) == ITEM_READ:
         apply_group(machine, &group)
 
@@ -503,6 +506,7 @@ cdef int load_state(MachineState *machine) except -1:
         kv_put_bytes(&executor.alarms, alarms.p, alarms.n)
         check_memory(executor.alarms.err)
         alarms_changed(executor)
+    must(read_layout_format(writer.txn, &writer.format))
     must(intervals_load(&writer.intervals, writer.txn))
     sessions_load(&executor.sessions, writer.txn)
 
@@ -721,6 +725,24 @@ cdef class Machine:
             self.fail(error, f"collecting garbage at revision {machine.gc_progress.cursor_main}")
         cdef bint more = gc_pending(&machine.gc_progress, limit)
         meter_freed(machine.started_ns, deleted, more)
+        return more
+
+    def add_checksums(self, uint64_t keys_max, uint64_t work_max=0):
+        """Runs one step of state/index_checksums. Returns whether more is left.
+
+        FORMAT_INDEX_CHECKSUMS must be in force. Errors: as for `apply`.
+        """
+        cdef MachineState *machine = &self.state
+        cdef bint more
+        self.require_alive()
+        try:
+            with nogil:
+                start(machine)
+                more = add_checksums(&machine.executor.writer, keys_max, work_max)
+                must(commit(machine))
+        except BaseException as error:
+            abort(machine)
+            self.fail(error, "adding checksums to the key index")
         return more
 
     @property

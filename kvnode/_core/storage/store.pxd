@@ -32,6 +32,9 @@ cdef enum Status:
 
 cdef enum:
     ST_KEY_MAX = 511
+    # A store on disk protects a value of TREE_KEYS or TREE_TAILS with a CRC if it starts with this
+    # byte. Once the value "unchecked" in TREE_META is empty, it takes any other for corrupt.
+    CHECKED_TAG = 0xFF
 
 # `make data-rewrite` generates this section from base/trees.py.
 # trees: begin

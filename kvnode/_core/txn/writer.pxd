@@ -1,6 +1,6 @@
 """Declarations of writer.pyx. Failures raise (see records.pxd)."""
 
-from libc.stdint cimport int64_t, uint32_t, uint64_t
+from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 
 from kvnode._core.bytes.buf cimport kv_buf, kv_load_u32, kv_put_bytes, kv_put_u32, kv_slice
 from kvnode._core.codec.kv_messages cimport DeleteReq, PutReq, RangeReq, RespHeader
@@ -22,6 +22,7 @@ ctypedef struct StampSource:
 
 ctypedef struct KeyWriter:
     StoreTxn txn
+    uint8_t format  # the newest one known to be in force; it chooses only the layout on disk
     int64_t revision  # of the last completed request that wrote
     uint32_t sub  # records written by the current request
     uint64_t hash  # state hash

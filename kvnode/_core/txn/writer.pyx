@@ -225,7 +225,9 @@ cdef bint write_key(
         if tombstone and not find_live(writer, kv.key, old):
             return False
         stamp_revision(writer)
-    if not write_version(writer.txn, kv, writer.sub, tombstone, &writer.stamp, old, &crc):
+    if not write_version(
+        writer.txn, kv, writer.sub, tombstone, &writer.stamp, writer.format, old, &crc
+    ):
         if checks_invariants:
             invariant(writer.sub != 0, "writer 5")  # or else an author was stored for nothing
         return False

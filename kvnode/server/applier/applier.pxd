@@ -25,7 +25,7 @@ cdef class Applier:
     cdef public object stall_counted_at_us, waiting_since_us, backlog_wait_us_max
     cdef public bint report_scheduled
     cdef public object config, loop, io, incarnation, database, compact_revision
-    cdef public object server, consensus, defrag, copier, scrub, flush_fd
+    cdef public object server, consensus, defrag, copier, checksums, scrub, flush_fd
 
     cpdef send_lease_changes(self)
     cpdef publish_applied(self)

@@ -5,6 +5,7 @@ The periodic scrub is an hour away in all these tests, so only a priority scrub 
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 from collections.abc import Iterator
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvnode import Client, put, version
+from kvnode._core.bytes.crc32c import crc32c
 from kvnode.base.errors import KvnodeError
 from kvnode.base.limits import MIB
 from kvnode.base.trees import TREE_KEYS
@@ -25,7 +27,6 @@ from tests.cluster.versions.builds import NEW
 from tests.faults.disk.disk_faults import fill, small_disk, why_not
 from tests.oracle import key_index
 from tests.support.faults.corruption import REFUSAL, database_file, member_id, page, refusal
-from tests.support.faults.flipped_bits import flip
 from tests.support.files.live_database import read_database, wait_flushed
 from tests.support.servers.catch_up import (
     FLAGS,
@@ -66,12 +67,17 @@ def start(cluster: Cluster) -> list[Node]:
 
 
 def corrupt_index(node: Node, key: bytes = KEY) -> None:
-    """Flips one bit of a key in the index, so that the member takes the key for absent."""
+    """Renames a key in the index, so that the member takes the key for absent.
+
+    The entry gets a valid CRC, as in a page that is in the wrong place.
+    """
     wait_flushed(node)
-    entry = key + read_database(node, lambda txn: txn.get(TREE_KEYS, key))
-    path = database_file(node)
-    while (at := path.read_bytes().find(entry)) >= 0:
-        flip(path, at + len(key) - 1, bit=1)
+    value = read_database(node, lambda txn: txn.get(TREE_KEYS, key))
+    renamed = key[:-1] + bytes([key[-1] ^ 2]) + value
+    with database_file(node).open("r+b") as file:
+        for found in re.finditer(re.escape(key + value), file.read()):
+            file.seek(found.start())
+            file.write(renamed + crc32c(renamed).to_bytes(4, "little"))
     assert read_database(node, lambda txn: txn.get(TREE_KEYS, key)) is None
 
 
@@ -192,7 +198,8 @@ def test_two_copies_of_an_entry_without_a_record_do_not_outvote_a_healthy_member
             database = open_for_write(database_file(node).parents[1])
             with database.store.begin_write() as txn:
                 entry = key_index.decode(txn.get(TREE_KEYS, KEY))
-                txn.put(TREE_KEYS, KEY, key_index.encode(entry._replace(sub=1, version=7)))
+                wrong = key_index.encode(entry._replace(sub=1, version=7))
+                txn.put(TREE_KEYS, KEY, key_index.CHECKED + wrong)
                 txn.commit()
             database.close_clean()
         cluster.start()

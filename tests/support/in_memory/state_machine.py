@@ -176,6 +176,7 @@ def contents(store: Store) -> dict[str, object]:
     with store.begin_read() as txn:
         meta, texts = dict(txn.items(TREE_META)), dict(txn.items(TREE_STAMPS))
         meta["compact"] = meta.pop(b"compact", b"")[:8]
+        meta.pop(b"unchecked", None)
         # The depth, and how much of a long key is stored, may vary by member.
         keys = [
             (stored.start[:510], stored.entry._replace(depth=0))

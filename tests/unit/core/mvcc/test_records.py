@@ -33,6 +33,11 @@ def entries(txn: WriteTxn) -> list[tuple[bytes, bytes]]:
     return list(txn.items(REVS))
 
 
+def first_version(revision: int, kv: bytes, format: int) -> oracle.Record:
+    has_page_chunks = format >= 4 and len(kv) > 1978
+    return oracle.Record(revision, 0, 0, 1, (0, 0), kv, version=2 if has_page_chunks else 1)
+
+
 def test_the_documented_example() -> None:
     with MemStore().begin_write() as txn:
         key_index_probe.write(txn, 2, 0, b"a", b"1")
@@ -46,12 +51,13 @@ def test_the_documented_example() -> None:
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("key_size", [1, 510, 4096])
-def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
+@pytest.mark.parametrize("format", [3, 4])
+def test_encoding_matches_the_reference(size: int, key_size: int, format: int) -> None:
     key, value = noise(key_size, 2), noise(size)
     with MemStore().begin_write() as txn:
-        crc = key_index_probe.write(txn, 9, 0, key, value, lease=1 << 40)
+        crc = key_index_probe.write(txn, 9, 0, key, value, lease=1 << 40, format=format)
         kv = oracle.key_value(key, 9, 9, 1, value, 1 << 40)
-        want, want_crc = oracle.encode(oracle.Record(9, 0, 0, 1, (0, 0), kv))
+        want, want_crc = oracle.encode(first_version(9, kv, format))
         assert entries(txn) == want
         assert crc == want_crc
         assert oracle.decode(want).kv == kv
@@ -59,15 +65,17 @@ def test_encoding_matches_the_reference(size: int, key_size: int) -> None:
         assert key_index_probe.read(txn, 10) is None
 
 
-def test_every_size_around_the_ends_of_chunks() -> None:
+@pytest.mark.parametrize("format", [3, 4])
+def test_every_size_around_the_ends_of_chunks(format: int) -> None:
     data = noise(70_000)
     with MemStore().begin_write() as txn:
-        for end in (1978, 2568, 4044, 4044 + 618, 4044 + 2568, 8140, 65484):
+        for end in (1978, 2568, 4044, 4044 + 618, 4044 + 2568, 8140, 2 * 4076 + 2568, 65484):
             for size in range(end - 60, end + 30):
                 key = b"%d" % size
-                key_index_probe.write(txn, size, 0, key, data[:size])
+                key_index_probe.write(txn, size, 0, key, data[:size], format=format)
                 kv = oracle.key_value(key, size, size, 1, data[:size])
-                want, _ = oracle.encode(oracle.Record(size, 0, 0, 1, (0, 0), kv))
+                want, _ = oracle.encode(first_version(size, kv, format))
+                assert format < 4 or max(len(chunk) for _, chunk in want) <= 4096 - 16
                 assert list(txn.items(REVS, want[0][0])) == want
                 assert key_index_probe.read(txn, size) == (0, 1, 0, 0, kv)
 
@@ -150,7 +158,7 @@ def with_crc(body: bytes) -> bytes:
 @pytest.mark.parametrize(
     "change",
     [
-        {"version": 2},
+        {"version": 3},
         {"flags": 4},
         {"flags": 128},
         {"depth": 64},
