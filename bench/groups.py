@@ -163,6 +163,7 @@ FOR_DEVELOPERS = {
     ),
     "cached_gets": Group("Production set-up: the GETs of Kubernetes", [production.cached_gets]),
     "mass_delete": Group("One member: large puts after a mass delete", [storage.after_mass_delete]),
+    "large_values": Group("One member: values of 5 kB to 1 MB", [storage.large_values]),
     "puts": Group("Without TLS: puts", [requests.puts]),
     "bulk": Group("Bulk writes to a million keys, without a watch", [requests.native_batches]),
     "compaction": Group(

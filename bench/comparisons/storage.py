@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import time
 from collections.abc import Iterator
@@ -38,6 +39,9 @@ from tests.support.waiting import wait_until
 
 IDLE_SECONDS = 3.0  # several flush intervals
 IDLE_CPU_MS = 100.0  # an idle server takes less in that time
+LARGE_VALUE_KILOBYTES = 5, 9, 30, 100, 1000
+LARGE_VALUES_BYTES = 100 * MIB  # of each size
+LIST_REPEATS = 3
 RESTORE_FLAGS = "--data-dir", "--name", "--initial-cluster", "--initial-advertise-peer-urls"
 
 
@@ -127,6 +131,33 @@ def after_mass_delete(options: Options) -> Iterator[Row]:
         yield Row(f"CPU time for a put of 9 kB, {when}", "µs", *cpu_us, higher=False)
 
 
+def large_values(options: Options) -> Iterator[Row]:
+    """Measures values that are stored in several chunks. A put's CPU time includes its flush."""
+    options = replace(options, node_flags=("--flush-interval=1s", *options.node_flags))
+
+    def measure(name: str) -> dict[str, float]:
+        costs = {}
+        with running(options, name) as side, side.target.client() as client:
+            for kilobytes in LARGE_VALUE_KILOBYTES:
+                value = os.urandom(1000 * kilobytes)
+                keys = [f"{kilobytes}/{n:08d}" for n in range(LARGE_VALUES_BYTES // len(value))]
+                per_request = min(100, max(1, MIB // len(value)))
+                before = side.cpu_ms()
+                _write(client, (put(key, value) for key in keys), per_request)
+                written = _cpu_ms_when_idle(side)
+                for start in LIST_REPEATS * keys[::per_request]:
+                    client.range(start, f"{kilobytes}0", limit=per_request)
+                listed_ms = (side.cpu_ms() - written) / LIST_REPEATS
+                costs[f"a put of {kilobytes:,} kB"] = 1000 * (written - before) / len(keys)
+                costs[f"listing a value of {kilobytes:,} kB"] = 1000 * listed_ms / len(keys)
+        return costs
+
+    results = alternate(options.rounds, SIDES, measure)
+    for what in results[0][0]:
+        cpu_us = ([costs[what] for costs in own] for own in results)
+        yield Row(f"CPU time for {what}", "µs", *cpu_us, higher=False)
+
+
 def _cpu_ms_when_idle(side: Side) -> float:
     """Waits for the end of background work, such as the removal of a defragmented file."""
 
@@ -139,8 +170,8 @@ def _cpu_ms_when_idle(side: Side) -> float:
     return side.cpu_ms()
 
 
-def _write(client: Client, operations: Iterator[Operation]) -> None:
-    while some := list(islice(operations, 100)):
+def _write(client: Client, operations: Iterator[Operation], per_request: int = 100) -> None:
+    while some := list(islice(operations, per_request)):
         client.txn(then=some)
 
 
