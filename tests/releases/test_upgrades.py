@@ -15,7 +15,6 @@ from tests.support.files.live_database import read_database
 from tests.support.files.other_lmdb import unpack_release
 from tests.support.paths import DATA
 from tests.support.servers.node import Node
-from tests.support.waiting import wait_until
 
 
 def login(node: Node) -> tuple[str, str]:
@@ -36,5 +35,6 @@ def test_one_upgrade_leads_from_any_format_to_the_newest(
         assert format_in_force() == before
         assert run(["upgrade", "finish", *login(node)]) == 0
         assert format_in_force() == FORMAT
-        wait_until(lambda: read_database(node, lambda txn: txn.get(TREE_META, b"unchecked")) == b"")
     node.fsck()
+    # So small an index gets all its checksums at once.
+    assert read_database(node, lambda txn: txn.get(TREE_META, b"unchecked")) == b""

@@ -79,7 +79,7 @@ def test_what_it_does_not_copy_may_be_corrupt(
 
 def test_the_wal_is_not_applied_to_a_corrupt_index(sample: Sample, tmp_path: Path) -> None:
     save_stopped(str(sample.data_dir), tmp_path / "intact.db")
-    flip(sample.database, sample.find("keys", b"c", b"\x01\x04"), 0)
+    flip(sample.database, sample.find("keys", b"c", b"\xff\x01\x04"), 0)
     save_stopped(str(sample.data_dir), tmp_path / "s.db")
     assert Contents.of(tmp_path / "s.db") == Contents.of(tmp_path / "intact.db")
 
