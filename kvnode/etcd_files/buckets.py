@@ -210,7 +210,7 @@ def fill_store(
 
     A nonzero `bump` raises the revision by that much and compacts up to it, so the history is not
     even written. A nonzero `upto` rolls the keys back to that revision. Leases, users and alarms
-    are never rolled back.
+    are never rolled back, but a key's lease that has ended since gets ENDED_LEASE_SECONDS.
     `changes` continue the file's revisions. `drops_fences` leaves out the alarms of `read_fences`.
     Blocking. Errors: CorruptionError, DiskError, CallerError, OSError.
     """

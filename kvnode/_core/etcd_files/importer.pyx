@@ -29,6 +29,7 @@ from kvnode._core.codec.bucket_keys cimport (
     etcd_record_name,
     is_tombstone_name,
     key_of_session_name,
+    main_of_name,
 )
 from kvnode._core.codec.changes cimport EncodedEvent, next_change
 from kvnode._core.codec.kv_messages cimport KeyValue, decode_kv
@@ -88,6 +89,7 @@ from kvnode._core.storage.store_txn cimport WriteTxn
 from kvnode._core.txn.state_hash cimport fold_crc
 from kvnode._core.txn.writer cimport KeyWriter, writer_free, writer_init
 
+from kvnode._core.lease.leases import count_attached
 from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.limits import ENDED_LEASE_SECONDS, MISSING_LEASE_SECONDS
 from kvnode.base.trees import BUCKETS
@@ -138,7 +140,7 @@ cdef class ChangeWalk:
     cdef int64_t first, last, revision
     cdef uint64_t sub
     cdef uint8_t name[ETCD_REVISION_BYTES + 1]
-    cdef dict leases  # the TTL in seconds by ID; 0 if the archiver never learned it
+    cdef dict leases  # the TTL in seconds by ID; 0 if it is unknown
 
     def __cinit__(self, files):
         self.files = iter(files)
@@ -207,6 +209,7 @@ cdef class Importer:
     cdef ChangeWalk changes  # is read instead of `walk` if that is None
     cdef uint64_t revision  # the newest revision read, even if its records were skipped
     cdef uint64_t upto  # the last revision to import; UINT64_MAX for all
+    cdef dict replaced  # by missing lease, the positions of its keys that change after `upto`
 
     def __cinit__(self, Store store not None, key_file, HistoryFilter history not None):
         self.history = history
@@ -233,6 +236,9 @@ cdef class Importer:
         self.changes = ChangeWalk(changes)
         self.add_bucket(None, Importer.add_record)
         file.progress("indexing", 0, None)
+        self.write_index()
+        if self.revision > self.upto:
+            self.find_ended_leases(file)
         self.finish_records()
         self.add_bucket(file.walk(BUCKETS[TREE_SESSIONS]), Importer.add_session)
         return self.revision, self.writer.hash
@@ -247,11 +253,11 @@ cdef class Importer:
         self.upto = UINT64_MAX
         self.changes = RecordWalk(records)
         self.add_bucket(None, Importer.add_record)
+        self.write_index()
         self.finish_records()
 
     cdef finish_records(self):
-        """Writes everything that is derived from the records."""
-        self.write_index()
+        """Writes what is derived from the records and their index."""
         with self.begin() as txn:
             if not self.add_missing_leases():
                 raise DiskError("cannot store the leases")
@@ -449,11 +455,43 @@ cdef class Importer:
             fold_crc(&writer.hash, crc)
         return rc
 
+    cdef find_ended_leases(self, BoltReader file):
+        """Notes the leases that keys had at `upto`, and that ended before the file was written.
+
+        The file lacks such a lease, and all of its keys have a later record. If a key has none,
+        etcd has lost the lease instead.
+        """
+        self.replaced = {}
+        self.add_bucket(file.walk(BUCKETS[TREE_REVS]), Importer.note_later_record)
+        with self.begin() as txn:
+            for id, positions in self.replaced.items():
+                if count_attached(txn, id, len(positions) + 1) == len(positions):
+                    self.changes.leases[id] = 0
+
+    cdef Status note_later_record(self, kv_slice name, kv_slice value) except STATUS_RAISED nogil:
+        cdef KeyValue kv
+        cdef IndexEntry entry
+        cdef Lease lease
+        if main_of_name(name) <= self.upto:
+            return STATUS_OK
+        if decode_kv(value.p, value.n, &kv) != CODE_OK:
+            return STATUS_CORRUPT
+        if kv.key.n == 0:  # as in `add_record`
+            return STATUS_OK
+        cdef Status rc = index_get(self.writer.txn, kv.key, &entry)
+        if rc == STATUS_OK and entry.lease:
+            rc = lease_get(self.writer.txn, <int64_t>entry.lease, &lease)
+            if rc == STATUS_NOT_FOUND:
+                with gil:
+                    positions = self.replaced.setdefault(<int64_t>entry.lease, set())
+                    positions.add((entry.mod_main, entry.mod_sub))
+        return STATUS_OK if rc == STATUS_NOT_FOUND else rc
+
     cdef bint add_missing_leases(self) except -1:
         """Creates the leases that keys refer to but the file lacks. Returns False on failure.
 
-        etcd keeps such keys forever, so these leases get the maximum TTL, unless the changes say
-        more about them.
+        etcd keeps the keys of a lost lease forever, so it gets the maximum TTL. The other leases
+        are in `changes.leases`.
         """
         cdef const kv_store *ops = self.writer.txn.ops
         cdef uint8_t space[LEASE_KEY_BYTES]
@@ -483,7 +521,7 @@ cdef class Importer:
         cdef Lease lease = Lease(ttl=MISSING_LEASE_SECONDS, remaining=0)
         cdef Lease stored
         cdef Status rc = lease_get(self.writer.txn, id, &stored)
-        # None means that no change names this lease, and 0 that the archiver never learned its TTL.
+        # None means that no change names this lease, and 0 that its TTL is unknown.
         ttl = self.changes.leases.get(id)
         granted_again = rc == STATUS_OK and ttl is not None and ttl > 0
         if rc != STATUS_NOT_FOUND and not granted_again:
