@@ -31,6 +31,7 @@ from kvnode.backup.snapshot_backup import NO_KEY, auth_epoch
 from kvnode.base.auth_epoch import auth_revision_of, is_enabled_in
 from kvnode.base.codes import Code, Kind
 from kvnode.base.errors import CorruptionError, RequestError
+from kvnode.base.files.atomic_file import optional_folder_fsync
 from kvnode.base.files.folders import scratch, temporary_folder
 from kvnode.base.limits import QUOTA_BYTES_DEFAULT, REVISION_BUMP
 from kvnode.client.client import Client
@@ -107,6 +108,7 @@ def compare(lineages: Lineages, name: str, client: Client) -> RestoreTestResult:
         why_not_users = "only root may read them"
     now = client.range(NO_KEY).header
     with (
+        optional_folder_fsync(),
         scratch() as live,
         tempfile.TemporaryDirectory(dir=temporary_folder("/var/tmp", "/tmp") or None) as folder,
     ):

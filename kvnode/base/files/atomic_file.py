@@ -13,13 +13,15 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from pathlib import Path
 from typing import BinaryIO
 
-from kvnode.base.files.safe_paths import Location, closing_fd, locate
+from kvnode.base.files.safe_paths import NO_FOLDER_FSYNC, Location, closing_fd, locate
 
 PART = ".part"
 _NAME_CHARACTERS = 50  # of up to 4 bytes each, so that a unique name fits into 255 bytes
+_needs_folder_fsync = ContextVar("needs_folder_fsync", default=True)
 
 
 @contextmanager
@@ -76,8 +78,10 @@ def atomic_file(
             if isinstance(error, OSError) and error.filename == name:
                 error.filename = str(target.path)
             raise
-        if sync_folder:
+        if sync_folder and shared:
             target.sync_folder()
+        elif sync_folder:
+            fsync_dir(target.path.parent)
 
 
 def _hidden_start(target: Location, suffix: str) -> str:
@@ -162,12 +166,29 @@ def private(path: str | Path, flags: int) -> int:
 
 
 def fsync_dir(path: str | Path) -> None:
-    """Makes the names in a folder durable."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    """Makes the names in a node's folder durable. Errors: OSError, also if its mount can't."""
+    with closing_fd(os.open(path, os.O_RDONLY | os.O_DIRECTORY)) as fd:
+        try:
+            os.fsync(fd)
+        except OSError as error:
+            if error.errno not in NO_FOLDER_FSYNC:
+                raise
+            if _needs_folder_fsync.get():
+                text = "this mount can't fsync a directory, which a node needs; use another one"
+                raise OSError(error.errno, text, str(path)) from None
+
+
+@contextmanager
+def optional_folder_fsync() -> Iterator[None]:
+    """Lets a tool run a node's storage code on a mount that has no fsync for folders.
+
+    Such a mount may hold a copy of a data directory. It applies to this thread, during the block.
+    """
+    token = _needs_folder_fsync.set(False)
     try:
-        os.fsync(fd)
+        yield
     finally:
-        os.close(fd)
+        _needs_folder_fsync.reset(token)
 
 
 def fsync_parents(path: str | Path) -> None:

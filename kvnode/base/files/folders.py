@@ -3,13 +3,36 @@
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 from typing import BinaryIO, cast
 
+from kvnode.base.errors import ArgumentError
 from kvnode.base.system.system_calls import memfd_create
+from kvnode.base.text.log_text import hide_passwords
 
 LOST_AND_FOUND = "lost+found"
 """A new ext4 volume has this folder. Usually only root can read it."""
+
+_TIME_OF_DAY = r"\d\d(:\d\d)+(?!\d)"
+_REMOTE = r"""(?ix)
+      [^/]*:                        # s3:bucket, host:folder
+    | .*://
+    | (s3|gs|az|https?)?// | \\\\   # s3//bucket, //server/share
+    | [^/]*\.(amazonaws\.com|googleapis\.com|windows\.net|cloudflarestorage\.com)(/|$)
+"""
+
+
+def require_local(path: str, alternative: str) -> None:
+    """Refuses a path that looks remote, because a copy that is meant to be there would stay here.
+
+    `alternative` is the advice for a user who meant another machine. Errors: ArgumentError.
+    """
+    if re.match(_REMOTE, re.sub(_TIME_OF_DAY, "", path)):
+        raise ArgumentError(
+            f"{hide_passwords(path)} looks remote: {alternative}. For a local path, begin with ./ "
+            "or a single /"
+        )
 
 
 def names_in(folder: str | os.PathLike[str]) -> set[str]:

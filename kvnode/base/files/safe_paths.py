@@ -24,6 +24,9 @@ from typing import NamedTuple
 _LINKS_MAX = 40  # as in Linux
 _SEARCH = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY  # needs no right to list the folder
 
+NO_FOLDER_FSYNC = errno.EINVAL, errno.ENOTSUP
+"""The answers of a mount that has no fsync for folders, such as some of SMB and FUSE."""
+
 _PathName = str | os.PathLike[str]
 
 
@@ -73,9 +76,13 @@ class Location(NamedTuple):
             return os.dup(fd)
 
     def sync_folder(self) -> None:
-        """Makes the names in the folder durable. Errors: OSError."""
+        """Makes the names in the folder durable, if its mount can do that. Errors: OSError."""
         with closing_fd(os.open(".", os.O_RDONLY, dir_fd=self.folder)) as fd:
-            os.fsync(fd)
+            try:
+                os.fsync(fd)
+            except OSError as error:
+                if error.errno not in NO_FOLDER_FSYNC:
+                    raise
 
 
 @contextmanager

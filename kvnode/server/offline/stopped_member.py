@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from kvnode.base.files.atomic_file import optional_folder_fsync
 from kvnode.base.files.safe_paths import Location, closing_fd, open_file
 from kvnode.server.bootstrap.data_directory import ROOT_UID, open_data_dir
 from kvnode.server.process import NodeLayout
@@ -24,7 +25,7 @@ from kvnode.server.process import NodeLayout
 def stopped_member(layout: NodeLayout) -> Iterator[None]:
     """Locks the data directory, and keeps it usable for its node. Errors: KvnodeError, OSError."""
     had_lock = os.path.lexists(layout.lock)
-    with closing_fd(open_data_dir(layout.data)), ExitStack() as stack:
+    with optional_folder_fsync(), closing_fd(open_data_dir(layout.data)), ExitStack() as stack:
         owner = os.stat(layout.member)
         if os.geteuid() == ROOT_UID and owner.st_uid != ROOT_UID:
             if not had_lock:
