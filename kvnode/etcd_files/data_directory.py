@@ -76,7 +76,7 @@ class EtcdMember:
 
     def __init__(self, path: str, wal_dir: str = "") -> None:
         self.path = path
-        snap, wal = etcd_folders(path, wal_dir)
+        self.folders = snap, wal = etcd_folders(path, wal_dir)
         if is_running(snap, wal):
             raise CallerError(f"{path} is in use by a running etcd: stop it first")
         self.source = EtcdDatabaseFile(snap / "db")

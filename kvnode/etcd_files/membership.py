@@ -21,8 +21,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -30,7 +30,7 @@ from typing import Any
 from kvnode._core.bytes.crc32c import crc32c
 from kvnode._core.etcd_files.bolt_reader import BoltReader
 from kvnode.base.errors import CallerError, CorruptionError
-from kvnode.base.wire.protobuf_wire import MessageType
+from kvnode.base.wire.protobuf_wire import MessageType, NamedFields
 from kvnode.etcd_files.buckets import decode_member, read_members
 from kvnode.etcd_files.wal import ENTRY_CONF_CHANGE, ENTRY_NORMAL, EtcdEntry, read_log, read_message
 from kvnode.etcd_snapshot.meta_bucket import read_roles
@@ -44,7 +44,8 @@ _UPDATE = 2
 _ADD_LEARNER = 3
 _MALFORMED = ValueError, KeyError, TypeError, AttributeError, RecursionError
 
-V2_REQUEST = MessageType(method=2, path=3, value=4)  # etcdserverpb.Request
+V2_REQUEST = MessageType(method=2, path=3, value=4, dir=5, prev_value=6, prev_index=7, recursive=12)
+"""etcdserverpb.Request"""
 _CONF_CHANGE = MessageType(type=2, node_id=3, context=4)  # raftpb.ConfChange
 _SNAPSHOT_FILE = MessageType(crc=1, data=2)  # snappb.Snapshot
 _RAFT_SNAPSHOT = MessageType(data=1, metadata=2)  # raftpb.Snapshot
@@ -147,19 +148,24 @@ def from_database(file: BoltReader) -> EtcdMembership:
     return members
 
 
+def snapshot_files(snap: Path) -> dict[int, Path]:
+    """Returns the `.snap` files in a folder, by the index of their last entry. Errors: OSError."""
+    return {
+        int(match[1], 16): path
+        for path in snap.iterdir()
+        if (match := _SNAPSHOT.fullmatch(path.name))
+    }
+
+
 def from_v2_store(snap: Path, wal: Path, index: int, copy: EtcdMembership) -> EtcdMembership | None:
     """Returns the members as of entry `index`, as etcd 3.5 finds them. `copy` is the database's.
 
     Returns None if no snapshot and WAL reach that entry. Errors: CallerError, OSError.
     """
-    files = {
-        int(match[1], 16): path
-        for path in snap.iterdir()
-        if (match := _SNAPSHOT.fullmatch(path.name))
-    }
+    files = snapshot_files(snap)
     for start in sorted({0, *(at for at in files if at <= index)}, reverse=True):
         with suppress(CorruptionError):  # etcd also falls back to an older snapshot
-            members = _read_snapshot(files[start]) if start else EtcdMembership()
+            members = _members_in(files[start]) if start else EtcdMembership()
             entries = read_log(wal, start, wanted=_is_about_members).entries[: index - start]
             if start + len(entries) == index:
                 for entry in entries:
@@ -172,29 +178,38 @@ def _is_about_members(entry: EtcdEntry) -> bool:
     return entry.type != ENTRY_NORMAL or bool(_ATTRIBUTES.search(entry.data, 0, 100))
 
 
-def _children(node: Any, *path: str) -> dict[str, Any]:
+def children(node: Any, *path: str) -> dict[str, Any]:
     """Returns the contents of a folder of the v2 store, or nothing if it is missing."""
     for name in path:
-        node = _children(node).get(name, {})
+        node = children(node).get(name, {})
     return node.get("Children") or {}
 
 
-def _read_snapshot(path: Path) -> EtcdMembership:
+@contextmanager
+def open_v2_store(path: Path) -> Iterator[tuple[Any, NamedFields]]:
+    """Yields the root of a `.snap` file's v2 store, and its raftpb.SnapshotMetadata.
+
+    Errors: CorruptionError, also if the block fails on a malformed store; OSError.
+    """
     outer = read_message(path.read_bytes(), _SNAPSHOT_FILE)
     if crc32c(outer.string("data")) != outer.integer("crc"):
         raise CorruptionError("the snapshot is corrupt", str(path))
     snapshot = read_message(outer.string("data"), _RAFT_SNAPSHOT)
-    members = EtcdMembership()
+    metadata = read_message(snapshot.string("metadata"), _SNAPSHOT_METADATA)
     try:
-        root = json.loads(snapshot.string("data"))["Root"]
-        for name, node in _children(root, "0", "members").items():
-            row = _member_of(int(name, 16), *(child["Value"] for child in _children(node).values()))
-            members.rows[row.id] = row
-        for name in _children(root, "0", "removed_members"):
-            members.removed.add(_member_of(int(name, 16)).id)
+        yield json.loads(snapshot.string("data"))["Root"], metadata
     except _MALFORMED as error:
         raise CorruptionError(f"the v2 store is malformed ({error})", str(path)) from None
-    metadata = read_message(snapshot.string("metadata"), _SNAPSHOT_METADATA)
+
+
+def _members_in(path: Path) -> EtcdMembership:
+    members = EtcdMembership()
+    with open_v2_store(path) as (root, metadata):
+        for name, node in children(root, "0", "members").items():
+            row = _member_of(int(name, 16), *(child["Value"] for child in children(node).values()))
+            members.rows[row.id] = row
+        for name in children(root, "0", "removed_members"):
+            members.removed.add(_member_of(int(name, 16)).id)
     roles = read_message(metadata.string("conf_state"), _CONF_STATE)
     members.set_roles(roles.integers("voters"), roles.integers("learners"))
     return members

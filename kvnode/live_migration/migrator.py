@@ -43,6 +43,7 @@ from kvnode.base.errors import CallerError, CorruptionError
 from kvnode.base.failpoint import hit
 from kvnode.client.client import Client
 from kvnode.etcd_files.data_directory import etcd_folders, is_running
+from kvnode.etcd_files.v2_keys import refuse_v2_keys
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry
 from kvnode.etcd_files.wal_tail import LogGapError, WalTail, read_owner
 from kvnode.live_migration.comparison import Comparer
@@ -100,6 +101,7 @@ class Options:
     stop_command: str
     quota_backend_bytes: int
     compare_every: float
+    drop_v2_keys: bool = False
 
     @cached_property
     def source_folders(self) -> tuple[Path, Path]:
@@ -123,6 +125,9 @@ def follow(options: Options, client: Client, say: Say) -> None:
         owner = snap.stat()  # The node will run as the owner of etcd's files.
         with directory.lock():
             if not directory.maybe_read(Setup):
+                # Later writes of such keys show in the WAL, and block the cutover.
+                if not options.drop_v2_keys and client.status().version.startswith("3.5."):
+                    refuse_v2_keys(snap, wal)
                 directory.admit_node(owner)
                 say("Importing the snapshot")
                 import_snapshot(directory, options.snapshot, wal, client, options.wal_dir)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from kvnode.base import failpoint
 from kvnode.base.errors import KvnodeError
 from kvnode.base.fence import MANUAL_FENCE, is_fence
+from kvnode.base.files.atomic_file import optional_folder_fsync
 from kvnode.cli.confirmation import YES, confirm
 from kvnode.cli.etcdctl.snapshot import (
     FOUNDING_CONFIGMAP,
@@ -57,6 +58,7 @@ _FLAGS = (
     ),
     *MEMBER_FLAGS,
     FOUNDING_CONFIGMAP,
+    switch("drop-v2-keys", "Migrate although etcd has keys of the v2 API, which are lost"),
     switch(
         "follow",
         "Live migration: replicate a running etcd member into --data-dir until the cutover",
@@ -139,7 +141,7 @@ def _convert(args: Args) -> None:
         raise Fault("--source-data-dir is missing", EXIT_ARGS, "give that of a stopped etcd")
     wal_dirs = [path for path in args.source_wal_dir.split(",") if path]
     # In a majority, the most up-to-date log by Raft's rule has every acknowledged write.
-    with best_of(sources, wal_dirs) as best:
+    with optional_folder_fsync(), best_of(sources, wal_dirs) as best:
         if args.initial_cluster:
             data_dir, identity = identity_from(args)
         else:
@@ -152,7 +154,12 @@ def _convert(args: Args) -> None:
                 )
             data_dir = args.data_dir or f"{identity.name}.kvnode"
         identity = migrate(
-            best, data_dir, identity, wal_dir=args.wal_dir, keeps_members=not args.initial_cluster
+            best,
+            data_dir,
+            identity,
+            wal_dir=args.wal_dir,
+            keeps_members=not args.initial_cluster,
+            drops_v2_keys=args.drop_v2_keys,
         )
         report_warnings(best.warnings())
         entries = len(best.log.entries)
@@ -303,7 +310,12 @@ _MODES = {
     "": _Mode(
         _convert,
         ("source_data_dir",),
-        ("source_wal_dir", FOUNDING_CONFIGMAP.name, *(flag.name for flag in MEMBER_FLAGS)),
+        (
+            "source_wal_dir",
+            "drop_v2_keys",
+            FOUNDING_CONFIGMAP.name,
+            *(flag.name for flag in MEMBER_FLAGS),
+        ),
     ),
     "follow": _Mode(
         _follow,
@@ -314,6 +326,7 @@ _MODES = {
             "snapshot",
             "stop_command",
             "compare_every",
+            "drop_v2_keys",
             "quota_backend_bytes",
         ),
     ),

@@ -24,11 +24,17 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
+from kvnode._core.etcd_files.summary import newest_revision
 from kvnode._core.state.machine import Machine
 from kvnode._core.storage.lmdb_store import LmdbStore
 from kvnode._core.storage.store_txn import WriteTxn
 from kvnode.base.errors import CallerError, DiskError
-from kvnode.base.files.atomic_file import fsync_dir, fsync_parents, rename_durably
+from kvnode.base.files.atomic_file import (
+    fsync_dir,
+    fsync_parents,
+    optional_folder_fsync,
+    rename_durably,
+)
 from kvnode.base.files.folders import names_in
 from kvnode.base.files.safe_paths import locate, work_folder
 from kvnode.base.integer_types import MemberID
@@ -38,6 +44,7 @@ from kvnode.config.loader import load_config
 from kvnode.etcd_files.buckets import fill_store, read_fences
 from kvnode.etcd_files.data_directory import EtcdMember
 from kvnode.etcd_files.replay import replay
+from kvnode.etcd_files.v2_keys import refuse_v2_keys
 from kvnode.etcd_files.wal import EtcdEntry
 from kvnode.etcd_files.without_history import ArchivedEvents
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
@@ -240,12 +247,18 @@ def restore(
     meta = read_meta(source.file)
     content = source.checksum() if check else source.digest()
     identity = _starting_with(identity, content.hex(), bump, upto)
+    # An old member that keeps a fence, or never ends a past lease, restores another state from the
+    # same file. Another cluster ID keeps such a member out (invariant 3).
     if read_fences(source.file):
-        # An old member that doesn't drop the fence restores another state from the same file.
-        # Another cluster ID keeps such a member out (invariant 3).
         identity = _starting_with(identity, "without fences")
+    if upto and upto < newest_revision(source.file):
+        identity = _starting_with(identity, "with ended leases")
     table = initial_members_of(identity)
-    with new_data_dir(data_dir, wal_dir) as layout, ThreadPoolExecutor(1) as background:
+    with (
+        optional_folder_fsync(),
+        new_data_dir(data_dir, wal_dir) as layout,
+        ThreadPoolExecutor(1) as background,
+    ):
         checked = background.submit(source.check) if check else None
 
         def fill(store: LmdbStore) -> None:
@@ -290,10 +303,18 @@ def identity_in(table: MemberTable, member: int, cluster: int) -> Identity:
 
 
 def migrate(
-    best: EtcdMember, data_dir: str, identity: Identity, *, keeps_members: bool, wal_dir: str = ""
+    best: EtcdMember,
+    data_dir: str,
+    identity: Identity,
+    *,
+    keeps_members: bool,
+    wal_dir: str = "",
+    drops_v2_keys: bool = False,
 ) -> Identity:
     """Creates `data_dir` for a member that continues a stopped etcd cluster, with its revisions,
     leases and history. The result and the errors are those of `restore`."""
+    if not best.meta.version and not drops_v2_keys:  # Only etcd 3.5 stores no version.
+        refuse_v2_keys(*best.folders)
     table = best.members
     if not keeps_members:
         table = initial_members_of(identity)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from urllib.request import Request, urlopen
 
 import pytest
 
-from kvnode.base.errors import RequestError
+from kvnode.base.errors import CallerError, RequestError
 from kvnode.base.limits import MIB
 from kvnode.cli.main import run
 from kvnode.client.client import Client
+from kvnode.config.node_config import Config
+from kvnode.etcd_files.data_directory import EtcdMember
+from kvnode.server.offline.auto_migration import migrate_in_place
 from tests.support.clients.users import FLAGS, Server
 from tests.support.migration.installation import RELEASES
 from tests.support.servers.etcd import Etcd, require
@@ -60,6 +63,50 @@ def test_a_client_of_the_v2_api_blocks_the_migration(tmp_path: Path) -> None:
         put_through_v2(cluster)
         status, output = machine.run("--finish", "--yes")
         assert status and "/service/leader" in output
+
+
+def test_keys_of_the_v2_api_are_dropped_only_on_request(tmp_path: Path) -> None:
+    with MigratingCluster(tmp_path, 1, OLDEST, "--enable-v2") as cluster:
+        (machine,) = cluster.machines
+        put_through_v2(cluster)
+        cluster.stop_writer()
+        cluster.etcd.compact(cluster.etcd.put("key", "v").revision)  # etcd commits its database
+        cluster.save_snapshot()
+        machine.migrator.begin()
+        status, output = machine.migrator.outcome()
+        assert status == 1 and "/service/leader" in output
+        machine.migrator.argv.append("--drop-v2-keys")
+        cluster.follow()
+        cluster.finish()
+        cluster.check_moved()
+
+
+@pytest.mark.parametrize("snapshot_count", [1, 1000], ids=["snap", "wal"])
+def test_an_offline_migration_refuses_keys_of_the_v2_api(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], snapshot_count: int
+) -> None:
+    etcd = Etcd(tmp_path / "etcd", "--enable-v2", f"--snapshot-count={snapshot_count}")
+    etcd.argv[0] = str(require(OLDEST))
+
+    def migrate_after(*requests: str) -> int:
+        with etcd:
+            for request in *requests, *["PUT empty?dir=true", "DELETE empty?dir=true"] * 2:
+                method, path = request.split()
+                url = f"http://{etcd.address}/v2/keys/{path}"
+                urlopen(Request(url, method=method), timeout=60).close()
+        return run(words)
+
+    words = ["migrate", f"--source-data-dir={tmp_path}/etcd", f"--data-dir={tmp_path}/new"]
+    assert migrate_after("PUT a/b?value=1", "PUT c?value=", "POST queue?value=1") == 1
+    assert "'/a/b', 3 in all" in capsys.readouterr().err and not (tmp_path / "new").exists()
+    with closing(EtcdMember(f"{tmp_path}/etcd")) as source:
+        (member,) = source.members.voters()
+    with pytest.raises(CallerError, match="--drop-v2-keys"):
+        migrate_in_place(Config(data_dir=f"{tmp_path}/etcd", name=member.name))
+    assert run([*words[:2], f"--data-dir={tmp_path}/dropped", "--drop-v2-keys"]) == 0
+    assert migrate_after("DELETE a/b", "DELETE queue?recursive=true") == 1
+    assert "'/c', 1 in all" in capsys.readouterr().err
+    assert migrate_after("DELETE c") == 0
 
 
 def test_a_key_whose_lease_is_missing_is_migrated_too(tmp_path: Path) -> None:
