@@ -83,7 +83,7 @@ def recover(args: Args) -> None:
 
 
 def _read_survivors(paths: list[str]) -> list[Survivor]:
-    """Reads the usable directories. The one with the most recent log is first. Errors: Fault."""
+    """Reads the directories. The one with the most recent log is first. Errors: Fault."""
     from kvnode.server.bootstrap.corruption import with_fitting_remedy
     from kvnode.server.offline.quorum_recovery import read_survivor
     from kvnode.server.process import NodeLayout
@@ -96,6 +96,11 @@ def _read_survivors(paths: list[str]) -> list[Survivor]:
             report(with_fitting_remedy(NodeLayout(path), f"{path}: not usable: {error}"))
     if not usable:
         raise Fault("no directory can be used", hint="give the data directory of a stopped member")
+    if len(usable) < len(paths):
+        raise Fault(
+            "a directory that can't be used may have newer writes than the others",
+            hint="remove the cause, or leave that directory out to recover without it",
+        )
     members = {survivor.member for survivor in usable}
     clusters = {survivor.cluster for survivor in usable}
     if len(members) < len(usable) or len(clusters) > 1:

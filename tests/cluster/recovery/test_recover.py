@@ -107,6 +107,8 @@ def test_survivor_continues_and_old_members_are_rejected(tmp_path: Path) -> None
         assert unattended.returncode == 5 and "pass --yes" in unattended.stderr
         two = recover(cluster, path, str(first.data_dir), "--yes")
         assert two.returncode == 128 and "a quorum: nothing is lost" in two.stderr
+        typo = recover(cluster, path, f"{first.data_dir}x", "--yes")
+        assert typo.returncode == 1 and "leave that directory out" in typo.stderr
         result = recover(cluster, path, "--yes")
         assert result.returncode == 0, result.stderr
         survivor.start()
