@@ -24,6 +24,7 @@ from kvnode.backup.files.change_reader import ChangeReader, NotArchivedError
 from kvnode.backup.files.changes import ChangeFile, Changes, list_files
 from kvnode.backup.files.encryption import NoKeyError
 from kvnode.backup.files.records import SyncPoint
+from kvnode.backup.files.storage import ColdStorageError
 from kvnode.base.errors import CompactedError, CorruptionError, KvnodeError, StoreReplacedError
 from kvnode.base.wire import protos
 from kvnode.client.client import Client
@@ -133,13 +134,13 @@ def read_fingerprints(client: Client, first: int, last: int) -> dict[int, Finger
 def recent_sync_points(archive: Archive, tail: ChangeFile) -> list[SyncPoint]:
     """Returns the last RECENT_REVISIONS of a timeline of etcd. Errors: the storage's.
 
-    Of encrypted or corrupt files, it returns only what their names say.
+    Of files that it can't read, it returns only what their names say.
     """
     first = max(1, tail.last - RECENT_REVISIONS + 1)
     files = list_files(archive.storage, tail.timeline, first)
     sync_points = [file.end for file in files]
     reader = ChangeReader(archive, tail.timeline, files)
-    with suppress(CorruptionError, NoKeyError, NotArchivedError):
+    with suppress(ColdStorageError, CorruptionError, NoKeyError, NotArchivedError):
         for changes in reader.read_backward(first, tail.last):
             sync_points += sync_points_in(changes)
     return sync_points

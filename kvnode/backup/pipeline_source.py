@@ -90,9 +90,9 @@ class ArchiveSource(RecordedPast):
 
     def excerpt(self, prefix: bytes, first: RevisionOrTime, last: int = 0) -> Excerpt:
         if isinstance(first, int):
-            point = choose(self._archive, self._timeline, first)
+            point = choose(self._archive, self._timeline, first, keys_only=True)
         else:
-            point = choose(self._archive, self._timeline, time_ms=to_ms(first))
+            point = choose(self._archive, self._timeline, time_ms=to_ms(first), keys_only=True)
         if last and not (point.window and last <= point.window.last):
             if not any(window.first <= last <= window.last for window in self._recovery_windows):
                 raise NotArchivedError(f"the archive does not have revision {last}; {SEE_LIST}")

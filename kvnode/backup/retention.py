@@ -185,7 +185,9 @@ def keep_last(archive: Archive, count: int, newest: Backup) -> list[Backup]:
         )
         if lineage.is_retired and is_past_grace and len(plain) >= count:
             old += [
-                backup for backup in lineage.plain_backups if backup.number < plain[-count].number
+                backup
+                for backup in lineage.backups
+                if not backup.timeline and backup.number < plain[-count].number
             ]
     for backup in old:
         archive.remove(backup)

@@ -21,6 +21,7 @@ Invariants:
      in there.
   5. A manifest of another format stops every command. Otherwise a restore would take an older
      backup for the newest, and pruning would remove what that manifest needs.
+  6. A manifest that is corrupt or in cold storage is listed, and its backup is never pruned.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from typing import BinaryIO
 from kvnode.backup.files.compressed_files import SUFFIX, CompressedFiles, check_sum, is_encrypted
 from kvnode.backup.files.encryption import AgeKeys
 from kvnode.backup.files.records import remove_records
-from kvnode.backup.files.storage import Storage
+from kvnode.backup.files.storage import ColdStorageError, RefusedError, Storage
 from kvnode.base.errors import CallerError, CorruptionError, require_format
 from kvnode.base.limits import MIB
 from kvnode.base.progress import Progress, no_progress
@@ -90,9 +91,24 @@ class Backup:
     format: int = FORMAT
 
     @property
+    def is_readable(self) -> bool:
+        """False if the manifest is corrupt or in cold storage. Then only `name` is known."""
+        return bool(self.cluster)
+
+    @property
     def has_corrupted_manifest(self) -> bool:
-        """If so, only `name` is known."""
-        return not self.cluster
+        return not self.is_readable and not isinstance(self, ColdBackup)
+
+    def require_readable(self) -> None:
+        """Errors: CorruptionError or ColdStorageError, unless `is_readable`."""
+        if self.has_corrupted_manifest:
+            raise CorruptionError("the manifest is invalid; remove it", self.manifest_path)
+        if not self.is_readable:
+            raise ColdStorageError(self.manifest_path)
+
+    @property
+    def time_in_name(self) -> str:
+        return self.name.rpartition("-")[0]
 
     @property
     def manifest_path(self) -> str:
@@ -103,9 +119,18 @@ class Backup:
         return any(map(is_encrypted, self.parts))
 
 
+class ColdBackup(Backup):
+    """A backup whose manifest is in cold storage."""
+
+
+def time_in_names(taken: int) -> str:
+    """Returns a Unix time as the start of a backup's name. Names sort by it."""
+    return time.strftime("%Y-%m-%dT%H%M%SZ", time.gmtime(taken))
+
+
 def new_backup_name(taken: int) -> str:
     """Returns a name for a backup that was taken at this Unix time."""
-    return f"{time.strftime('%Y-%m-%dT%H%M%SZ', time.gmtime(taken))}-{secrets.token_hex(2)}"
+    return f"{time_in_names(taken)}-{secrets.token_hex(2)}"
 
 
 def _decode_manifest(name: str, data: bytes) -> Backup:
@@ -141,8 +166,8 @@ def _decode_manifest(name: str, data: bytes) -> Backup:
     return backup
 
 
-def _with_corrupted_manifest(name: str) -> Backup:
-    return Backup(
+def _unreadable(kind: type[Backup], name: str) -> Backup:
+    return kind(
         taken=0, cluster="", revision=0, compacted=0, keys=0, bytes=-1, version="", name=name
     )
 
@@ -166,7 +191,7 @@ class Archive:
     def backups(self) -> list[Backup]:
         """Returns the complete backups, oldest first.
 
-        A backup with a corrupt manifest is listed too, and fails `verify`.
+        A backup whose manifest can't be read is listed too, and fails `verify`.
         Errors: CallerError if a manifest has another format.
         """
         backups = []
@@ -177,18 +202,26 @@ class Archive:
                     backups.append(_decode_manifest(name, self.storage.read(file)))
                 except FileNotFoundError:
                     continue  # removed meanwhile
+                except ColdStorageError:
+                    backups.append(_unreadable(ColdBackup, name))
                 except (ValueError, TypeError, KeyError, RecursionError):
-                    backups.append(_with_corrupted_manifest(name))
+                    backups.append(_unreadable(Backup, name))
         return sorted(backups, key=lambda backup: backup.number)
 
     def has_parts(self, backup: Backup) -> bool:
         """Whether all parts of a backup are still there. It does not check their contents."""
         return set(backup.parts) <= self.storage.listing(backup.name).files.keys()
 
+    def is_cold(self, backup: Backup) -> bool:
+        """Whether a backup is in cold storage. S3 may move only the parts, which are larger."""
+        if backup.parts:
+            return self.storage.is_cold(f"{backup.name}/{backup.parts[0]}")
+        return isinstance(backup, ColdBackup)
+
     def refuse_plain_text(self) -> None:
         """Checks that new files are encrypted, if any backup is. Errors: PlainTextError."""
         for backup in self.backups():
-            for part in backup.parts:
+            for part in backup.parts or self.storage.listing(backup.name).files:
                 self.refuse_plain_text_after(part)
 
     def refuse_plain_text_after(self, name: str) -> None:
@@ -201,7 +234,7 @@ class Archive:
 
     def add(self, file: BinaryIO, manifest: Backup, progress: Progress = no_progress) -> Backup:
         """Stores the snapshot that `file` yields and verifies the copy. Errors: CorruptionError."""
-        number = max((backup.number for backup in self.backups()), default=0) + 1
+        number = self._next_number(manifest.taken)
         name = manifest.name or new_backup_name(manifest.taken)
         try:
             parts = self._add_parts(file, name, manifest.bytes, progress)
@@ -215,6 +248,17 @@ class Archive:
         self.verify(backup, progress)
         self.storage.write(name + _MANIFEST, json.dumps(asdict(backup)).encode())
         return backup
+
+    def _next_number(self, taken: int) -> int:
+        backups = self.backups()
+        last = max(backups, key=lambda backup: (backup.number, backup.name), default=None)
+        number = last.number + 1 if last else 1
+        # The highest number may be in cold storage, and come back. No count reaches a Unix time.
+        if last and any(
+            isinstance(cold, ColdBackup) and cold.name >= last.name for cold in backups
+        ):
+            return max(number, taken)
+        return number
 
     def _add_parts(
         self, file: BinaryIO, name: str, size: int, progress: Progress
@@ -234,7 +278,7 @@ class Archive:
             part, stored = self.files.pack(f"{len(parts):05}", data)
             try:
                 self.storage.copy(f"{known[part]}/{part}", f"{name}/{part}")
-            except (KeyError, FileNotFoundError):
+            except (KeyError, FileNotFoundError, RefusedError):
                 self.storage.write(f"{name}/{part}", stored)
             parts.append(part)
             progress("storing", file.tell(), size)
@@ -253,8 +297,7 @@ class Archive:
 
         Returns False if it could check only the checksums, because there is no private key.
         """
-        if backup.has_corrupted_manifest:
-            raise CorruptionError("the manifest is invalid; remove it", backup.manifest_path)
+        backup.require_readable()
         readable = self.keys.decrypts or not backup.encrypted
         if readable:
             size = 0

@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 
@@ -30,6 +31,7 @@ from kvnode.backup.files.compressed_files import check_sum, is_encrypted
 from kvnode.backup.files.merged_files import StoredFile, decode_merged
 from kvnode.backup.files.parallel_fetch import fetch_ahead
 from kvnode.backup.files.records import list_records
+from kvnode.backup.files.storage import ColdStorageError
 from kvnode.base.errors import CallerError, CorruptionError
 
 SEE_LIST = "`kvnode backup list` shows what can be restored"
@@ -118,9 +120,10 @@ class ChangeReader:
         sync_point = next(
             (sync_point for sync_point in sync_points if sync_point.name == snapshot.name), None
         )
-        holders = self._holders(revision)
-        if len(holders) > 1 and all(map(self._is_readable, holders)):
-            self._check_files_agree_at(revision)
+        with suppress(ColdStorageError):  # An idle cluster's new snapshot has an old revision.
+            holders = self._holders(revision)
+            if len(holders) > 1 and all(map(self._is_readable, holders)):
+                self._check_files_agree_at(revision)
         if sync_point and not self._has_fingerprint(sync_point.revision, sync_point.fingerprint):
             raise CorruptionError(
                 f"the changes don't continue this backup: its cluster's revision "
@@ -140,9 +143,13 @@ class ChangeReader:
             pass
 
     def _has_fingerprint(self, revision: int, fingerprint: int) -> bool:
+        def is_in_a_name(files: list[ChangeFile]) -> bool:
+            return any((file.last, file.fingerprint) == (revision, fingerprint) for file in files)
+
+        if is_in_a_name(self._files):  # A heartbeat file has a fingerprint too.
+            return True
         holders = self._holders(revision)
-        ends = [*holders, *self._files]  # A heartbeat file has a fingerprint too.
-        if any((file.last, file.fingerprint) == (revision, fingerprint) for file in ends):
+        if is_in_a_name(holders):
             return True
         # A name has only the fingerprint of the file's last revision. The sync point may name the
         # end of file 1-4, while a merge has kept only another archiver's 1-6. Then the fingerprint

@@ -44,7 +44,7 @@ from kvnode.backup.files.changes import (
 )
 from kvnode.backup.files.compressed_files import check_sum
 from kvnode.backup.files.parallel_fetch import fetch_ahead
-from kvnode.backup.files.storage import Storage
+from kvnode.backup.files.storage import ColdStorageError, Storage
 from kvnode.base.errors import CorruptionError, require_format
 from kvnode.base.limits import MIB
 
@@ -111,7 +111,8 @@ def merge(storage: Storage, timeline: str, now_ms: int, log: Callable[[str], Non
         batches.pop()
     for batch in batches:
         if len(batch) > 1:
-            with suppress(FileNotFoundError):  # Another archiver was faster.
+            # Another archiver may be faster. And files in cold storage stay as they are.
+            with suppress(FileNotFoundError, ColdStorageError):
                 _merge_batch(storage, batch, log)
 
 

@@ -2,11 +2,13 @@
 
 Both kinds of Storage have the same methods. Like an object store, they read and write whole files
 whose names may contain slashes. They raise DiskError or OSError, and `read`, `copy` and `modified`
-raise FileNotFoundError for a missing file.
+raise FileNotFoundError for a missing file. A bucket's lifecycle rule may move a file to *cold
+storage*, such as S3 Glacier. It is still listed, but `read` and `copy` raise ColdStorageError.
 
 Invariants:
   1. A file only appears under its name once it is complete and durable.
-  2. A request to a bucket that stalls is reported and repeated. Every request is safe to repeat.
+  2. A request to a bucket that stalls or is throttled is reported and repeated. Every request is
+     safe to repeat, also in a bucket that replaces no file.
   3. A download may take any time while bytes arrive.
 """
 
@@ -14,6 +16,8 @@ from __future__ import annotations
 
 import logging
 import os
+import re
+import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -21,11 +25,16 @@ from functools import cache, partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from urllib.parse import unquote
 
-from kvnode.backup.files.bucket_errors import cause_of
+from kvnode.backup.files.bucket_errors import Failure, cause_of
+from kvnode.backup.files.parallel_fetch import fetch_ahead
+from kvnode.base.backoff import Backoff
 from kvnode.base.errors import ArgumentError, DiskError
 from kvnode.base.files.atomic_file import atomic_file
+from kvnode.base.files.folders import require_local
 from kvnode.base.files.safe_paths import Location, locate
+from kvnode.base.system.clock import random_fraction
 from kvnode.base.text.log_text import hide_passwords
 
 if TYPE_CHECKING:
@@ -34,14 +43,28 @@ if TYPE_CHECKING:
 STALL_SECONDS = 5.0
 """A request is given up after this long without a byte of the response."""
 ATTEMPTS = 4
-"""Each attempt waits twice as long as the one before."""
+"""A silent server gets so many attempts, each twice as long as the one before. A server that fails
+at once gets the same time in all, and so more attempts."""
 UPLOAD_BYTES_PER_SECOND = 64_000
 """obstore does not show an upload's progress. So its first attempt gets the time for this rate."""
 
 _PAGE = 1000  # names in one response of S3
+_SILENT_RETRIES = 2  # obstore's own, within a second
+_USE_URL = "give a folder, or a URL such as s3://bucket/folder, gs://bucket or az://container"
 _Result = TypeVar("_Result")
 _Warn = Callable[[str], object]
 _log = logging.getLogger("kvnode")
+
+
+class RefusedError(DiskError):
+    """A bucket has refused a request, and would refuse it again."""
+
+
+class ColdStorageError(RefusedError):
+    """A file is in cold storage. Only the bucket's owner can bring it back, which takes hours."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(f"{path} is archived in cold storage; restore it with the bucket's tools")
 
 
 class Listing(NamedTuple):
@@ -53,16 +76,24 @@ class Listing(NamedTuple):
 
 
 def open_storage(location: str, warn: _Warn = _log.warning) -> Storage:
-    """Opens a path, or a URL such as s3://bucket/folder. Errors: CallerError."""
+    """Opens a path, a file:// URL, or a bucket's URL such as s3://bucket/folder.
+
+    The result's `location` is the absolute path, or the bucket's URL. Errors: CallerError.
+    """
     if hide_passwords(location) != location:
         raise ArgumentError(
             "the archive's URL can't contain a password; set AWS_ACCESS_KEY_ID and "
             "AWS_SECRET_ACCESS_KEY"
         )
-    if "://" in location:
-        return Bucket(location, warn)
     if not location:
         raise ArgumentError("specify a folder or a URL such as s3://bucket/folder")
+    if re.match("[^/]*:/.*[?#]", location):  # obstore would ignore the rest, which may be a token.
+        raise ArgumentError("the archive's URL can't contain ? or #; in a name, write %3F or %23")
+    if file_url := re.fullmatch("(?i)file:(?://|//localhost)?(/(?!/).*)", location):
+        return Folder(unquote(file_url[1], errors="surrogateescape"))
+    if "://" in location:
+        return Bucket(location, warn)
+    require_local(location, _USE_URL)
     return Folder(location)
 
 
@@ -74,7 +105,7 @@ class Folder:
     """
 
     def __init__(self, path: str) -> None:
-        self.location = path
+        self.location = os.path.abspath(path)
         self.root = Path(path)
 
     @contextmanager
@@ -150,6 +181,10 @@ class Folder:
         """Returns when a file was written, in Unix time by the storage's clock."""
         return os.stat(f"{self.root}/{name}").st_mtime
 
+    def is_cold(self, name: str) -> bool:
+        """Returns whether a file with contents is in cold storage."""
+        return False
+
 
 class Bucket:
     """An object store bucket. Credentials come from the environment, e.g. AWS_ACCESS_KEY_ID.
@@ -167,53 +202,74 @@ class Bucket:
         try:
             self._store_for(STALL_SECONDS)
         except (BaseError, ValueError) as error:
-            raise ArgumentError(
-                f"{url}: {cause_of(error).text}; give a folder, or a URL such as s3://bucket/folder"
-            ) from None
+            raise ArgumentError(f"{url}: {cause_of(error).text}; {_USE_URL}") from None
 
     def _request(
-        self, what: str, send: Callable[[ObjectStore], _Result], upload_bytes: int = 0
+        self, verb: str, name: str, send: Callable[[ObjectStore], _Result], upload_bytes: int = 0
     ) -> _Result:
-        """Calls `send` until it succeeds, at most ATTEMPTS times. `what` names it in messages."""
+        """Calls `send` until it succeeds (see ATTEMPTS). `verb` and `name` are for messages."""
         seconds = STALL_SECONDS
-        attempt = 1
         # Each timeout needs a client of its own. Doubling keeps their number small.
         while seconds < upload_bytes / UPLOAD_BYTES_PER_SECOND:
             seconds *= 2
+        timeouts = Backoff(seconds, seconds * 2 ** (ATTEMPTS - 1))
+        pauses = Backoff(STALL_SECONDS / 10, STALL_SECONDS * 2)
+        deadline = time.monotonic() + STALL_SECONDS * (2**ATTEMPTS - 1)
+        failures = 0
         while True:
             try:
-                return send(self._store_for(seconds))
+                return send(self._store_for(timeouts.limit(failures)))
             except (self._error_type, OSError) as error:
                 cause = cause_of(error)
-                # Callers expect missing files. A missing bucket must not pass for one.
-                if isinstance(error, FileNotFoundError) and "NoSuchBucket" not in cause.text:
+                if cause.kind is Failure.MISSING:
                     raise
-            failure = f"{self.location}: cannot {what}: {cause.text}"
-            if not cause.is_transient or attempt == ATTEMPTS:
-                raise DiskError(failure)
-            self._warn(f"Warning: {failure}; trying again")
-            seconds *= 2
-            attempt += 1
+            text = f"{self.location}: cannot {verb} {name}: {cause.text}"
+            if cause.kind is Failure.COLD:
+                raise ColdStorageError(name)
+            if cause.kind is Failure.PERMANENT:
+                raise RefusedError(text)
+            if failures + 1 >= ATTEMPTS and time.monotonic() >= deadline:
+                raise DiskError(text)
+            self._warn(f"Warning: {text}; trying again")
+            time.sleep(pauses.pause(failures, random_fraction()))
+            failures += 1
 
     def write(self, name: str, data: bytes) -> None:
-        self._request(
-            f"write {name}", lambda store: store.put(name, data, use_multipart=False), len(data)
-        )
+        try:
+            self._request(
+                "write", name, lambda store: store.put(name, data, use_multipart=False), len(data)
+            )
+        except RefusedError:
+            # To replace a file, GCS needs the right to delete, and a retention policy forbids it.
+            # But an earlier attempt, an earlier run or another archiver may have stored this data.
+            if not self._holds(name, data):
+                raise
+
+    def _holds(self, name: str, data: bytes) -> bool:
+        with suppress(FileNotFoundError, RefusedError):
+            size = self._request("look up", name, lambda store: store.head(name))["size"]
+            # An empty record is not read, because it may be in cold storage.
+            return size == len(data) and (not data or self.read(name) == data)
+        return False
 
     def read(self, name: str) -> bytes:
-        return self._request(f"read {name}", lambda store: bytes(store.get(name).bytes()))
+        return self._request("read", name, lambda store: bytes(store.get(name).bytes()))
 
     def copy(self, name: str, new: str) -> None:
-        self._request(f"copy {name}", lambda store: store.copy(name, new))
+        self._request("copy", name, lambda store: store.copy(name, new))
 
     def remove(self, names: Iterable[str]) -> None:
         paths = [*names]
-        with suppress(FileNotFoundError):
-            self._request("remove files", lambda store: store.delete(paths))
+        try:
+            self._request("remove", "files", lambda store: store.delete(paths))
+        except FileNotFoundError:
+            # GCS and Azure report a missing file, and obstore then abandons the others.
+            if len(paths) > 1:
+                list(fetch_ahead(self.remove, ([path] for path in paths)))
 
     def listing(self, folder: str = "") -> Listing:
         response = self._request(
-            f"list {folder}/", lambda store: store.list_with_delimiter(folder or None)
+            "list", f"{folder}/", lambda store: store.list_with_delimiter(folder or None)
         )
         files = {
             item["path"].rpartition("/")[2]: item["last_modified"].timestamp()
@@ -225,7 +281,7 @@ class Bucket:
     def scan(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
         offset = f"{folder}/{after}" if after else None
         while True:
-            page = self._request(f"list {folder}/", partial(_list_page, folder, offset))
+            page = self._request("list", f"{folder}/", partial(_list_page, folder, offset))
             for path, size in page:
                 parent, _, name = path.rpartition("/")
                 if parent == folder:
@@ -235,8 +291,17 @@ class Bucket:
             offset = page[-1][0]
 
     def modified(self, name: str) -> float:
-        metadata = self._request(f"look up {name}", lambda store: store.head(name))
+        metadata = self._request("look up", name, lambda store: store.head(name))
         return metadata["last_modified"].timestamp()
+
+    def is_cold(self, name: str) -> bool:
+        # obstore shows no storage class, so this reads one byte.
+        try:
+            with suppress(FileNotFoundError):
+                self._request("read", name, lambda store: store.get_range(name, start=0, end=1))
+        except ColdStorageError:
+            return True
+        return False
 
 
 def _list_page(folder: str, offset: str | None, store: ObjectStore) -> list[tuple[str, int]]:
@@ -248,14 +313,14 @@ def _list_page(folder: str, offset: str | None, store: ObjectStore) -> list[tupl
     first = next(pages, [])
     if first == sorted(first):
         return first
-    return sorted(chain(first, *pages))  # S3 Express and file:// list in no order.
+    return sorted(chain(first, *pages))  # S3 Express lists in no order.
 
 
 Storage = Folder | Bucket
 
 
 def _connect(url: str, stall_seconds: float) -> ObjectStore:
-    from obstore.store import S3Store, from_url
+    from obstore.store import AzureStore, GCSStore, S3Store, from_url
 
     options: dict[str, Any] = {
         # Plain HTTP is only used if the environment sets such an endpoint, and doesn't forbid it.
@@ -265,9 +330,14 @@ def _connect(url: str, stall_seconds: float) -> ObjectStore:
             "read_timeout": timedelta(seconds=stall_seconds),
         },
         # obstore repeats requests in silence, so it may do that only after brief failures.
-        "retry_config": {"retry_timeout": timedelta(seconds=STALL_SECONDS * 0.8)},
+        "retry_config": {
+            "max_retries": _SILENT_RETRIES,
+            "retry_timeout": timedelta(seconds=STALL_SECONDS * 0.8),
+        },
     }
     store = from_url(url, **options)
     if isinstance(store, S3Store):  # Object Lock refuses an upload without a checksum.
         return S3Store.from_url(url, checksum_algorithm="SHA256", **options)
+    if not isinstance(store, GCSStore | AzureStore):  # obstore also has stores such as memory://.
+        raise ValueError("this kind of URL is not supported")
     return store

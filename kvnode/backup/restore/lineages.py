@@ -74,7 +74,7 @@ class Lineage:
     def backups(self) -> list[Backup]:
         """Its snapshots, with or without a timeline, that have an intact manifest, oldest first."""
         intact = [snapshot for timeline in self.timelines for snapshot in timeline.snapshots]
-        intact += [backup for backup in self.plain_backups if not backup.has_corrupted_manifest]
+        intact += [backup for backup in self.plain_backups if backup.is_readable]
         return sorted(intact, key=lambda backup: (backup.revision, backup.number))
 
     @property
@@ -138,7 +138,7 @@ class Lineage:
 class Lineages:
     """The lineages of an archive at one moment. It needs no private key. Errors: the storage's.
 
-    `backups` has every manifest, also the corrupt ones.
+    `backups` has every manifest, also those that can't be read.
     """
 
     def __init__(self, archive: Archive) -> None:
@@ -160,7 +160,7 @@ class Lineages:
 
         It takes the oldest first, because `_infer` compares a part with those before it.
         """
-        origins, retirements, _ = self.records
+        origins, retirements, sync_points = self.records
         names = {origin.lineage for origin in origins}
         names |= {retirement.lineage for retirement in retirements}
         for name in sorted(names, key=lambda name: (number_of(name[1:]), name)):
@@ -173,12 +173,18 @@ class Lineages:
             origin.name: lineage for lineage in self._by_name.values() for origin in lineage.origins
         }
         parts: list[Timeline | Backup] = [*self.timelines]
-        parts += [backup for backup in self.backups if not backup.timeline]
+        # Without its manifest, a snapshot backup's revision is still known from its sync point.
+        revisions = {sync_point.name: sync_point.revision for sync_point in sync_points}
+        parts += [
+            replace(backup, revision=backup.revision or revisions.get(backup.name, 0))
+            for backup in self.backups
+            if not backup.timeline
+        ]
         for part in sorted(parts, key=self._order_of):
             lineage = recorded.get(part.name)
             if isinstance(part, Timeline):
                 (lineage or self._infer(part, store_of(part.name))).timelines.append(part)
-            elif lineage or not part.has_corrupted_manifest:
+            elif lineage or part.is_readable:
                 (lineage or self._infer(part, part.cluster)).plain_backups.append(part)
 
     def _order_of(self, part: Timeline | Backup) -> float:

@@ -1,7 +1,8 @@
 """Chooses the snapshot and the changes for a restore.
 
 To restore revision 150 from snapshots at 10, 100 and 200, it takes the one at 100, and the changes
-101 to 150. If that snapshot turns out to be corrupt, the one at 10 gives the same keys.
+101 to 150. If that snapshot turns out to be corrupt, the one at 10 gives the same keys. But changes
+hold no users or roles, so those would be as old as that snapshot.
 
 A *recovery window* is a snapshot and the changes that follow it without a gap. A *lineage* holds
 all recovery windows and backups of one cluster's data. Two clusters can both have a revision 150,
@@ -11,25 +12,23 @@ in use.
 Invariants:
   1. A restore gets exactly the time or revision that was asked for, or is refused.
   2. If several lineages could be meant, and more than one is not retired, the user must choose.
+  3. An older snapshot replaces the right one only if it has the same users and roles, or is named.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from kvnode.backup.files.archive import Archive, Backup
+from kvnode.backup.files.archive import Archive, Backup, time_in_names
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
 from kvnode.backup.files.changes import Changes
 from kvnode.backup.restore.lineages import Lineage, Lineages
 from kvnode.backup.restore.recovery_windows import RecoveryWindow, time_text
 from kvnode.backup.snapshot_backup import source_of
-from kvnode.base.errors import CorruptionError
+from kvnode.base.errors import CorruptionError, DiskError
 from kvnode.base.files.folders import scratch
 from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
-
-# Changes hold only keys and leases. Users and roles come from the snapshot alone.
-_OLDER_USERS = "The keys are exact, but users and roles may be older"
 
 
 @dataclass
@@ -43,6 +42,8 @@ class RestorePoint:
     """The earlier snapshots from which the changes lead to the same revision, oldest first."""
     warnings: list[str] = field(default_factory=list)
     """What the user should know about this choice. `download` may add to it."""
+    keys_only: bool = False
+    """Whether the caller ignores users and roles, so that any of `older` will do."""
 
     def warn(self, text: str) -> None:
         self.warnings.append(text)
@@ -53,7 +54,7 @@ class RestorePoint:
         destination: str,
         progress: Callable[[str, int, int], None] = lambda stage, done, total: None,
     ) -> EtcdDatabaseFile:
-        """Opens a local copy of `snapshot`. If that is corrupt, an older one takes its place.
+        """Opens a local copy of `snapshot`. If that is corrupt, an older one may take its place.
 
         Errors: those of `Archive.read` and of ChangeReader.
         """
@@ -70,16 +71,23 @@ class RestorePoint:
             except CorruptionError as error:
                 if not self.older:
                     raise
-                self.snapshot = self.older.pop()
-                self.warn(
-                    f"a backup is corrupt ({error}), so {self.snapshot.name} is used. "
-                    f"{_OLDER_USERS}"
-                )
+                older = self.older.pop()
+                if older.auth_epoch != self.snapshot.auth_epoch and not self.keys_only:
+                    raise CorruptionError(
+                        f"backup {self.snapshot.name} is corrupt ({error}), and users or roles have"
+                        f" changed since the one before; {_for_older_users(older, self.revision)}"
+                    ) from None
+                self.snapshot = older
+                self.warn(f"a backup is corrupt ({error}), so {older.name} is used")
 
     def changes(self) -> Iterator[Changes]:
         """Yields the changes after the downloaded snapshot. Errors: those of ChangeReader."""
         if self.window:
             yield from self.window.reader.read(self.snapshot.revision + 1, self.revision)
+
+
+def _for_older_users(snapshot: Backup, revision: int) -> str:
+    return f"for the same keys with older users and roles, give {snapshot.name} --at {revision}"
 
 
 def _point_in(window: RecoveryWindow, revision: int, time_ms: int | None = None) -> RestorePoint:
@@ -102,19 +110,25 @@ def choose(
     revision: int = 0,
     time_ms: int | None = None,
     lineages: Lineages | None = None,
+    keys_only: bool = False,
 ) -> RestorePoint:
     """Returns how to restore a revision or a time, or else the newest state.
 
     name: use only this lineage, timeline or backup. It may have expired.
     lineages: those of the archive, if the caller has them.
+    keys_only: the caller ignores users and roles.
     Errors: NotArchivedError, CorruptionError, NoKeyError, the storage's.
     """
     lineages = lineages or Lineages(archive)
-    corrupted = [backup.name for backup in lineages.backups if backup.has_corrupted_manifest]
+    unreadable = [backup for backup in lineages.backups if not backup.is_readable]
+    for backup in unreadable:
+        if backup.name == name:
+            backup.require_readable()
     candidates = [lineages.named(name)] if name else lineages.unexpired()
     backups = {backup.name: backup for lineage in candidates for backup in lineage.backups}
     if not backups:
-        raise NotArchivedError(f"there is no backup in {name or archive.storage.location}")
+        but = ", except those that are corrupt or in cold storage" if unreadable else ""
+        raise NotArchivedError(f"there is no backup in {name or archive.storage.location}{but}")
     if time_ms is not None:
         point = _at_time(candidates, time_ms)
     elif revision:
@@ -123,28 +137,88 @@ def choose(
         return RestorePoint(backups[name], backups[name].revision)
     else:
         point = _newest(only_lineage(candidates))
-        _refuse_if_newest_is_corrupted(point, corrupted)
-    for lineage in candidates:
-        if lineage.is_retired and point.snapshot in lineage.backups:
-            point.warn(f"this state is from lineage {lineage.name}, which is retired")
-    effect = _OLDER_USERS if point.window else "It may have been newer"
-    for corrupted_name in corrupted:
-        point.warn(f"the manifest of backup {corrupted_name} is corrupt. {effect}")
+    lineage = next(lineage for lineage in candidates if point.snapshot in lineage.backups)
+    if time_ms is None and not revision:
+        _refuse_if_not_newest(point, lineage, lineages)
+    if point.window and name not in backups and not keys_only:
+        _refuse_if_users_are_unknown(point, point.window, time_ms, lineages)
+    point.keys_only = keys_only
+    if lineage.is_retired:
+        point.warn(f"this state is from lineage {lineage.name}, which is retired")
+    for backup in unreadable:
+        if backup.has_corrupted_manifest:
+            point.warn(f"the manifest of backup {backup.name} is corrupt, but is not needed")
     return point
 
 
-def _refuse_if_newest_is_corrupted(point: RestorePoint, corrupted: list[str]) -> None:
-    """Keeps yesterday's backup from passing for the newest, if today's manifest can't be read.
+# --- manifests that can't be read -----------------------------------------------------------------
 
-    With a recovery window there is no such danger, because its changes lead to the newest keys
-    anyway.
+
+def _may_follow(
+    unreadable: Backup, revision: int, snapshot: Backup, lineages: Lineages, last: int
+) -> bool:
+    """Whether a backup may come after `revision` and `snapshot`, in a series that ends at `last`.
+
+    Its sync point tells, unless that is missing or has this revision. Then its name's time does.
     """
-    taken_at, _, _ = point.snapshot.name.rpartition("-")  # Names sort by their time.
-    if not point.window and corrupted and max(corrupted) > taken_at:
-        raise CorruptionError(
-            f"backup {max(corrupted)} seems to be the newest, but its manifest is corrupt; for an "
-            f"older state, give {point.snapshot.name}"
-        )
+    sync_points = lineages.records.sync_points
+    own = next((end.revision for end in sync_points if end.name == unreadable.name), revision)
+    is_later = unreadable.time_in_name >= snapshot.time_in_name
+    return revision < own <= last or (own == revision and is_later)
+
+
+def _without_lineage(lineages: Lineages) -> list[Backup]:
+    """Returns the unreadable backups that no record places. The archiver's snapshots have none."""
+    recorded = {origin.name for origin in lineages.records.origins}
+    return [
+        backup
+        for backup in lineages.backups
+        if not backup.is_readable and backup.name not in recorded
+    ]
+
+
+def _refusal(unreadable: Backup, role: str, advice: str) -> DiskError:
+    text = f"backup {unreadable.name} {role}, but its manifest is"
+    if unreadable.has_corrupted_manifest:
+        return CorruptionError(f"{text} corrupt; {advice}")
+    return DiskError(f"{text} in cold storage; restore it with the bucket's tools, or {advice}")
+
+
+def _refuse_if_not_newest(point: RestorePoint, lineage: Lineage, lineages: Lineages) -> None:
+    """Keeps yesterday's state from passing for the newest, if today's manifest can't be read."""
+    rivals = [backup for backup in lineage.plain_backups if not backup.is_readable]
+    advice = f"for an older state, give {point.snapshot.name}"
+    if point.window:
+        advice += f" --at {point.revision}"
+    else:
+        rivals += _without_lineage(lineages)
+    for backup in rivals:
+        if _may_follow(backup, point.revision, point.snapshot, lineages, lineage.last):
+            raise _refusal(backup, "seems to be the newest", advice)
+
+
+def _refuse_if_users_are_unknown(
+    point: RestorePoint, window: RecoveryWindow, time_ms: int | None, lineages: Lineages
+) -> None:
+    """Refuses if an unreadable snapshot may have been taken for a change of users before the point.
+
+    Each such change raises the auth epoch. So none lies before the last snapshot with this epoch.
+    """
+    *_, unchanged = (
+        snapshot
+        for snapshot in window.snapshots
+        if snapshot.auth_epoch == point.snapshot.auth_epoch
+    )
+    files = (file for interval in window.intervals for file in interval.files)
+    until_ms = time_ms or next((file.end_ms for file in files if file.last > point.revision), 0)
+    for backup in _without_lineage(lineages):
+        is_in_time = not until_ms or backup.time_in_name <= time_in_names(until_ms // 1000)
+        if is_in_time and _may_follow(backup, unchanged.revision, unchanged, lineages, window.last):
+            advice = _for_older_users(point.snapshot, point.revision)
+            raise _refusal(backup, "may have newer users or roles", advice)
+
+
+# --- choosing -------------------------------------------------------------------------------------
 
 
 def only_lineage(lineages: list[Lineage], doubt: str = "could be the newest") -> Lineage:
@@ -235,15 +309,19 @@ def _newest(lineage: Lineage) -> RestorePoint:
     If the archive reaches revision 900, but a file is missing after 500, restoring 500 would lose
     writes unnoticed. So the error names the older states, and the user has to ask for one.
     """
+    readable = [backup for backup in lineage.plain_backups if backup.is_readable]
+    last = replace(lineage, plain_backups=readable).last
     timeline = lineage.newest_timeline
     backups = lineage.backups
+    is_plain = backups and not backups[-1].timeline and backups[-1].revision == last
     for window in reversed(lineage.recovery_windows):
-        if window.last == lineage.last:
-            return _point_in(window, window.last)
-    if backups and not backups[-1].timeline and backups[-1].revision == lineage.last:
-        return RestorePoint(backups[-1], lineage.last)
+        # A snapshot backup with the same keys may have newer users, if the archiver had stopped.
+        if window.last == last and not (is_plain and backups[-1].taken * 1000 > window.end_ms):
+            return _point_in(window, last)
+    if is_plain:
+        return RestorePoint(backups[-1], last)
     if timeline is None:
-        raise CorruptionError(f"lineage {lineage.name} has no intact manifest")
+        raise CorruptionError(f"lineage {lineage.name} has no intact manifest outside cold storage")
     choices = [f"{window.timeline} --at {window.last}" for window in lineage.recovery_windows[-1:]]
     choices += [backup.name for backup in backups[-1:]]
     raise CorruptionError(

@@ -63,6 +63,7 @@ _Row = tuple[dict[str, Any], str]
 """An item of `backup list`, for JSON and as a line."""
 _SPARE_BYTES = 256 << 10  # otherwise the archiver keeps buffers of 8 MiB after its snapshots
 _CALL_SECONDS = 30.0
+_COLD = "archived in cold storage"
 _PLACE = Flag(
     "archive",
     "The backup archive: a directory, or a URL such as s3://bucket/folder",
@@ -184,6 +185,7 @@ def _follow(args: Args, archive: Archive) -> None:
     if args.listen_metrics:
         _serve_metrics(archiver, args.listen_metrics)
     warn_if_unavailable(args)
+    _log(f"the backup archive is {archive.storage.location}")
     if args.keep:
         _log(f"--keep is {duration(args.keep)}: anything older expires")
 
@@ -223,7 +225,7 @@ def _take(args: Args, archive: Archive) -> None:
         took = duration(round(time.monotonic() - started, 1))
         _log(
             f"backup {backup.name} is verified: revision {backup.revision}, "
-            f"{format_size(backup.bytes)}, in {took}"
+            f"{format_size(backup.bytes)}, in {took}, at {archive.storage.location}"
         )
         lineages = Lineages(archive)
         _warn_of_doubt(args, lineages)
@@ -267,16 +269,22 @@ def list_backups(args: Args) -> None:
 
     # See what you can restore
     kvnode backup list --archive backups/
+
+    A backup is marked as archived if the bucket has moved it to cold storage, such as S3 Glacier.
     """
+    from kvnode.backup.files.parallel_fetch import fetch_ahead
     from kvnode.backup.restore.lineages import Lineages
 
-    lineages = Lineages(open_archive(args))
+    archive = open_archive(args)
+    lineages = Lineages(archive)
     unexpired = lineages.unexpired()
     kept = {backup.name for lineage in unexpired for backup in lineage.backups}
     rows = [_lineage_row(lineage) for lineage in lineages.stored]
     rows += [
-        _backup_row(backup, bool(backup.timeline) and backup.name not in kept)
-        for backup in lineages.backups
+        _backup_row(backup, bool(backup.timeline) and backup.name not in kept, is_cold)
+        for backup, is_cold in zip(
+            lineages.backups, fetch_ahead(archive.is_cold, lineages.backups), strict=True
+        )
     ]
     rows += _window_rows([period for lineage in unexpired for period in lineage.recovery_windows])
     if args.write_out == "json":
@@ -284,7 +292,7 @@ def list_backups(args: Args) -> None:
     elif rows:
         write_line("\n".join(line for _, line in rows))
     else:
-        report(f"Note: there is no backup in {args.archive}")
+        report(f"Note: there is no backup in {archive.storage.location}")
 
 
 def _lineage_row(lineage: Lineage) -> _Row:
@@ -299,11 +307,12 @@ def _lineage_row(lineage: Lineage) -> _Row:
     return row, f"lineage {lineage}"
 
 
-def _backup_row(backup: Backup, expired: bool) -> _Row:
+def _backup_row(backup: Backup, expired: bool, is_cold: bool) -> _Row:
     row = {"type": "backup", **vars(backup), "encrypted": backup.encrypted, "expired": expired}
     del row["parts"], row["auth_epoch"], row["time_ms"], row["latest_ms"], row["format"]
-    if backup.has_corrupted_manifest:
-        return row, f"{backup.name}  corrupt"
+    row["archived"] = is_cold
+    if not backup.is_readable:
+        return row, f"{backup.name}  {_COLD if is_cold else 'corrupt'}"
     line = (
         f"{backup.name}  revisions {backup.compacted} to {backup.revision}, "
         f"{format_size(backup.bytes)}, cluster {backup.cluster}"
@@ -312,6 +321,8 @@ def _backup_row(backup: Backup, expired: bool) -> _Row:
         line += ", encrypted"
     if expired:
         line += ", expired"
+    if is_cold:
+        line += f", {_COLD}"
     return row, line
 
 
@@ -372,10 +383,10 @@ def verify(args: Args) -> int:
         --against http://10.0.0.1:2379
 
     Without --identity, it checks only the checksums of an encrypted backup. The exit status is 1 if
-    a backup is corrupt, if the identity does not decrypt one, if there are no backups, or if the
-    archive differs from the cluster. --against also fails if a restore would ask for a name, or if
-    no archiver stores the cluster's present state within 75 s. For it, TMPDIR needs twice the size
-    of the database.
+    a backup is corrupt or in cold storage, if the identity does not decrypt one, if there are no
+    backups, or if the archive differs from the cluster. --against also fails if a restore would ask
+    for a name, or if no archiver stores the cluster's present state within 75 s. For it, TMPDIR
+    needs twice the size of the database.
     """
     from kvnode.backup.restore.lineages import Lineages
 
@@ -389,14 +400,14 @@ def verify(args: Args) -> int:
     backups = [
         backup
         for backup in lineages.backups
-        if backup.name in names or (backup.has_corrupted_manifest and not names)
+        if backup.name in names or not (backup.is_readable or names)
     ]
     others = [name for name in names if name not in {backup.name for backup in backups}]
     chosen = [lineages.named(name) for name in others] if names else lineages.unexpired()
     backups += [backup for lineage in chosen for backup in lineage.backups]
     timelines = [timeline for lineage in chosen for timeline in lineage.timelines]
     if not backups and not names:
-        raise Fault(f"there is no backup in {args.archive}")
+        raise Fault(f"there is no backup in {archive.storage.location}")
     if args.against:  # first, because the cluster will compact the archive's last revision
         _compare_with_cluster(args, lineages, names[0] if names else "")
     _warn_of_doubt(args, lineages)
@@ -443,8 +454,8 @@ def _check_timeline(timeline: Timeline) -> bool:
     if not timeline.snapshots:
         report(
             f"{timeline.name}: {timeline.corruption()[0]}",
-            "a new timeline gets one soon. Otherwise put back its .json file, or discard it:"
-            f" remove the folder changes/{timeline.name}",
+            "a new timeline gets one soon. Otherwise put back its .json file, which may be in cold "
+            f"storage, or discard it: remove the folder changes/{timeline.name}",
         )
         return False
     return _check(timeline.name, verify)
@@ -453,6 +464,7 @@ def _check_timeline(timeline: Timeline) -> bool:
 def _check(name: str, verify: Callable[[], bool]) -> bool:
     """Prints the result of a check, and returns whether it has passed."""
     from kvnode.backup.files.encryption import NoKeyError
+    from kvnode.backup.files.storage import ColdStorageError
 
     try:
         how = "" if verify() else " by its checksums; --identity also decrypts it"
@@ -462,6 +474,8 @@ def _check(name: str, verify: Callable[[], bool]) -> bool:
         report(f"{name}: corrupt: {error}")
     except NoKeyError as error:
         report(f"{name}: {error.flag_text}")
+    except ColdStorageError as error:
+        report(f"{name}: not checked: {error}")
     return False
 
 
@@ -490,6 +504,8 @@ def restore(args: Args) -> None:
     It restores the newest state, or that of --at. NAME is a lineage, a timeline or a backup, from
     `kvnode backup list`. If several lineages could be meant, it lists them and asks for a name.
     Afterwards, start the node with the same member flags.
+
+    If a snapshot is corrupt, the one before replaces it only if it has the same users and roles.
 
     To restore several members, run it on one machine. On the others, give the NAME, --at and
     --bump-revision that it prints. All need the same --initial-cluster.
@@ -606,7 +622,7 @@ def prune(args: Args) -> None:
     positional(args, 0, "backup prune takes only flags")
     archive = open_archive(args)
     if not archive.backups():
-        raise Fault(f"there is no backup in {args.archive}")
+        raise Fault(f"there is no backup in {archive.storage.location}")
     now = ClockReadings(now_ms(), storage_ms(archive.storage))
     has_found = False
     for text in retention.prune(archive, round(args.keep * 1000), now, args.dry_run):

@@ -32,6 +32,7 @@ from kvnode.cli.output.tables import row_lines
 from kvnode.cli.output.units import human_bytes
 
 if TYPE_CHECKING:
+    from kvnode.client.client import Client
     from kvnode.etcd_files.without_history import ArchivedEvents
     from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
     from kvnode.server.bootstrap.identity import Identity
@@ -88,13 +89,16 @@ def save(args: Args) -> None:
     # Save what is intact in a corrupt data directory, without changing it
     kvnode snapshot save salvaged.db --data-dir /var/lib/kvnode --salvage
 
-    With --salvage, status 10 means that the snapshot was saved, but may lack data.
-    For regular backups, use `kvnode backup`. It also compresses, verifies and expires them.
+    Status 10 means that the snapshot was saved, but may lack data: the member has no quorum, or
+    --salvage has left something out. For regular backups, use `kvnode backup`. It also compresses,
+    verifies and expires them.
     """
     from kvnode.base.files.atomic_file import remove_leftovers
+    from kvnode.base.files.folders import require_local
     from kvnode.client.reads import snapshot_download
 
     (path,) = positional(args, 1, "snapshot save expects one argument <filename>")
+    require_local(path, "use `kvnode backup --archive` for a bucket")
     remove_leftovers(path)
     if args.data_dir:
         _save_stopped(args, path)
@@ -110,12 +114,30 @@ def save(args: Args) -> None:
         )
     try:
         with connect(args) as client, progress_bar(args) as progress:
+            why_stale = _catch_up(client)
             version = snapshot_download.save(client.snapshot(), Path(path), progress)
     except KvnodeError as error:
         raise Fault(command_line_text(error), EXIT_INTERRUPTED, hint_for(error)) from None
     write_line(f"Snapshot saved at {path}")
     if version:
         write_line(f"Server version {version}")
+    if why_stale:
+        raise Fault(
+            f"the snapshot may lack the latest writes, because its member could not confirm them "
+            f"with a quorum: {why_stale}",
+            EXIT_DATA_LOST,
+            "if the cluster has a quorum, save again from another member",
+        )
+
+
+def _catch_up(client: Client) -> str:
+    """Lets the member apply all acknowledged writes. Returns why that has failed, or ""."""
+    client.status()  # so that a member which is down costs only one timeout
+    try:
+        client.range(b"\0", count_only=True)  # A linearizable read waits for those writes.
+    except KvnodeError as error:
+        return command_line_text(error)
+    return ""
 
 
 def _save_stopped(args: Args, path: str) -> None:

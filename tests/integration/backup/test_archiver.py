@@ -347,7 +347,7 @@ def test_a_revision_above_the_clients_memory_limit(
     assert [(period.first, period.last) for period in list_recovery_windows(archive)] == [(1, last)]
 
 
-def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
+def test_a_change_of_users_takes_a_snapshot_and_the_older_one_must_be_named(
     url: str, client: Client, archive: Archive, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     with Following(archive, url) as following:
@@ -358,12 +358,13 @@ def test_a_change_of_users_takes_a_snapshot_and_the_older_one_can_replace_it(
     client.role_delete("reader")
     older, newer = archive.backups()
     archive.storage.write(f"{newer.name}/{newer.parts[0]}", b"damaged")
-    assert restored(archive) == live(client)
+    assert restored(archive, keys_only=True) == live(client)
     assert kvnode(archive, "restore", newer.name, "--data-dir", tmp_path / "r") == 1
     assert "checksum" in capfd.readouterr().err
-    assert kvnode(archive, "restore", "--data-dir", tmp_path / "r") == 0
-    out, err = capfd.readouterr()
-    assert f"members with: {older.name}" in out and "users and roles may be older" in err
+    assert kvnode(archive, "restore", "--data-dir", tmp_path / "r") == 1
+    advice = capfd.readouterr().err.partition("older users and roles, give ")[2].split()
+    assert kvnode(archive, "restore", *advice, "--data-dir", tmp_path / "r") == 0
+    assert f"members with: {older.name} --at {newer.revision} " in capfd.readouterr().out
 
 
 @pytest.mark.smoke

@@ -20,10 +20,12 @@ from kvnode import pipeline
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import open_storage
 from kvnode.base.text.times import format_iso, from_ms
+from kvnode.cli.fault import EXIT_DATA_LOST
 from kvnode.cli.main import run
 from kvnode.client.client import Client
 from tests.support.checkers.pages import shell_blocks
 from tests.support.files.archives import ArchiverProcess, wait_archived
+from tests.support.servers.cluster import Cluster
 from tests.support.servers.etcd import Etcd, find, why_missing
 from tests.support.servers.node import ROOT, Node
 from tests.support.servers.s3 import s3_bucket
@@ -149,6 +151,21 @@ def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> No
         assert run(["backup", "--archive", location, "--endpoints", f"http://{etcd.address}"]) == 0
     output = capfd.readouterr()
     assert output.err == "" and " is verified: revision 1, " in output.out
+    assert output.out.endswith(f" at {location}\n")
+
+
+@pytest.mark.slow(seconds=15)
+def test_a_snapshot_without_a_quorum_is_saved_but_may_lack_data(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    with Cluster(tmp_path, 2) as pair:
+        (follower,) = pair.followers()
+        save = ["snapshot", "save", f"--endpoints={follower.address}"]
+        assert run([*save, f"{tmp_path}/current.db"]) == 0
+        pair.leader().kill()
+        assert run([*save, f"{tmp_path}/stale.db"]) == EXIT_DATA_LOST
+    assert "may lack the latest writes" in capfd.readouterr().err
+    assert run(["snapshot", "status", f"{tmp_path}/stale.db"]) == 0
 
 
 def test_documented_encryption_works_with_the_real_age_and_zstd(

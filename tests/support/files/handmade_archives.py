@@ -21,7 +21,7 @@ class MemoryStorage(Folder):
     """Calls `before` with the kind of each step: write, read, remove, list, or name (in a scan)."""
 
     def __init__(self) -> None:
-        super().__init__("memory://")
+        super().__init__("/memory")
         self.files: dict[str, bytes] = {}
         self.before: Callable[[str], object] = lambda kind: None
 
@@ -105,6 +105,7 @@ def add_snapshot(
     own_ms: int = 0,
     data: bytes = b"x",
     compacted: int = 0,
+    auth_epoch: int = 0,
 ) -> Backup:
     """`own_ms` is the time by the archiver's clock, if that differs from the node's."""
     return archive.add(
@@ -118,6 +119,7 @@ def add_snapshot(
             len(data),
             "3.7.0",
             timeline=timeline,
+            auth_epoch=auth_epoch,
             time_ms=time_ms,
             latest_ms=max(time_ms, own_ms),
         ),

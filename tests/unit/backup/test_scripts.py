@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -20,7 +20,8 @@ from kvnode.backup.clocks import ClockReadings
 from kvnode.backup.files import merged_files
 from kvnode.backup.files.archive import Archive, Backup
 from kvnode.backup.files.changes import ChangeFile, list_files, list_timelines, write_changes
-from kvnode.backup.files.records import SyncPoint, write_record
+from kvnode.backup.files.records import Origin, SyncPoint, write_record
+from kvnode.backup.restore import restore_point
 from kvnode.backup.restore.lineages import Lineages, list_recovery_windows
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import DiskError, KvnodeError
@@ -66,7 +67,9 @@ class Script:
         """Chooses the timeline of the next commands. Without one, they write snapshot backups."""
         self.current = name
 
-    def snapshot(self, revision: str, time: str, own: str = "", compacted: str = "0") -> None:
+    def snapshot(
+        self, revision: str, time: str, own: str = "", compacted: str = "0", users: str = "0"
+    ) -> None:
         made = add_snapshot(
             self.archive,
             int(revision),
@@ -74,6 +77,7 @@ class Script:
             self.current,
             ms(own or time),
             compacted=int(compacted),
+            auth_epoch=int(users),
         )
         self.names[f"S{len(self.names) + 1}"] = made.name
 
@@ -135,6 +139,9 @@ class Script:
     def sync_point(self, snapshot: str, revision: str, fingerprint: str) -> None:
         write_record(self.storage, SyncPoint(snapshot, int(revision), int(fingerprint)))
 
+    def origin(self, snapshot: str, lineage: str) -> None:
+        write_record(self.storage, Origin(lineage, snapshot, "c"))
+
     def recovery_windows(self) -> Iterator[str]:
         return (line for _, line in _window_rows(list_recovery_windows(self.archive)))
 
@@ -150,6 +157,8 @@ class Script:
             if at.isdecimal()
             else choose(self.archive, name, time_ms=ms(at))
         )
+        with patch.object(restore_point, "source_of"):
+            point.download(self.archive, "")
         replayed = [event.kv.mod_revision for batch in point.changes() for event in batch.events()]
         assert replayed == list(range(point.snapshot.revision + 1, point.revision + 1))
         yield f"revision {point.revision} from {point.snapshot.name}"
