@@ -47,7 +47,7 @@ from kvnode.backup.clocks import now_ms
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.changes import ChangeFile, decode_changes, list_end, write_changes
 from kvnode.backup.files.compressed_files import is_encrypted
-from kvnode.backup.files.records import SyncPoint
+from kvnode.backup.files.records import Outage, SyncPoint, write_record
 from kvnode.backup.fingerprints import Fingerprints, NoEvidenceError, sync_points_in
 from kvnode.backup.restore.lineages import store_id_of
 from kvnode.backup.timeline_choice import Choice, TimelineChooser
@@ -163,6 +163,8 @@ class ChangeCapture:
         self._probes: deque[RevisionProbe] = deque(maxlen=_PROBES_MAX)  # not reached yet
         self._reached: RevisionProbe | None = None
         self._arrival_ms = tail.end_ms
+        # A shorter pause misdates etcd's changes no more than a watch that lags.
+        self._follows_outage = tail.is_stored and start.time_ms - tail.end_ms > STALL_SECONDS * 1000
         self._heard_at = time.monotonic()  # when the watch last made progress
         self._changed_at = start.monotonic  # when events were last stored
         self._empty_file_at = start.monotonic  # a later probe gets a heartbeat file
@@ -450,6 +452,13 @@ class ChangeCapture:
         async def write() -> None:
             await self._compare_end()
             await self._chooser.record(self.origin)
+            if (
+                self._follows_outage
+                and not self._start.node_ms
+                and before.last < self._start.revision
+            ):
+                outage = Outage(file.timeline, before.end_ms, file.end_ms)
+                await in_thread(partial(write_record, self._archive.storage, outage))
             self._compared.add(file.label())  # A write that fails may still arrive.
             self.tail = await in_thread(partial(write_changes, self._archive, file, data, leases))
 

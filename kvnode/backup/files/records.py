@@ -8,6 +8,7 @@ A *record* is a file without contents, beside the manifests. So one listing show
     LINEAGE.has.NAME.STORE               the timeline or snapshot backup NAME is from this store ID
     LINEAGE.retired.REVISION.NUMBER      it was retired at this revision and this backup's number
     BACKUP.tie.REVISION.FINGERPRINT      the snapshot's cluster had this revision
+    TIMELINE.outage.START.END            etcd changed between these times, and no archiver saw when
 
 Invariant: a record is written before the files that it describes, and listed after them. So a
 reader that sees a backup also sees its records, and does not take it for an old one that has none.
@@ -28,6 +29,7 @@ _NAME = "[-0-9a-fTZ]+"
 _ORIGIN = re.compile(rf"({_LINEAGE})\.has\.({_NAME})\.({_ID})")
 _RETIREMENT = re.compile(rf"({_LINEAGE})\.retired\.({_NUMBER})\.({_NUMBER})")
 _SYNC_POINT = re.compile(rf"({_NAME})\.tie\.({_NUMBER})\.([0-9a-f]{{8}})")
+_OUTAGE = re.compile(rf"({_NAME})\.outage\.({_NUMBER})\.({_NUMBER})")
 
 
 class Origin(NamedTuple):
@@ -76,18 +78,35 @@ class SyncPoint(NamedTuple):
         return f"{self.name}.tie.{self.revision}.{self.fingerprint:08x}"
 
 
+class Outage(NamedTuple):
+    """A timeline's state is unknown between two times, in milliseconds since 1970.
+
+    etcd's changes are dated when they arrive. So those that the archiver reads after a pause were
+    made at some time during the pause.
+    """
+
+    timeline: str
+    start_ms: int
+    end_ms: int
+
+    @property
+    def path(self) -> str:
+        return f"{self.timeline}.outage.{self.start_ms}.{self.end_ms}"
+
+
 class Records(NamedTuple):
     origins: list[Origin]
     retirements: list[Retirement]
     sync_points: list[SyncPoint]
+    outages: list[Outage]
 
 
-def write_record(storage: Storage, record: Origin | Retirement | SyncPoint) -> None:
+def write_record(storage: Storage, record: Origin | Retirement | SyncPoint | Outage) -> None:
     storage.write(record.path, b"")
 
 
 def list_records(storage: Storage) -> Records:
-    records = Records([], [], [])
+    records = Records([], [], [], [])
     for name in sorted(storage.listing().files):
         if match := _ORIGIN.fullmatch(name):
             records.origins.append(Origin(*match.groups()))
@@ -95,6 +114,8 @@ def list_records(storage: Storage) -> Records:
             records.retirements.append(Retirement(match[1], int(match[2]), int(match[3])))
         elif match := _SYNC_POINT.fullmatch(name):
             records.sync_points.append(SyncPoint(match[1], int(match[2]), int(match[3], 16)))
+        elif match := _OUTAGE.fullmatch(name):
+            records.outages.append(Outage(match[1], int(match[2]), int(match[3])))
     return records
 
 

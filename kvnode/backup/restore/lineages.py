@@ -160,7 +160,7 @@ class Lineages:
 
         It takes the oldest first, because `_infer` compares a part with those before it.
         """
-        origins, retirements, sync_points = self.records
+        origins, retirements, sync_points, _ = self.records
         names = {origin.lineage for origin in origins}
         names |= {retirement.lineage for retirement in retirements}
         for name in sorted(names, key=lambda name: (number_of(name[1:]), name)):

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field, replace
 from kvnode.backup.files.archive import Archive, Backup, time_in_names
 from kvnode.backup.files.change_reader import SEE_LIST, NotArchivedError
 from kvnode.backup.files.changes import Changes
+from kvnode.backup.files.records import Outage
 from kvnode.backup.restore.lineages import Lineage, Lineages
 from kvnode.backup.restore.recovery_windows import RecoveryWindow, time_text
 from kvnode.backup.snapshot_backup import source_of
@@ -130,7 +131,7 @@ def choose(
         but = ", except those that are corrupt or in cold storage" if unreadable else ""
         raise NotArchivedError(f"there is no backup in {name or archive.storage.location}{but}")
     if time_ms is not None:
-        point = _at_time(candidates, time_ms)
+        point = _at_time(candidates, time_ms, lineages.records.outages)
     elif revision:
         point = _at_revision(candidates, revision)
     elif name in backups:
@@ -235,7 +236,7 @@ def only_lineage(lineages: list[Lineage], doubt: str = "could be the newest") ->
     return candidates[0]
 
 
-def _at_time(lineages: list[Lineage], time_ms: int) -> RestorePoint:
+def _at_time(lineages: list[Lineage], time_ms: int, outages: list[Outage]) -> RestorePoint:
     def covering(lineage: Lineage) -> list[RecoveryWindow]:
         return [window for window in lineage.recovery_windows if window.covers(time_ms)]
 
@@ -251,6 +252,12 @@ def _at_time(lineages: list[Lineage], time_ms: int) -> RestorePoint:
     # which.
     if any(later.first > window.last for later in others):
         raise NotArchivedError(f"{when} is in several recovery windows; give a revision")
+    for timeline, start_ms, end_ms in outages:
+        if timeline == window.timeline and start_ms < time_ms < end_ms:
+            raise NotArchivedError(
+                f"the archiver was not running from {time_text(start_ms)} to {time_text(end_ms)}, "
+                "and etcd does not record when it changes; give one of these times, or a revision"
+            )
     revision = window.revision_at(time_ms)
     if revision < window.first:
         raise NotArchivedError(f"backup {window.snapshots[0].name} is later than {when}")

@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from shlex import quote
@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from kvnode.backup.archiver import Archiver
     from kvnode.backup.files.archive import Archive, Backup
     from kvnode.backup.files.changes import Changes
+    from kvnode.backup.files.records import Outage
     from kvnode.backup.restore.lineages import Lineage, Lineages
     from kvnode.backup.restore.recovery_windows import RecoveryWindow, Timeline
     from kvnode.backup.restore.restore_point import RestorePoint
@@ -286,7 +287,8 @@ def list_backups(args: Args) -> None:
             lineages.backups, fetch_ahead(archive.is_cold, lineages.backups), strict=True
         )
     ]
-    rows += _window_rows([period for lineage in unexpired for period in lineage.recovery_windows])
+    windows = [period for lineage in unexpired for period in lineage.recovery_windows]
+    rows += _window_rows(windows, lineages.records.outages)
     if args.write_out == "json":
         write_line(json.dumps([row for row, _ in rows]))
     elif rows:
@@ -326,7 +328,9 @@ def _backup_row(backup: Backup, expired: bool, is_cold: bool) -> _Row:
     return row, line
 
 
-def _window_rows(recovery_windows: list[RecoveryWindow]) -> Iterator[_Row]:
+def _window_rows(
+    recovery_windows: list[RecoveryWindow], outages: Sequence[Outage] = ()
+) -> Iterator[_Row]:
     from kvnode.backup.restore.recovery_windows import missing_files, time_text
 
     def span(kind: str, start_ms: int, end_ms: int, text: str, **more: object) -> _Row:
@@ -357,6 +361,9 @@ def _window_rows(recovery_windows: list[RecoveryWindow]) -> Iterator[_Row]:
     for period in recovery_windows:
         for start_ms, end_ms in period.repeated_times:
             yield span("twice", start_ms, end_ms, "can be restored only by revision")
+        for timeline, start_ms, end_ms in outages:
+            if timeline == period.timeline and period.covers(end_ms):
+                yield span("outage", start_ms, end_ms, "can be restored only by revision")
 
 
 @client_command(

@@ -35,6 +35,7 @@ def recover(args: Args) -> None:
     kvnode recover n1.kvnode n2.kvnode
 
     Give the data directories of all surviving members; copy them from other machines if needed.
+    It refuses if one of them can't be read.
     The member with the most recent Raft log becomes the only member. The others are fenced off,
     so they refuse to start. Then start that member as before, and add new ones with
     `kvnode member add`.

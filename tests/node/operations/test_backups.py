@@ -19,6 +19,7 @@ from pyrage import x25519
 from kvnode import pipeline
 from kvnode.backup.files.archive import Archive
 from kvnode.backup.files.storage import open_storage
+from kvnode.base.limits import ENDED_LEASE_SECONDS
 from kvnode.base.text.times import format_iso, from_ms
 from kvnode.cli.fault import EXIT_DATA_LOST
 from kvnode.cli.main import run
@@ -143,6 +144,19 @@ def test_a_second_restore_does_not_reuse_revisions(
     assert restore("other", *first) == first
 
 
+def test_a_restored_lock_ends(cluster: Node, tmp_path: Path) -> None:
+    location = f"--archive={tmp_path}/backups"
+    with Client(cluster.endpoint, 60) as client:
+        lease = client.grant(600).id
+        held = client.put("lock", "", lease=lease).revision
+        client.revoke(lease)
+    assert run(["backup", location, f"--endpoints={cluster.address}"]) == 0
+    assert run(["backup", "restore", location, f"--at={held}", f"--data-dir={tmp_path}/new"]) == 0
+    with Node(tmp_path / "new") as node, Client(node.endpoint, 60) as client:
+        found = client.time_to_live(lease, keys=True)
+        assert (found.granted_ttl, found.keys) == (ENDED_LEASE_SECONDS, [b"lock"])
+
+
 def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     if find("etcd") is None:
         pytest.skip(why_missing())
@@ -158,12 +172,16 @@ def test_backup_of_etcd(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> No
 def test_a_snapshot_without_a_quorum_is_saved_but_may_lack_data(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    with Cluster(tmp_path, 2) as pair:
+    pair = Cluster(tmp_path, 2)
+    try:
+        pair.start()
         (follower,) = pair.followers()
         save = ["snapshot", "save", f"--endpoints={follower.address}"]
         assert run([*save, f"{tmp_path}/current.db"]) == 0
         pair.leader().kill()
         assert run([*save, f"{tmp_path}/stale.db"]) == EXIT_DATA_LOST
+    finally:
+        pair.kill()
     assert "may lack the latest writes" in capfd.readouterr().err
     assert run(["snapshot", "status", f"{tmp_path}/stale.db"]) == 0
 

@@ -14,6 +14,7 @@ import pytest
 from kvnode._core.codec.changes import ChangeBuffer
 from kvnode.backup import snapshot_backup
 from kvnode.backup.files.archive import Archive, PlainTextError
+from kvnode.backup.files.change_reader import NotArchivedError
 from kvnode.backup.files.changes import (
     ChangeFile,
     last_file,
@@ -23,7 +24,9 @@ from kvnode.backup.files.changes import (
 )
 from kvnode.backup.files.storage import open_storage
 from kvnode.backup.fingerprints import Fingerprints
+from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import ArgumentError, UnavailableError
+from kvnode.cli.main import run
 from kvnode.proto import kv_pb2, rpc_pb2
 from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.files.etcd_databases import database
@@ -98,6 +101,38 @@ def test_a_store_that_is_replaced_during_its_snapshot(
     assert not simulation.storage.files
     del client.store_identity
     snapshot_backup.take(client, archive)
+
+
+@pytest.mark.parametrize("writes", [0, 1])
+def test_a_time_at_which_nobody_has_dated_the_changes_of_etcd(
+    simulation: Simulation, tmp_path: Path, capsys: pytest.CaptureFixture[str], writes: int
+) -> None:
+    archive, cluster = Archive(open_storage(str(tmp_path))), etcd_with(b"1")
+    times_ms = []
+
+    def run_and_note_the_middle() -> None:
+        simulation.run(100)
+        times_ms.append(simulation.own_ms)
+        simulation.run(100)
+
+    running = simulation.start(archive, cluster, keep=0)
+    run_and_note_the_middle()
+    simulation.stop(running)
+    put(cluster, *[b"unseen"] * writes)
+    run_and_note_the_middle()
+    running = simulation.start(archive, cluster, keep=0)
+    run_and_note_the_middle()
+    simulation.stop(running)
+    before, during, after = times_ms
+    assert choose(archive, time_ms=before).revision == 2
+    assert choose(archive, time_ms=after).revision == 2 + writes
+    if writes:
+        with pytest.raises(NotArchivedError, match="the archiver was not running"):
+            choose(archive, time_ms=during)
+    else:
+        assert choose(archive, time_ms=during).revision == 2
+    assert run(["backup", "list", f"--archive={tmp_path}"]) == 0
+    assert capsys.readouterr().out.count("\noutage  ") == writes
 
 
 def test_plain_text_in_an_encrypted_archive(simulation: Simulation) -> None:
