@@ -163,8 +163,9 @@ class ChangeCapture:
         self._probes: deque[RevisionProbe] = deque(maxlen=_PROBES_MAX)  # not reached yet
         self._reached: RevisionProbe | None = None
         self._arrival_ms = tail.end_ms
-        # A shorter pause misdates etcd's changes no more than a watch that lags.
-        self._follows_outage = tail.is_stored and start.time_ms - tail.end_ms > STALL_SECONDS * 1000
+        # etcd's changes up to this revision get a late time. A watch may lag for as long anyway.
+        was_down = tail.is_stored and start.time_ms - tail.end_ms > STALL_SECONDS * 1000
+        self._missed_revision = start.revision if was_down and not start.node_ms else 0
         self._heard_at = time.monotonic()  # when the watch last made progress
         self._changed_at = start.monotonic  # when events were last stored
         self._empty_file_at = start.monotonic  # a later probe gets a heartbeat file
@@ -452,11 +453,7 @@ class ChangeCapture:
         async def write() -> None:
             await self._compare_end()
             await self._chooser.record(self.origin)
-            if (
-                self._follows_outage
-                and not self._start.node_ms
-                and before.last < self._start.revision
-            ):
+            if before.last < self._missed_revision:
                 outage = Outage(file.timeline, before.end_ms, file.end_ms)
                 await in_thread(partial(write_record, self._archive.storage, outage))
             self._compared.add(file.label())  # A write that fails may still arrive.

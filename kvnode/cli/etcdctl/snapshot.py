@@ -6,7 +6,7 @@ etcd 3.5, 3.6 and 3.7.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from pathlib import Path
 from shlex import quote
@@ -33,6 +33,7 @@ from kvnode.cli.output.units import human_bytes
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
+    from kvnode.client.results import SnapshotPart
     from kvnode.etcd_files.without_history import ArchivedEvents
     from kvnode.etcd_snapshot.database_file import EtcdDatabaseFile
     from kvnode.server.bootstrap.identity import Identity
@@ -112,10 +113,16 @@ def save(args: Args) -> None:
             EXIT_INTERRUPTED,
             "choose one with --endpoints",
         )
+    why_stale = ""
+
+    def parts_from(client: Client) -> Iterator[SnapshotPart]:
+        nonlocal why_stale
+        why_stale = _catch_up(client)  # only once the file could be opened
+        yield from client.snapshot()
+
     try:
         with connect(args) as client, progress_bar(args) as progress:
-            why_stale = _catch_up(client)
-            version = snapshot_download.save(client.snapshot(), Path(path), progress)
+            version = snapshot_download.save(parts_from(client), Path(path), progress)
     except KvnodeError as error:
         raise Fault(command_line_text(error), EXIT_INTERRUPTED, hint_for(error)) from None
     write_line(f"Snapshot saved at {path}")
@@ -123,7 +130,7 @@ def save(args: Args) -> None:
         write_line(f"Server version {version}")
     if why_stale:
         raise Fault(
-            f"the snapshot may lack the latest writes, because its member could not confirm them "
+            "the snapshot may lack the latest writes, because its member could not confirm them "
             f"with a quorum: {why_stale}",
             EXIT_DATA_LOST,
             "if the cluster has a quorum, save again from another member",

@@ -62,6 +62,19 @@ class Cluster:
     events: dict[int, list[kv_pb2.Event]] = field(default_factory=dict)
 
 
+def etcd_with(*values: bytes) -> Cluster:
+    cluster = Cluster(cluster_id=0xC, store_id=0, has_stamps=False)
+    put(cluster, *values)
+    return cluster
+
+
+def put(cluster: Cluster, *values: bytes) -> None:
+    for value in values:
+        cluster.revision += 1
+        kv = {"key": b"k", "value": value, "version": 1, "mod_revision": cluster.revision}
+        cluster.events[cluster.revision] = [kv_pb2.Event(kv=kv)]
+
+
 class Simulation(selectors.DefaultSelector):
     """Owns the clocks and the event loop. A call to the storage takes a random time."""
 

@@ -27,16 +27,17 @@ from kvnode.backup.fingerprints import Fingerprints
 from kvnode.backup.restore.restore_point import choose
 from kvnode.base.errors import ArgumentError, UnavailableError
 from kvnode.cli.main import run
-from kvnode.proto import kv_pb2, rpc_pb2
+from kvnode.proto import rpc_pb2
 from tests.fuzz.fuzz_bolt_reader import with_checksum
 from tests.support.files.etcd_databases import database
 from tests.unit.backup.simulated_clusters import (
     DAY,
     ClearKeys,
-    Cluster,
     Connection,
     Simulation,
     WatchConnection,
+    etcd_with,
+    put,
 )
 
 pytestmark = pytest.mark.full
@@ -47,19 +48,6 @@ def simulation(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     simulation = Simulation(monkeypatch, random.Random(0))
     with closing(simulation.loop):
         yield simulation
-
-
-def etcd_with(*values: bytes) -> Cluster:
-    cluster = Cluster(cluster_id=0xC, store_id=0, has_stamps=False)
-    put(cluster, *values)
-    return cluster
-
-
-def put(cluster: Cluster, *values: bytes) -> None:
-    for value in values:
-        cluster.revision += 1
-        kv = {"key": b"k", "value": value, "version": 1, "mod_revision": cluster.revision}
-        cluster.events[cluster.revision] = [kv_pb2.Event(kv=kv)]
 
 
 @pytest.mark.parametrize(

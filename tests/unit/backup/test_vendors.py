@@ -33,8 +33,7 @@ from tests.support.servers.object_store import (
     error,
     object_store,
 )
-from tests.unit.backup.simulated_clusters import ClearKeys, Simulation
-from tests.unit.backup.test_refusals import etcd_with, put
+from tests.unit.backup.simulated_clusters import ClearKeys, Simulation, etcd_with, put
 
 pytestmark = pytest.mark.full
 
