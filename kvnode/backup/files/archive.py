@@ -102,7 +102,9 @@ class Backup:
     def require_readable(self) -> None:
         """Errors: CorruptionError or ColdStorageError, unless `is_readable`."""
         if self.has_corrupted_manifest:
-            raise CorruptionError("the manifest is invalid; remove it", self.manifest_path)
+            raise CorruptionError(
+                "the manifest is invalid; take a new backup, and then remove it", self.manifest_path
+            )
         if not self.is_readable:
             raise ColdStorageError(self.manifest_path)
 

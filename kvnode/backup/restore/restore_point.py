@@ -164,7 +164,9 @@ def _may_follow(
     """
     sync_points = lineages.records.sync_points
     own = next((end.revision for end in sync_points if end.name == unreadable.name), revision)
-    is_later = unreadable.time_in_name >= snapshot.time_in_name
+    is_later = unreadable.time_in_name > snapshot.time_in_name
+    if unreadable.time_in_name == snapshot.time_in_name:
+        is_later = unreadable.has_corrupted_manifest  # Cold storage takes the older files first.
     return revision < own <= last or (own == revision and is_later)
 
 

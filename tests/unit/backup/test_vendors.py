@@ -128,6 +128,13 @@ def test_a_backup_in_cold_storage_may_be_the_newest(store: ObjectStore, archive:
 
 
 @with_cold_storage
+def test_two_backups_of_one_second(store: ObjectStore, archive: Archive) -> None:
+    store.cold = {take(archive, 5, day=1).manifest_path}
+    new = take(archive, 5, day=1)
+    assert choose(archive).snapshot == new
+
+
+@with_cold_storage
 def test_a_retired_lineage_keeps_what_is_in_cold_storage(
     store: ObjectStore, archive: Archive
 ) -> None:
