@@ -23,9 +23,12 @@ KEYS_FOLDER = "/1"
 _ADVICE = "`kvnode migrate --drop-v2-keys` migrates without them"
 
 
-def refuse_v2_keys(snap: Path, wal: Path) -> None:
-    """Checks that these folders of an etcd 3.5 have no v2 keys. Errors: CallerError, OSError."""
-    keys = _maybe_keys(snap, wal)
+def refuse_v2_keys(snap: Path, wal: Path, applied: int = 0) -> None:
+    """Checks that these folders of an etcd 3.5 have no v2 keys. Errors: CallerError, OSError.
+
+    applied: the last entry in the database. Without any `.snap` file, the WAL may begin there.
+    """
+    keys = _maybe_keys(snap, wal, applied)
     if keys is None:
         raise CallerError(
             f"etcd may have keys of the v2 API, but {snap} has no intact .snap file that its WAL "
@@ -38,12 +41,12 @@ def refuse_v2_keys(snap: Path, wal: Path) -> None:
         )
 
 
-def _maybe_keys(snap: Path, wal: Path) -> set[str] | None:
+def _maybe_keys(snap: Path, wal: Path, applied: int) -> set[str] | None:
     files = snapshot_files(snap)
-    for start in sorted({0, *files}, reverse=True):
+    for start in sorted({0, *files}, reverse=True) if files else (0, applied):
         with suppress(CorruptionError):  # etcd also falls back to an older snapshot
             keys: set[str] = set()
-            if start:
+            if start in files:
                 with open_v2_store(files[start]) as (root, _):
                     keys.update(_paths_in(children(root, KEYS_FOLDER[1:])))
             for entry in read_log(wal, start, wanted=_may_be_about_keys).entries:

@@ -314,7 +314,7 @@ def migrate(
     """Creates `data_dir` for a member that continues a stopped etcd cluster, with its revisions,
     leases and history. The result and the errors are those of `restore`."""
     if not best.meta.version and not drops_v2_keys:  # Only etcd 3.5 stores no version.
-        refuse_v2_keys(*best.folders)
+        refuse_v2_keys(*best.folders, best.meta.index)
     table = best.members
     if not keeps_members:
         table = initial_members_of(identity)

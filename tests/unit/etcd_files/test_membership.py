@@ -12,6 +12,8 @@ from kvnode.base.errors import CallerError
 from kvnode.cli.main import run
 from kvnode.etcd_files.buckets import read_members
 from kvnode.etcd_files.data_directory import best_of
+from kvnode.etcd_files.v2_keys import refuse_v2_keys
+from tests.support.files.etcd_wals import entry_record, log_of, write_segment
 from tests.support.files.tarballs import unpack
 from tests.unit.etcd_files.record_etcd_3_5 import ARCHIVE
 
@@ -55,6 +57,16 @@ def test_corrupt_snapshots_are_skipped(folder: Path) -> None:
         for path in sorted(folder.glob(f"{name}/member/snap/*.snap"))[-1:]:
             path.write_bytes(path.read_bytes().replace(b"n2", b"xx"))
     assert_members(folder, "n0", "n1")
+
+
+def test_without_an_intact_snapshot_nobody_knows_the_v2_keys(tmp_path: Path) -> None:
+    snapshot = tmp_path / f"{1:016x}-{5:016x}.snap"
+    snapshot.write_bytes(b"corrupt")
+    write_segment(tmp_path, log_of(entry_record(6)))
+    with pytest.raises(CallerError, match="may have keys of the v2 API"):
+        refuse_v2_keys(tmp_path, tmp_path, applied=5)
+    snapshot.unlink()
+    refuse_v2_keys(tmp_path, tmp_path, applied=5)
 
 
 def test_a_newer_etcd_that_inherited_the_database_has_its_voters(
