@@ -20,7 +20,7 @@ from kvnode.etcd_files.membership import V2_REQUEST, children, open_v2_store, sn
 from kvnode.etcd_files.wal import ENTRY_NORMAL, EtcdEntry, read_log, read_message
 
 KEYS_FOLDER = "/1"
-_ADVICE = "`kvnode migrate --drop-v2-keys` migrates without them"
+_ADVICE = "`kvnode migrate` with --drop-v2-keys goes on without them"
 
 
 def refuse_v2_keys(snap: Path, wal: Path, applied: int = 0) -> None:
