@@ -56,6 +56,7 @@ from kvnode._core.shared.refusals import report_limit
 cdef enum:
     PARKED_BYTES = 64  # the cost of a parked or held message besides its bytes
     GZIP_WBITS = 31  # makes zlib expect gzip's header
+    GZIP_PIECE_BYTES = 4096  # small, because zlib copies the input that follows each member
     BEARER_BYTES = 7  # of "Bearer "
 
 cdef Counter MESSAGES_RECEIVED = metrics.MESSAGES_RECEIVED
@@ -64,6 +65,29 @@ cdef Counter GRPC_RECEIVED_BYTES = metrics.GRPC_RECEIVED_BYTES
 
 cdef inline bint is_token(kv_slice name) noexcept:
     return equals(name, b"token") or equals(name, b"authorization")
+
+
+cdef bytes gunzip(const uint8_t *p, size_t n, size_t bytes_max):
+    """Returns the contents of all gzip members in a message, or their first `bytes_max` bytes.
+
+    Errors: zlib.error if a member is corrupt or truncated, or is followed by other data.
+    """
+    cdef size_t at = 0
+    cdef size_t size = 0
+    parts = []
+    member = zlib.decompressobj(GZIP_WBITS)
+    while at < n and size < bytes_max:
+        if member.eof:
+            member = zlib.decompressobj(GZIP_WBITS)
+            count_work(WORK_PYTHON)
+        piece = p[at : min(n, at + GZIP_PIECE_BYTES)]
+        if part := member.decompress(piece, bytes_max - size):
+            parts.append(part)
+            size += len(part)
+        at += len(piece) - len(member.unused_data)
+    if size < bytes_max and not member.eof:
+        raise zlib.error("unexpected EOF")
+    return b"".join(parts)
 
 
 cdef class CallInput:
@@ -238,10 +262,9 @@ cdef class CallInput:
         self.accounts.maybe_measure()
         if self.accounts.for_request(stream.account) == REFUSE:
             return self.streams.refuse_for_memory(stream)
-        inflate = zlib.decompressobj(wbits=GZIP_WBITS)
         try:
             # One byte above the limit shows that the message is too large, so it stops there.
-            message = inflate.decompress(p[:n], self.max_message_bytes + 1)
+            message = gunzip(p, n, self.max_message_bytes + 1)
             count_work(len(message) // DECODED_PER_WORK)
         except zlib.error as error:
             # zlib does not say how much it had decompressed, so this counts the worst case.
@@ -258,12 +281,6 @@ cdef class CallInput:
                 GRPC_RESOURCE_EXHAUSTED,
                 b"grpc: received message after "
                 b"decompression larger than max %d" % self.max_message_bytes,
-            )
-        if not inflate.eof:
-            return self.streams.refuse(
-                stream,
-                GRPC_INTERNAL,
-                b"grpc: failed to decompress the received message: unexpected EOF",
             )
         return self.hand_over(stream, message, len(message))
 

@@ -6,6 +6,7 @@ Covers normal calls, client errors, the closing of calls and connections, and fl
 from __future__ import annotations
 
 import gzip
+import random
 import struct
 
 import h2.errors
@@ -229,15 +230,26 @@ def test_gzip(pair: Pair) -> None:
     assert plain.messages == [b"plain"]
 
 
+@pytest.mark.parametrize("sizes", [(3, 4), (0, 5, 0), (20_000, 1, 9000), (1,) * 1000], ids=len)
+def test_every_gzip_member_is_decompressed(pair: Pair, sizes: tuple[int, ...]) -> None:
+    parts = list(map(random.Random(1).randbytes, sizes))
+    body = message(b"".join(map(gzip.compress, parts)), flag=1)
+    assert pair.call("/t.T/Echo", body, grpc_encoding="gzip").messages == [b"".join(parts)]
+
+
 @pytest.mark.parametrize(
     ("packed", "status"),
     [
         (gzip.compress(b"\0" * (3 << 20)), 8),
         (gzip.compress(b"abc")[:-6], 13),
         (b"not gzip", 13),
+        (b"", 13),
+        (gzip.compress(b"\0" * (1 << 20)) * 3, 8),
+        (gzip.compress(b"abc") + gzip.compress(b"def")[:-6], 13),
+        (gzip.compress(b"abc") + b"not gzip", 13),
     ],
     # Explicit IDs, because gzip data has a timestamp and all workers must collect the same tests.
-    ids=["too large", "cut", "no gzip"],
+    ids=["too large", "cut", "no gzip", "empty", "large sum", "second cut", "other data"],
 )
 def test_bad_gzip(pair: Pair, packed: bytes, status: int) -> None:
     answer = pair.call("/t.T/Echo", message(packed, flag=1), grpc_encoding="gzip")
