@@ -96,7 +96,9 @@ class OptionValues:
     )
     listen_peer_urls: tuple[str, ...] = _urls(_PEER_URLS, "URLs to listen on for other members.")
     listen_metrics_urls: tuple[str, ...] = _urls((), "Extra URLs for /metrics and health checks.")
-    cors: tuple[str, ...] = _option(("*",), "Origins that browsers may call from.")
+    cors: tuple[str, ...] = _option(
+        (), "Origins that browsers may call from, or * for all (default: loopback and this node)."
+    )
     host_whitelist: tuple[str, ...] = _option(("*",), "Host names allowed in HTTP without TLS.")
     enable_grpc_gateway: bool = _option(True, "Serve the JSON API under /v3/.")
     metrics: str = _option("basic", "basic, or extensive, which adds the RPC latency histograms.")

@@ -17,6 +17,9 @@ As in etcd, these rules apply before routing:
     JSON clients authenticate only by token.
   - The --cors headers are added, and OPTIONS gets an empty response.
   - A path with `//` or `..` is redirected to its clean form.
+
+Unlike in etcd, a web page that `origins` does not trust gets 403 from the JSON gateway. It can read
+only the health checks and /version.
 """
 
 from __future__ import annotations
@@ -33,8 +36,9 @@ from urllib.parse import quote
 
 from kvnode.api.errors import Refused
 from kvnode.api.http import asgi
-from kvnode.api.http.asgi import JSON, Headers, HttpResponse, Scope, header, text_response
+from kvnode.api.http.asgi import JSON, HttpResponse, Scope, header, text_response
 from kvnode.api.http.json_gateway import JsonGateway
+from kvnode.api.http.origins import OriginPolicy
 from kvnode.api.http.probes import probe_pages
 from kvnode.api.http.site import Site
 from kvnode.api.local_calls import invoke
@@ -43,10 +47,6 @@ from kvnode.base.versions import ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETC
 from kvnode.proto import rpc_pb2 as rpcpb
 
 _METRICS = (b"content-type", b"text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
-_CORS: Headers = [
-    (b"access-control-allow-headers", b"accept, content-type, authorization"),
-    (b"access-control-allow-methods", b"POST, GET, OPTIONS, PUT, DELETE"),
-]
 _REBINDING = """
 etcd received your request, but the Host header was unrecognized.
 
@@ -61,6 +61,7 @@ _COMMON_NAME = (
     "CommonName of client sending a request against gateway will be ignored "
     "and not used as expected"
 )
+_FOREIGN_ORIGIN = "kvnode: requests from this Origin are refused: to allow them, add it to --cors"
 _json = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -68,8 +69,9 @@ class Application:
     def __init__(self, site: Site, metrics_only: bool = False) -> None:
         self.site = site
         self.config = site.config
-        self.pages = probe_pages(site)
-        self.pages |= {"/metrics": self.metrics, "/version": self.version, "/members": self.members}
+        self.origins = OriginPolicy(self.config)
+        self.public_pages = probe_pages(site) | {"/version": self.version}
+        self.pages = self.public_pages | {"/metrics": self.metrics, "/members": self.members}
         if not metrics_only:
             self.pages["/debug/vars"] = self.variables
         has_json = self.config.enable_grpc_gateway and not metrics_only
@@ -79,7 +81,8 @@ class Application:
         async def send_with_headers(message: asgi.AsgiEvent) -> None:
             if message["type"] == "http.response.start":
                 date = _date(int(time.time()))
-                message["headers"] = [*self._cors(scope), *message["headers"], (b"date", date)]
+                cors = self.origins.cors_headers(scope, scope["path"] in self.public_pages)
+                message["headers"] = [*cors, *message["headers"], (b"date", date)]
             await send(message)
 
         if scope["path"].startswith("/v3beta/"):
@@ -95,6 +98,8 @@ class Application:
         """Return the response to a request, or the JSON gateway if that is to respond."""
         path = scope["path"]
         json_gateway = self.json_gateway if path.startswith("/v3/") else None
+        if json_gateway and not self.origins.allows(scope):
+            return text_response(403, _FOREIGN_ORIGIN)
         names_user = json_gateway and scope["common_name"] and self.site.auth_enabled()
         if scope["type"] == "websocket":
             if names_user:
@@ -120,13 +125,6 @@ class Application:
     def _host_allowed(self, scope: Scope) -> bool:
         hosts = self.config.host_whitelist or ("*",)
         return scope["scheme"] == "https" or "*" in hosts or _host(scope) in hosts
-
-    def _cors(self, scope: Scope) -> Headers:
-        allowed = self.config.cors or ("*",)
-        origin = "*" if "*" in allowed else header(scope, b"origin")
-        if origin not in allowed:
-            return []
-        return [*_CORS, (b"access-control-allow-origin", origin.encode("latin-1"))]
 
     async def version(self, scope: Scope) -> HttpResponse:
         downgrade = self.site.status().downgrade

@@ -14,11 +14,12 @@ pytestmark = pytest.mark.full
 
 
 def refusal(
-    site: FakeSite, kind: str, scheme: str, host: bytes = b"good", user: str = ""
+    site: FakeSite, kind: str, scheme: str, host: bytes = b"good", user: str = "", origin: str = ""
 ) -> tuple[int, bytes] | None:
     """Returns the status and the body, or None if the request reaches the JSON gateway."""
     application = Application(site)
-    scope = http_scope(scheme, "GET", b"/v3/watch", [(b"host", host)], user) | {"type": kind}
+    headers = [(b"host", host), *([(b"origin", origin.encode())] if origin else [])]
+    scope = http_scope(scheme, "GET", b"/v3/watch", headers, user) | {"type": kind}
     response = asyncio.run(application.route(scope))
     return None if response is application.json_gateway else (response.status, response.body)
 
@@ -41,3 +42,48 @@ def test_with_authentication_a_certificate_must_not_name_a_user(kind: str) -> No
     assert refusal(site, kind, "https") is None
     status, body = refusal(site, kind, "https", user="root")
     assert status == 400 and b"CommonName" in body
+
+
+NODE = {
+    "listen_client_urls": ("http://0.0.0.0:2379", "http://10.0.0.2:2379"),
+    "advertise_client_urls": ("https://db.example:2379", "http://proxy.example:80"),
+}
+
+
+@pytest.mark.parametrize("kind", ["http", "websocket"])
+@pytest.mark.parametrize(
+    ("scheme", "host", "origin", "is_allowed"),
+    [
+        ("http", "127.0.0.1:2379", "", True),
+        ("http", "127.0.0.1:2379", "http://localhost:3000", True),
+        ("http", "127.0.0.1:2379", "https://127.0.0.2", True),
+        ("http", "127.0.0.1:2379", "http://[::1]:8080", True),
+        ("http", "other:2379", "http://10.0.0.2:2379", True),
+        ("https", "db.example:2379", "http://DB.example:2379", True),
+        ("http", "proxy.example", "http://proxy.example", True),
+        ("http", "192.0.2.7:12379", "http://192.0.2.7:12379", True),
+        ("http", "[fd00::7]:2379", "http://[fd00::7]:2379", True),
+        ("https", "service.example", "https://service.example", True),
+        ("http", "127.0.0.1:2379", "http://page.example", False),
+        ("http", "page.example:2379", "http://page.example:2379", False),
+        ("https", "service.example", "http://service.example", False),
+        ("https", "db.example:2379", "https://db.example", False),
+        ("http", "192.0.2.7:2379", "http://192.0.2.7:8080", False),
+        ("http", "127.0.0.1:2379", "http://localhost.page.example", False),
+        ("http", "127.0.0.1:2379", "http://127.0.0.1.page.example", False),
+        ("http", "127.0.0.1:2379", "null", False),
+        ("http", "127.0.0.1:2379", "unix://localhost", False),
+        ("http", "127.0.0.1:2379", "http://[::1", False),
+        ("http", "127.0.0.1:2379", "http://localhost:99999", False),
+    ],
+)
+def test_which_origins_may_call(
+    kind: str, scheme: str, host: str, origin: str, is_allowed: bool
+) -> None:
+    def status(*cors: str) -> int | None:
+        site = FakeSite(**NODE, cors=cors) if cors else FakeSite(**NODE)
+        refused = refusal(site, kind, scheme, host.encode(), origin=origin)
+        return refused and refused[0]
+
+    assert status() == status("http://another.example") == (None if is_allowed else 403)
+    assert status("*") is status(origin) is None
