@@ -154,6 +154,8 @@ def range_request(
     stamps: bool = False,
 ) -> bytes:
     """Encodes an etcdserverpb.RangeRequest. ORDERS and SORT_TARGETS list the sort options."""
+    if sort_order == "NONE" and sort_target != "KEY":
+        sort_order = "ASCEND"  # without an order, a server applies the limit before it sorts
     extensions = _ASK_FOR_STAMPS if stamps else b""
     if not isinstance(revision, int):
         extensions += protos.RangeRequest.encode(time_ms=time_field(revision))

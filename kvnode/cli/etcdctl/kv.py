@@ -101,6 +101,9 @@ def get_body(args: Args) -> bytes:
     """Encodes the RangeRequest for the arguments of `get`."""
     if not isinstance(args.rev, int):
         raise Fault("a transaction can't read at a time", EXIT_ARGS, "give --rev a revision")
+    filters = args.min_mod_rev, args.max_mod_rev, args.min_create_rev, args.max_create_rev
+    if args.count_only and any(filters):  # a server's count ignores them
+        raise Fault("a transaction can't count with a filter", EXIT_ARGS, "use --keys-only")
     return messages.range_request(**_range_options(args))
 
 

@@ -115,32 +115,39 @@ class KeyOperations(RequestSender):
     ) -> RangeResult:
         """Reads a key or a range.
 
-        sort_order: NONE, ASCEND or DESCEND.
+        sort_order: ASCEND or DESCEND. NONE also sorts in ascending order.
         sort_target: KEY, VERSION, CREATE, MODIFY or VALUE.
-        count_only: True returns only the number of keys.
+        count_only: True returns only the number of keys. With one of the filters below, the client
+            has to read the keys' names to count them.
         min_mod_revision: leaves out keys that were last changed before this revision or time.
         max_mod_revision: leaves out keys that were changed after it, unless it is 0.
         min_create_revision: leaves out keys that were created before it.
         max_create_revision: leaves out keys that were created after it, unless it is 0.
         """
         key, range_end = key_range(key, range_end, prefix)
+        filters = min_mod_revision, max_mod_revision, min_create_revision, max_create_revision
+        # A server's count ignores the filters.
+        counts_here = count_only and any(bound != 0 for bound in filters)
         body = messages.range_request(
             key,
             range_end,
-            limit=limit,
+            limit=0 if counts_here else limit,
             revision=revision,
             sort_order=sort_order,
             sort_target=sort_target,
             serializable=serializable,
-            keys_only=keys_only,
-            count_only=count_only,
+            keys_only=keys_only or counts_here,
+            count_only=count_only and not counts_here,
             stamps=stamps,
             min_mod_revision=await self._first_revision(min_mod_revision, timeout),
             max_mod_revision=await self._last_revision(max_mod_revision, timeout),
             min_create_revision=await self._first_revision(min_create_revision, timeout),
             max_create_revision=await self._last_revision(max_create_revision, timeout),
         )
-        return _decode_range(revision, await self._call(Kind.RANGE, body, timeout), count_only)
+        result = _decode_range(revision, await self._call(Kind.RANGE, body, timeout), count_only)
+        if counts_here:
+            result.count, result.kvs = len(result.kvs), []
+        return result
 
     async def range_stream(
         self,

@@ -84,6 +84,19 @@ def test_put_and_get(fresh: Run) -> None:
                  "--consistency", "s")) == b"b\n3\n"  # fmt: skip
 
 
+def test_sorts_and_counts_cover_what_was_asked(kv: Run) -> None:
+    for name in "cbad":
+        ok(kv("put", f"sorted/{name}", name))
+    oldest = "get --prefix sorted/ --sort-by=MODIFY --limit=1"
+    assert ok(kv(*oldest.split())) == b"sorted/c\nc\n"
+    assert ok(kv("txn", stdin=f"\n{oldest}\n\n\n".encode())).endswith(b"sorted/c\nc\n")
+    first = json.loads(ok(kv("get", "sorted/c", "-w", "json")))["kvs"][0]["mod_revision"]
+    newer = f"get --prefix sorted/ --count-only --min-mod-rev={first + 1}"
+    assert ok(kv(*newer.split())) == b"3\n"
+    done = kv("txn", stdin=f"\n{newer}\n\n\n".encode())
+    assert done.status and "can't count with a filter" in done.err
+
+
 def test_json_keeps_names_that_look_like_enum_values() -> None:
     data = rpc_pb2.AuthRoleListResponse(roles=["READ", "WRITE"]).SerializeToString()
     assert formats.plain(RolesResult.decode(data)) == {"roles": ["READ", "WRITE"]}

@@ -41,6 +41,22 @@ def test_range_options(client: Client) -> None:
     assert len(client.range("k3", b"\0", keys_only=True).kvs) == 2
 
 
+def test_a_sort_without_an_order_covers_the_whole_range(client: Client) -> None:
+    for i in reversed(range(5)):
+        client.put(f"k{i}", f"{9 - i}")
+    for target in "CREATE", "MODIFY", "VALUE":
+        assert client.range("k", prefix=True, limit=1, sort_target=target)[0].key == b"k4"
+
+
+def test_a_count_obeys_the_filters(client: Client) -> None:
+    revisions = [client.put(f"k{i}").revision for i in range(5)]
+    for name in "mod", "create":
+        for end, count in ("min", 4), ("max", 2):
+            options = {f"{end}_{name}_revision": revisions[1], "count_only": True, "limit": 1}
+            counted = client.range("k", prefix=True, **options)
+            assert (counted.count, len(counted), counted.kvs) == (count, count, [])
+
+
 def test_txn(client: Client) -> None:
     client.put("k", "1")
     response = client.txn(
