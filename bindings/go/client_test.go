@@ -67,6 +67,26 @@ func TestOtherRequests(t *testing.T) {
 	wantError(t, err, kvnode.ErrRequestTooLarge)
 }
 
+func TestSortWithoutOrder(t *testing.T) {
+	client, ctx, _ := connect(t, node)
+	for _, name := range []string{"c", "d", "b", "a"} {
+		must(client.Put(ctx, &pb.PutRequest{Key: []byte("sorted/" + name), Value: []byte(name)}))
+	}
+	oldest := kvnode.Prefix("sorted/")
+	oldest.SortTarget, oldest.Limit = pb.RangeRequest_MOD, 1
+	inner := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: oldest}}}}
+	outer := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: inner}}}}
+	nested := must(client.Txn(ctx, outer)).Responses[0].GetResponseTxn().Responses[0].GetResponseRange()
+	for _, r := range []*pb.RangeResponse{must(client.Range(ctx, oldest)), nested} {
+		if string(r.Kvs[0].Value) != "c" {
+			t.Fatal(r)
+		}
+	}
+	if oldest.SortOrder != pb.RangeRequest_NONE {
+		t.Fatal("the caller's request was changed")
+	}
+}
+
 func TestPublish(t *testing.T) {
 	client, ctx, key := connect(t, node)
 	var puts []*pb.PutRequest

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 
 	"kvnode/kvnodepb"
 )
@@ -17,8 +18,28 @@ func (c *Client) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, er
 }
 
 // Range reads a key or a range of keys. A Serializable read needs no quorum, and may be stale.
+// A SortTarget without a SortOrder sorts in ascending order.
 func (c *Client) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	if lacksOrder(r) {
+		r = proto.CloneOf(r)
+		r.SortOrder = pb.RangeRequest_ASCEND
+	}
 	return do(ctx, c, kindRange, r, new(pb.RangeResponse))
+}
+
+// Without an order, the server applies the Limit before it sorts.
+func lacksOrder(r *pb.RangeRequest) bool {
+	return r.GetSortTarget() != pb.RangeRequest_KEY && r.GetSortOrder() == pb.RangeRequest_NONE
+}
+
+func rangesWithoutOrder(r *pb.TxnRequest) (found []*pb.RangeRequest) {
+	for _, op := range slices.Concat(r.GetSuccess(), r.GetFailure()) {
+		if lacksOrder(op.GetRequestRange()) {
+			found = append(found, op.GetRequestRange())
+		}
+		found = append(found, rangesWithoutOrder(op.GetRequestTxn())...)
+	}
+	return found
 }
 
 // DeleteRange deletes a key or a range of keys.
@@ -31,6 +52,12 @@ func (c *Client) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb
 func (c *Client) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if err := checkCompares(r); err != nil {
 		return nil, err
+	}
+	if len(rangesWithoutOrder(r)) > 0 {
+		r = proto.CloneOf(r)
+		for _, read := range rangesWithoutOrder(r) {
+			read.SortOrder = pb.RangeRequest_ASCEND
+		}
 	}
 	if !writes(r) {
 		return do(ctx, c, kindReadOnlyTxn, r, new(pb.TxnResponse))

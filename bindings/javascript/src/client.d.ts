@@ -17,6 +17,11 @@ export interface ClientOptions {
   timeout?: number;
   /** Encrypts the connections. Each key is 40 characters of Z85. */
   curve?: { curveServerKey: string; curvePublicKey: string; curveSecretKey: string };
+  /**
+   * Lets the client start in a worker thread. zeromq.js aborts the whole process if that thread
+   * ends before the client is closed, so prefer a child process.
+   */
+  allowWorkerThread?: boolean;
 }
 
 /**

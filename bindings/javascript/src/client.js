@@ -1,6 +1,7 @@
 // A client for kvnode's native protocol, which docs/reference/protocol.md describes.
 // client.d.ts documents the methods and their options.
 
+import { isMainThread } from 'node:worker_threads';
 import {
   asBytes, asOptions, asPuts, asString, asTimeout, entriesOf, wrongType,
 } from './arguments.js';
@@ -27,8 +28,17 @@ export class Client {
   #leases = new Set();
 
   constructor(endpoints, options = {}) {
-    const { user = '', password = '', timeout = 15_000, curve } = asOptions(
-      options, 'user', 'password', 'timeout', 'curve');
+    const { user = '', password = '', timeout = 15_000, curve, allowWorkerThread = false } =
+      asOptions(options, 'user', 'password', 'timeout', 'curve', 'allowWorkerThread');
+    if (typeof allowWorkerThread !== 'boolean') {
+      throw wrongType('allowWorkerThread', 'true or false', allowWorkerThread);
+    }
+    // zeromq.js#411. No handler can prevent it, because `worker.terminate()` runs none.
+    if (!isMainThread && !allowWorkerThread) {
+      throw new Error(
+        'zeromq.js aborts the whole process if a worker thread ends with an open client. Use a '
+        + 'child process, or pass allowWorkerThread: true and close the client before the thread ends');
+    }
     const isNative = endpoint => typeof endpoint === 'string' && /^tcp:\/\/.+:\d+$/.test(endpoint);
     if (!Array.isArray(endpoints) || endpoints.length === 0 || !endpoints.every(isNative)) {
       throw new TypeError("endpoints must be a list such as ['tcp://127.0.0.1:2382']");

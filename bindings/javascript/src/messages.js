@@ -49,12 +49,19 @@ function checked(type, message, name = type.name) {
       throw new TypeError(`${name} may have only one of ${oneof.join(', ')}`);
     }
   }
-  return Object.fromEntries(entries.map(([key, value]) => {
+  const fields = Object.fromEntries(entries.map(([key, value]) => {
     const field = type.fields[key].resolve();
     if (!field.repeated) return [key, checkedValue(field, value)];
     if (!Array.isArray(value)) throw wrongType(key, 'an array', value);
     return [key, Array.from(value, one => checkedValue(field, one))];
   }));
+  return type.name === 'RangeRequest' ? withSortOrder(fields) : fields;
+}
+
+// Without an order, the server applies the limit before it sorts.
+function withSortOrder(range) {
+  const { sort_target = 'KEY', sort_order = 'NONE' } = range;
+  return sort_target !== 'KEY' && sort_order === 'NONE' ? { ...range, sort_order: 'ASCEND' } : range;
 }
 
 function checkedValue({ name, type, resolvedType, long }, value) {

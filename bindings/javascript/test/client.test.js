@@ -2,8 +2,10 @@
 // KVNODE_TEST_ENDPOINT. KVNODE_TEST_CURVE is the option `curve` as JSON, if it needs keys.
 
 import assert from 'node:assert/strict';
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
+import { Worker } from 'node:worker_threads';
 import { Client, Code } from 'kvnode';
 import { StoreReplacedError } from '../src/errors.js';
 import { WATCH, encode } from '../src/messages.js';
@@ -33,6 +35,26 @@ testClient('other requests', async (client, key) => {
   await assert.rejects(client.put(key, '', { lease }), { code: Code.LEASE_NOT_FOUND });
   await client.request('COMPACT', { revision: revision + 1n });
   await assert.rejects(client.request('RANGE', { key, revision }), { code: Code.COMPACTED });
+});
+
+testClient('a sort without an order', async (client, key) => {
+  await client.putBatch([...'cdba'].map(name => [`${key}/${name}`, name]));
+  const oldest = { key: `${key}/`, range_end: `${key}0`, sort_target: 'MOD', limit: 1 };
+  assert.equal(`${(await client.request('RANGE', oldest)).kvs[0].value}`, 'c');
+  const { responses } = await client.request('TXN', { success: [{ request_range: oldest }] });
+  assert.equal(`${responses[0].response_range.kvs[0].value}`, 'c');
+});
+
+test('a worker thread must opt in', { skip: !endpoint }, async () => {
+  const script = `import(${JSON.stringify(import.meta.resolve('kvnode'))}).then(async kvnode => {
+    const client = new kvnode.Client(...require('node:worker_threads').workerData);
+    await client.get('a');
+    await client.close();
+  })`;
+  const run = options => once(
+    new Worker(script, { eval: true, workerData: [[endpoint], { curve, ...options }] }), 'exit');
+  await assert.rejects(run({}), /Use a child process/);
+  assert.deepEqual(await run({ allowWorkerThread: true }), [0]);
 });
 
 testClient('delete a prefix', async (client, key) => {
