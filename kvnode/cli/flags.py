@@ -6,7 +6,7 @@ does none of this by itself. Importing it would also add 0.4 times Python's star
 `kvnode get` (click: 2.5 times).
 
 Our own commands are stricter, as docs/reference/flags.md says. They refuse a flag that is given
-twice, a flag in the place of a value, and an argument that they would ignore.
+twice, and a flag in the place of a value. No command ignores an argument, as some of etcdctl's do.
 """
 
 from __future__ import annotations
@@ -80,8 +80,8 @@ class Args(SimpleNamespace):
 
     help = False
     positional: list[str]
-    has_extra = False
-    """Whether there are positional arguments although the command takes none."""
+    failure_notes: set[str]
+    """They are printed only if the command fails, because they may explain that."""
     dash: int | None = None
     """The number of positional arguments before `--`, or None if there is no `--`."""
 
@@ -226,6 +226,8 @@ class Command(NamedTuple):
     flags: Sequence[Flag] = ()
     shared: Sequence[Flag] = ()
     """Flags that all client commands accept. The help lists only those in its examples."""
+    argument_error: str = ""
+    """etcdctl's message for a positional argument, if the command takes none."""
 
     def __call__(self, name: str, argv: Iterable[str]) -> int:
         """Runs `kvnode NAME ARGV` and returns the exit status.
@@ -235,16 +237,15 @@ class Command(NamedTuple):
         args = self.parse(name, argv)
         if args.help:
             raise HelpRequest(name)
-        # Some commands refuse extra arguments. The others ignore them, as etcdctl does.
-        was_refused = False
+        args.failure_notes = set()
+        status = None
         try:
-            return self.run(args) or 0
-        except Fault as error:
-            was_refused = error.status == EXIT_ARGS
-            raise
+            status = self.run(args) or 0
+            return status
         finally:
-            if args.has_extra and not was_refused:
-                report(f"Warning: `kvnode {name}` takes only flags; other arguments are ignored")
+            if status != 0:
+                for note in args.failure_notes:
+                    report(note)
 
     def parse(self, name: str, argv: Iterable[str]) -> Args:
         """Parses the arguments that follow the command's name. Errors: Fault."""
@@ -272,11 +273,11 @@ class Command(NamedTuple):
                 before = getattr(args, flag.name)
                 is_added = flag.repeats and before != flag.default
                 setattr(args, flag.name, f"{before}{flag.separator}{value}" if is_added else value)
-        args.has_extra = bool(args.positional) and not self.usage
-        if args.has_extra and is_own(name) and not args.help:
+        if args.positional and not self.usage and not args.help:
             from kvnode.cli.flag_suggestions import flags_for_argument
 
-            raise Fault(f"`kvnode {name}` takes only flags", EXIT_ARGS, flags_for_argument(name))
+            error = self.argument_error or f"`kvnode {name}` takes only flags"
+            raise Fault(error, EXIT_ARGS, flags_for_argument(name))
         return args
 
     def _read_flag(
@@ -365,10 +366,10 @@ def _parse_value(name: str, flag: Flag, text: str) -> Any:
 
 
 def command(
-    usage: str = "", *flags: Flag, shared: Sequence[Flag] = ()
+    usage: str = "", *flags: Flag, shared: Sequence[Flag] = (), argument_error: str = ""
 ) -> Callable[[CommandFunction], Command]:
     """Turns a function into a command. `usage` describes its positional arguments."""
-    return lambda run: Command(run, usage, flags, shared)
+    return lambda run: Command(run, usage, flags, shared, argument_error)
 
 
 def positional(args: Args, count: int, error: str, hint: str = "", optional: int = 0) -> list[str]:

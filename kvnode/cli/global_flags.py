@@ -1,7 +1,8 @@
 """The flags that all client commands accept, and the client and output format they select.
 
 Each flag can also be set by a variable, KVNODE_NAME or etcdctl's ETCDCTL_NAME, or in a context
-(`kvnode context`). The command line overrides the variable, which overrides the context.
+(`kvnode context`). The command line overrides the variable, which overrides the context. A
+context's credentials apply only to its own endpoints.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from kvnode.cli.fault import EXIT_ARGS, DiscoveryError, Fault, hint_for
 from kvnode.cli.flags import Args, Flag, choice, command, parse_switch, switch
 from kvnode.cli.output.responses import FORMATS, Output, SimpleOutput
 from kvnode.cli.output.stdio import report
+from kvnode.cli.secrets import CREDENTIALS, variable
 
 if TYPE_CHECKING:
     from kvnode.client.client import Client
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 DEFAULT_ENDPOINT = "127.0.0.1:2379"
 COMMAND_SECONDS = 5.0
+_FOR_OWN_ENDPOINTS = *CREDENTIALS, "insecure_skip_tls_verify"
+"""These flags of a context could harm with another cluster. Its CAs and server key can't."""
 _IGNORED = "Ignored; accepted for compatibility with etcdctl"
 
 GLOBAL = (
@@ -124,29 +128,71 @@ client_command = partial(command, shared=GLOBAL)
 
 def setting(args: Args, name: str, default: Any = None) -> Any:
     """Looks up a global flag on the command line, then in the environment, then in the context."""
-    value = getattr(args, name)
-    if value is None:
-        value = _variable(name)
-    if value is None:
-        context = args.context or _variable("context") or default_context()
-        if context:
-            value = read_context(context).get(name)
+    value, is_saved = _look_up(args, name)
+    if is_saved and name in _FOR_OWN_ENDPOINTS and not _reaches_saved_cluster(args):
+        args.failure_notes.add(
+            f"Note: the credentials of context {_context_name(args)} were not sent, because they "
+            "are saved for other endpoints"
+        )
+        return default
     return default if value is None else value
 
 
+def _look_up(args: Args, name: str) -> tuple[Any, bool]:
+    """Returns a flag's value or None, and whether that is a value from the context."""
+    for source in (vars(args).get, variable):
+        if (value := source(name)) is not None:
+            return value, False
+        if name == "discovery_srv" and source("endpoints") is not None:
+            return None, False  # both name the cluster, so either overrides a later source
+    value = _saved_flags(args).get(name)
+    return value, value is not None
+
+
+def _context_name(args: Args) -> str:
+    return args.context or variable("context") or default_context()
+
+
+def _saved_flags(args: Args) -> dict[str, str]:
+    name = _context_name(args)
+    return read_context(name) if name else {}
+
+
+def _reaches_saved_cluster(args: Args) -> bool:
+    """Returns whether all endpoints are among the context's, with the same scheme.
+
+    A context that names no cluster is for the default endpoint, or for any if --context selects it.
+    """
+    from kvnode.base.connections.ports import canonical_urls
+    from kvnode.client.endpoints import with_scheme
+
+    def addresses(flag: Callable[[str], str | None]) -> set[str]:
+        if domain := flag("discovery_srv"):
+            return {f"SRV {domain} {flag('discovery_srv_name') or ''}"}
+        listed = filter(None, map(str.strip, (flag("endpoints") or DEFAULT_ENDPOINT).split(",")))
+        return canonical_urls(with_scheme(url, _wants_tls(args)) for url in listed)
+
+    saved = _saved_flags(args)
+    if args.context and not (saved.get("endpoints") or saved.get("discovery_srv")):
+        return True
+    return addresses(partial(setting, args)) <= addresses(saved.get)
+
+
+def with_endpoints(args: Args, text: str) -> Args:
+    """Returns the flags for another cluster that the user has named, as if by --endpoints."""
+    return Args(**vars(args) | {"endpoints": text, "discovery_srv": ""})
+
+
 def _is_on(args: Args, name: str, default: bool = False) -> bool:
+    return _is_true(setting(args, name, default))
+
+
+def _is_true(value: bool | str | None) -> bool:
     """A variable or a context gives text. Text that is not a boolean counts as false."""
-    value = setting(args, name, default)
-    if isinstance(value, bool):
-        return value
     try:
-        return parse_switch(value)
+        return parse_switch(value) if isinstance(value, str) else bool(value)
     except ValueError:
         return False
-
-
-def _variable(name: str) -> str | None:
-    return os.getenv(f"KVNODE_{name.upper()}") or os.getenv(f"ETCDCTL_{name.upper()}") or None
 
 
 def config_path(*names: str) -> str:
@@ -190,11 +236,18 @@ def command_timeout(args: Args, default: T) -> float | T:
 def endpoints(args: Args) -> list[str]:
     """Returns --endpoints as they were typed, or the endpoints found through --discovery-srv.
 
-    Errors: Fault if there are none, or if one contains a password. UnavailableError if DNS does not
-    respond, or lists no member.
+    Errors: Fault if there are none, if one contains a password, or if a variable contradicts
+    --context. UnavailableError if DNS does not respond, or lists no member.
     """
     from kvnode.client.endpoints import discover, refuse_logins
 
+    is_typed = args.endpoints is not None or args.discovery_srv is not None
+    if args.context and not is_typed and not _reaches_saved_cluster(args):
+        raise Fault(
+            f"--context {args.context} and a variable name different clusters",
+            EXIT_ARGS,
+            "unset the KVNODE_* or ETCDCTL_* variable for ENDPOINTS or DISCOVERY_SRV",
+        )
     if domain := setting(args, "discovery_srv"):
         insecure = _is_on(args, "insecure_discovery", default=True) and not _wants_tls(args)
         try:
@@ -297,7 +350,12 @@ def credentials_for(args: Args, urls: list[str]) -> Credentials:
 
 
 def _wants_tls(args: Args) -> bool:
-    return credentials(args).imply_tls or not _is_on(args, "insecure_transport", default=True)
+    """A context's certificate counts even if it is not sent, so that nothing goes in plain text."""
+    return (
+        any(_look_up(args, name)[0] for name in ("cacert", "cert", "key"))
+        or _is_true(_look_up(args, "insecure_skip_tls_verify")[0])
+        or not _is_on(args, "insecure_transport", default=True)
+    )
 
 
 def urls(args: Args, only: str = "") -> list[str]:
@@ -309,7 +367,10 @@ def urls(args: Args, only: str = "") -> list[str]:
 
 
 def connect(args: Args, only: str = "", timeout: float = COMMAND_SECONDS) -> Client:
-    """Returns a client for all endpoints, or for `only`. --command-timeout overrides `timeout`."""
+    """Returns a client for all endpoints. --command-timeout overrides `timeout`.
+
+    only: some members of the same cluster. For another cluster, use `with_endpoints`.
+    """
     from kvnode.client.client import Client
 
     return connect_with(Client, args, only, timeout)

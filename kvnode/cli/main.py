@@ -40,6 +40,7 @@ from kvnode.cli.fault import (
 )
 from kvnode.cli.flags import Command, HelpRequest, is_own
 from kvnode.cli.output.stdio import discard_output, report
+from kvnode.cli.secrets import hide_secret_arguments, withholding_credentials
 
 _WRITERS = {"put", "del", "txn", "compaction", "lease", "member", "alarm", "user", "role", "auth"}
 _IN_FLIGHT = "a change that was already sent may still be made: check before you repeat it"
@@ -104,7 +105,8 @@ def _help(words: list[str]) -> int:
 def _run(name: str, words: list[str]) -> int:
     """Runs a command, or prints its help. Returns the exit status."""
     try:
-        return _dispatch(name, words)
+        with withholding_credentials():
+            return _dispatch(name, words)
     except HelpRequest as request:
         from kvnode.cli.help import command_help
 
@@ -150,6 +152,7 @@ def _fail(what: str, hint: str, status: int) -> int:
 def main() -> None:
     """Runs the console script."""
     use_utf8()
+    hide_secret_arguments()
     # A closed standard stream becomes /dev/null, so that no data file gets its number.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:

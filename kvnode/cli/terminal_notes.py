@@ -25,14 +25,6 @@ def _is_for_a_person(args: Args) -> bool:
     return is_terminal() and setting(args, "write_out", "simple") == "simple"
 
 
-def warn_if_dropped(args: Args, used: int, hint: str) -> None:
-    """Warns if there are more than `used` arguments. They may be secret, so it only counts them."""
-    dropped = len(args.positional) - used
-    if dropped > 0 and _is_for_a_person(args):
-        which = "argument is" if dropped == 1 else f"{dropped} arguments are"
-        report(f"Warning: the last {which} ignored", hint)
-
-
 def note_if_folder(args: Args, client: Client, name: str, key: bytes, range_end: bytes) -> None:
     """Explains why the command `name` finds nothing, if its one key is a folder, or FOLDER/*."""
     if range_end or not _is_for_a_person(args):

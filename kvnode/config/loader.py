@@ -10,13 +10,13 @@ for a switch. The file is YAML with etcd's keys, or TOML with the same keys if i
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
 from typing import Any, NamedTuple
 
 from kvnode.base.errors import ConfigError
 from kvnode.base.limits import MIB
 from kvnode.base.system import cgroup, machine_memory
 from kvnode.base.text.booleans import BOOLEANS
+from kvnode.base.text.log_text import HIDDEN, hide_flag_values
 from kvnode.base.text.suggestions import suggest
 from kvnode.config.etcd_flags import (
     FEATURE_GATES,
@@ -35,7 +35,6 @@ from kvnode.config.validation import complete
 CONFIG_FILE = "config-file"
 PREFIXES = ("KVNODE_", "ETCD_")
 SECRETS = frozenset({"discovery-password", "discovery-user"})  # the user may be NAME:PASSWORD
-HIDDEN = "(hidden)"
 # Prefixes of variables that other code reads.
 _OTHER_VARIABLES = (
     "KVNODE_ENDPOINTS", "KVNODE_TOKEN", "KVNODE_CURVE", "KVNODE_EXT", "KVNODE_SANITIZE",
@@ -66,16 +65,7 @@ class LoadedConfig(NamedTuple):
 
 def without_secrets(command: Sequence[str]) -> list[str]:
     """Returns a command line with the values of SECRETS hidden."""
-    shown = []
-    for before, word in pairwise(["", *command]):
-        flag, equals, _ = word.partition("=")
-        if before.lstrip("-") in SECRETS:
-            shown.append(HIDDEN)
-        elif equals and flag.lstrip("-") in SECRETS:
-            shown.append(f"{flag}={HIDDEN}")
-        else:
-            shown.append(word)
-    return shown
+    return hide_flag_values(command, SECRETS)
 
 
 def load_config(

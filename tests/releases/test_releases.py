@@ -202,7 +202,7 @@ def test_after_the_upgrade_a_grant_replaces_the_permission(
             client.role_add("app")
             client.role_grant_permission("app", "READ", "g")
             client.role_grant_permission("app", "READWRITE", "g", prefix=True)
-        assert run(lower) == 0 and "still has readwrite" in capsys.readouterr().err
+        assert run(lower) == 1 and "still has readwrite" in capsys.readouterr().err
         assert run(["upgrade", "finish", *login]) == 0
         assert run(lower) == 0 and "Warning" not in capsys.readouterr().err
 

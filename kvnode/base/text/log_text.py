@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Sequence
+from itertools import pairwise
 
 FIELD_BYTES_MAX = 256
+HIDDEN = "(hidden)"
 
 
 def log_text(data: bytes) -> str:
@@ -17,3 +20,21 @@ def log_text(data: bytes) -> str:
 def hide_passwords(text: str) -> str:
     """Replaces the password in each URL with ***. People don't always escape a / or an @ in it."""
     return re.sub(r"(://[^/:\s]*:)\S{1,4096}@", r"\1***@", text)
+
+
+def hide_flag_values(command: Sequence[str], names: Collection[str]) -> list[str]:
+    """Returns a command line in which HIDDEN replaces the values of the flags with these names."""
+
+    def is_secret(flag: str) -> bool:
+        return flag.startswith("-") and flag.lstrip("-") in names
+
+    shown = []
+    for before, word in pairwise(["", *command]):
+        flag, equals, _ = word.partition("=")
+        if is_secret(before):
+            shown.append(HIDDEN)
+        elif equals and is_secret(flag):
+            shown.append(f"{flag}={HIDDEN}")
+        else:
+            shown.append(word)
+    return shown

@@ -319,8 +319,9 @@ def _target(args: Args, name: str = "", where: str = "") -> Target:
     if where.startswith("@"):
         context = where.removeprefix("@")
         args = Args(**vars(args) | {"context": context} | global_flags.read_context(context))
-        where = ""
-    urls = global_flags.urls(args, where)
+    elif where:
+        args = global_flags.with_endpoints(args, where)
+    urls = global_flags.urls(args)
     if not name and urls:
         address = urls[0].partition("://")[2]
         name = address.rpartition("@")[2]  # without a login

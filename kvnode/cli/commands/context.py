@@ -24,7 +24,8 @@ def save(args: Args) -> None:
     kvnode context save prod --endpoints https://a:2379,https://b:2379 \\
         --cacert ca.pem --user alice
 
-    Only you can read the file, but a password in it is not encrypted.
+    Only you can read the file, but a password in it is not encrypted. The user, password, token,
+    client certificate and keys are used only for the context's own endpoints.
     """
     name = _name(args)
     text = ""
@@ -50,7 +51,7 @@ def use(args: Args) -> None:
     # Go back to the node on this machine
     kvnode context use
 
-    Variables such as KVNODE_ENDPOINTS override the context.
+    Variables such as KVNODE_ENDPOINTS override the default context.
     """
     if args.positional:
         read_context(_name(args))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.cli.fault import partly_done
-from kvnode.cli.flags import Args, positional
+from kvnode.cli.flags import Args
 from kvnode.cli.global_flags import client_command, request
 from kvnode.client.client import Client
 from kvnode.client.results import Alarm, AlarmResult, Header
@@ -13,7 +13,7 @@ def _lines(response: AlarmResult) -> list[str]:
     return [f"memberID:{alarm.member_id} alarm:{alarm.alarm}" for alarm in response.alarms]
 
 
-@client_command()
+@client_command(argument_error="alarm list command accepts no arguments")
 def list_command(args: Args) -> None:
     """Lists the active alarms. It prints nothing if all is well.
 
@@ -23,11 +23,10 @@ def list_command(args: Args) -> None:
     NOSPACE means that the data has reached its quota. CORRUPT means that a member's data is
     corrupt.
     """
-    positional(args, 0, "alarm list command accepts no arguments")
     request(args, Client.alarms, _lines)
 
 
-@client_command()
+@client_command(argument_error="alarm disarm command accepts no arguments")
 def disarm(args: Args) -> None:
     """Clears all alarms.
 
@@ -42,7 +41,6 @@ def disarm(args: Args) -> None:
                 disarmed += client.alarms("DEACTIVATE", active.alarm, active.member_id).alarms
         return AlarmResult(header=Header.decode(b""), alarms=disarmed)
 
-    positional(args, 0, "alarm disarm command accepts no arguments")
     request(args, disarm_all, _lines)
 
 

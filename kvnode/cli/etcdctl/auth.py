@@ -13,7 +13,7 @@ from kvnode.base.errors import KvnodeError, RequestError
 from kvnode.cli.fault import EXIT_ARGS, Fault, partly_done
 from kvnode.cli.flags import Args, Flag, positional, switch
 from kvnode.cli.global_flags import check_output_format, client_command, connect, output, request
-from kvnode.cli.output.stdio import report, write_line
+from kvnode.cli.output.stdio import write_line
 from kvnode.cli.passwords import ask_password
 from kvnode.client.client import Client
 from kvnode.client.messages import prefix_end, prefix_range
@@ -98,14 +98,13 @@ def user_get(args: Args) -> None:
             out.show(client.role_get(role), partial(_role_lines, role))
 
 
-@client_command()
+@client_command(argument_error="user list command requires no arguments")
 def user_list(args: Args) -> None:
     """Lists all users.
 
     # See who can log in
     kvnode user list
     """
-    positional(args, 0, "user list command requires no arguments")
     request(args, Client.user_list, lambda response: response.users, unsupported=["fields"])
 
 
@@ -231,14 +230,13 @@ def role_get(args: Args) -> None:
     request(args, lambda client: client.role_get(name), partial(_role_lines, name))
 
 
-@client_command()
+@client_command(argument_error="role list command requires no arguments")
 def role_list(args: Args) -> None:
     """Lists all roles.
 
     # See which roles you can grant
     kvnode role list
     """
-    positional(args, 0, "role list command requires no arguments")
     request(args, Client.role_list, lambda response: response.roles)
 
 
@@ -288,10 +286,10 @@ def role_grant_permission(args: Args) -> None:
     with connect(args) as client:
         out.show(client.role_grant_permission(name, kind.upper(), *span), f"Role {name} updated")
         if kind.upper() != "READWRITE":
-            _warn_of_kept_permission(client, name, kind.upper(), span)
+            _require_replaced_permission(client, name, kind.upper(), span)
 
 
-def _warn_of_kept_permission(
+def _require_replaced_permission(
     client: Client, role: str, granted: str, span: tuple[bytes, bytes]
 ) -> None:
     """On etcd and in format 2, a grant may not replace the old permission for its range."""
@@ -301,10 +299,10 @@ def _warn_of_kept_permission(
         return  # the grant itself has succeeded
     types = {grant.type for grant in permissions if (grant.key, grant.range_end) == span}
     if kept := types - {granted}:
-        report(
-            f"Warning: role {role} still has {' and '.join(sorted(kept)).lower()} on these keys",
-            "revoke the permission, and grant it again. That is needed on etcd, and on a cluster "
-            "in format 2 until `kvnode upgrade finish`",
+        raise Fault(
+            f"role {role} still has {' and '.join(sorted(kept)).lower()} on these keys",
+            hint="revoke the permission, and grant it again. That is needed on etcd, and on a "
+            "cluster in format 2 until `kvnode upgrade finish`",
         )
 
 
@@ -344,7 +342,7 @@ role = {
 # --- auth -----------------------------------------------------------------------------------------
 
 
-@client_command()
+@client_command(argument_error="auth enable command does not accept any arguments")
 def enable(args: Args) -> None:
     """Turns authentication on, so that every client must log in.
 
@@ -354,7 +352,6 @@ def enable(args: Args) -> None:
 
     The user root must exist. It gets the role root, which may do everything.
     """
-    positional(args, 0, "auth enable command does not accept any arguments")
     check_output_format(args)
     with connect(args) as client:
         try:
@@ -370,28 +367,26 @@ def enable(args: Args) -> None:
     write_line("Authentication Enabled")
 
 
-@client_command()
+@client_command(argument_error="auth disable command does not accept any arguments")
 def disable(args: Args) -> None:
     """Turns authentication off, so that every client may do everything.
 
     # Turn it off; users and roles are kept
     kvnode auth disable --user root
     """
-    positional(args, 0, "auth disable command does not accept any arguments")
     check_output_format(args)
     with connect(args) as client:
         client.auth_disable()
     write_line("Authentication Disabled")
 
 
-@client_command()
+@client_command(argument_error="auth status command does not accept any arguments")
 def status(args: Args) -> None:
     """Shows whether authentication is enabled.
 
     # See whether clients must log in
     kvnode auth status
     """
-    positional(args, 0, "auth status command does not accept any arguments")
     request(
         args,
         Client.auth_status,

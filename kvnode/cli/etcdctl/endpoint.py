@@ -306,14 +306,14 @@ def all_endpoints(args: Args) -> list[str]:
         elif response.header.member_id == member.id:
             # It advertises no native URL because it listens on loopback, on this machine.
             urls.append(connected)
-        else:
-            why = (
-                f"{member.name} has no native URL, set its --listen-zmq-urls to an address that "
-                "other machines can reach"
-                if member.name
-                else "it has not started yet"
+        elif member.name:
+            raise Fault(
+                f"member {member.name} has no native URL",
+                hint="use http:// or https:// endpoints, or set its --listen-zmq-urls to an "
+                "address that other machines can reach",
             )
-            report(f"Warning: member {member.id:x} is left out: {why}")
+        else:
+            report(f"Warning: member {member.id:x} is left out: it has not started yet")
     if not urls:
         raise Fault("no member of the cluster has a native URL", hint="set --listen-zmq-urls")
     return urls

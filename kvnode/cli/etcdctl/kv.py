@@ -22,7 +22,7 @@ from kvnode.cli.global_flags import (
     output,
 )
 from kvnode.cli.output.stdio import report, write_line
-from kvnode.cli.terminal_notes import note_if_folder, note_undo, warn_if_dropped
+from kvnode.cli.terminal_notes import note_if_folder, note_undo
 from kvnode.client import messages
 from kvnode.client.client import Client
 from kvnode.client.results import RangeResult
@@ -129,7 +129,8 @@ def _range_options(args: Args) -> dict[str, Any]:
     refuse_both(args, "keys-only", "count-only")
     serializable = is_serializable(args.consistency)
     key, end = _range_of(args)
-    warn_if_dropped(args, 2, "`kvnode get KEY RANGE_END` reads a range, and not a list of keys")
+    hint = "`kvnode get KEY RANGE_END` reads a range, and not a list of keys"
+    positional(args, 1, "too many arguments", hint, optional=1)
     order, target = _sort_options(args)
     for what, low, high in (
         ("Create", args.min_create_rev, args.max_create_rev),
@@ -243,7 +244,7 @@ def _put_options(args: Args, value: bytes) -> dict[str, Any]:
     if len(arguments) > 1:
         value = os.fsencode(arguments[1])
         hint = 'a value with spaces needs quotes: `kvnode put KEY "two words"`'
-        warn_if_dropped(args, 2, f"{hint}. For a key that expires, use --ttl SECONDS")
+        positional(args, 2, "too many arguments", f"{hint}. For an expiry, use --ttl SECONDS")
     elif not value and not args.ignore_value:
         raise Fault(_PUT_USAGE, EXIT_ARGS, 'an empty value is written as kvnode put KEY ""')
     return {

@@ -12,7 +12,7 @@ from itertools import groupby
 from kvnode.base.errors import AppliedError, KvnodeError, UncertainError, reason_of
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INTERRUPTED, EXIT_PARTIAL, EXIT_UNKNOWN, Fault
 from kvnode.cli.flags import Args, Flag, number, positional, refuse_both, switch
-from kvnode.cli.global_flags import client_command, connect
+from kvnode.cli.global_flags import client_command, connect, with_endpoints
 from kvnode.cli.output.stdio import write_line
 from kvnode.client.client import Client
 from kvnode.client.conditions import delete, put
@@ -86,10 +86,10 @@ def _destination_args(args: Args, destination: str) -> Args:
         for name, value in vars(args).items()
         if name.startswith("dest_")
     }
-    dest.update(endpoints=destination, discovery_srv="", auth_jwt_token="")
-    if not destination.startswith("tcp://"):  # otherwise both sides use the same CURVE keys
+    dest.update(auth_jwt_token="")
+    if not destination.startswith("tcp://"):  # otherwise it gets the CURVE keys of the flags
         dest.update(curve_key="", curve_server_key="")
-    return Args(**vars(args) | dest)
+    return with_endpoints(Args(**vars(args) | dest), destination)
 
 
 @dataclass

@@ -22,7 +22,7 @@ from typing import Any
 from kvnode.base.codes import Kind
 from kvnode.cli.etcdctl import kv
 from kvnode.cli.fault import EXIT_INPUT, Fault
-from kvnode.cli.flags import Args, parse_int64, positional, switch
+from kvnode.cli.flags import Args, parse_int64, switch
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import write_line
@@ -48,7 +48,11 @@ _TARGETS = {
 _HINT = 'a comparison looks like mod("key") > "0", a request like put key "value"'
 
 
-@client_command("", switch("interactive i", "Prompt for each section"))
+@client_command(
+    "",
+    switch("interactive i", "Prompt for each section"),
+    argument_error="txn command does not accept argument",
+)
 def txn(args: Args) -> None:
     """Compares keys, and then reads or writes, in one atomic transaction.
 
@@ -71,7 +75,6 @@ def txn(args: Args) -> None:
     You can compare a key's value, version, lease, create (its first revision) or mod (its last
     one), with `=`, `!=`, `<` or `>`. `version("a") = "0"` means that the key a does not exist.
     """
-    positional(args, 0, "txn command does not accept argument")
     out = output(args, unsupported=["table"])
     body = messages.txn_request(
         [*map(parse_compare, _section(args, "compares:"))],

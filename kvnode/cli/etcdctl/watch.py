@@ -15,12 +15,12 @@ from functools import partial
 from kvnode.base.errors import RequestError, StoreReplacedError
 from kvnode.cli.etcdctl.txn import split_words
 from kvnode.cli.fault import EXIT_ARGS, EXIT_INPUT, EXIT_INTERRUPTED, Fault
-from kvnode.cli.flags import Args, Command, switch, when
+from kvnode.cli.flags import Args, Command, positional, switch, when
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.formats import quote
 from kvnode.cli.output.responses import Output
 from kvnode.cli.output.stdio import report, write_line
-from kvnode.cli.terminal_notes import note_if_folder, warn_if_dropped
+from kvnode.cli.terminal_notes import note_if_folder
 from kvnode.client.async_client import AsyncClient
 from kvnode.client.messages import prefix_range
 from kvnode.client.reads.watch import AsyncWatch, WatchStream
@@ -57,7 +57,7 @@ def watch(args: Args) -> None:
     """
     out = output(args, unsupported=["table", "protobuf"])
     if args.interactive:
-        warn_if_dropped(args, 0, "with --interactive, type a line such as: watch KEY")
+        positional(args, 0, _WRONG_COUNT, "with --interactive, type a line such as: watch KEY")
         _interactive(args, out)
         return
     span, words = _range_and_command(args)
@@ -192,7 +192,7 @@ def _execute(words: list[str], environment: dict[str, str]) -> None:
 
 def _interactive(args: Args, out: Output) -> None:
     """Starts the watches that standard input requests. They print from the client's thread."""
-    command = Command(watch.run, flags=FLAGS)
+    command = Command(watch.run, watch.usage, FLAGS)
     with connect(args) as client:
         run = client._background.run
         watches = run(partial(_InteractiveWatches.create, client._async))

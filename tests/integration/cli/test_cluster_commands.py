@@ -240,11 +240,8 @@ def test_endpoint_status_of_the_cluster(ctl: Run, nodes: list[Recorded]) -> None
 def test_members_without_a_native_url_are_named(ctl: Run, nodes: list[Recorded]) -> None:
     del nodes[0].members[0].zmqURLs[:]
     done = ctl("endpoint", "status", "--cluster")
-    assert (done.status, done.out.count(b"\n")) == (0, 1)
-    assert done.err == (
-        f"Warning: member {OTHER:x} is left out: b has no native URL, set its --listen-zmq-urls "
-        "to an address that other machines can reach\n" + UNSTARTED
-    )
+    assert (done.status, done.out) == (1, b"")
+    assert "Error: member b has no native URL" in done.err
 
 
 def test_endpoint_health(ctl: Run, nodes: list[Recorded]) -> None:

@@ -131,16 +131,14 @@ def test_a_watch_of_a_folder(person: Run, store: Client) -> None:
     assert "`kvnode watch --prefix" in person("watch /shop/ --rev 1").err
 
 
-def test_dropped_arguments(person: Run) -> None:
-    assert "the last 2 arguments are ignored" in person("put a 1 EX 10").err
-    assert "the last argument is ignored" in person("get a b c").err
-    assert "the last argument is ignored" in person("watch -i a").err
-    assert ok(person("get a b")) == b"a\n1\n"
-    ok(person("del a -w json"))
+def test_no_argument_is_ignored(script: Run) -> None:
+    for line in "put a two words", "get a b c", "watch -i a", "defrag host:1", "endpoint health h":
+        assert script(line).status == 128, line
+    assert ok(script("get a b")) == b""
 
 
 def test_a_script_sees_no_notes(script: Run) -> None:
-    lines = "put a 1 EX 10", "get a b c", "get /shop/", "del /shop/", "del a", "ls"
+    lines = "put a 1", "get a b", "get /shop/", "del /shop/", "del a", "ls"
     assert b"".join(ok(script(line)) for line in lines) == b"OK\na\n1\n0\n1\n/\ntop\n"
 
 

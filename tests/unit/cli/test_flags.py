@@ -49,7 +49,7 @@ def test_the_code_reads_only_declared_flags() -> None:
         for command in ALL.values()
     }
     all_flags = {name for names in flags_of.values() for name in names}
-    always = {"help", "has_extra", *Args.__annotations__}
+    always = {"help", *Args.__annotations__}
     used = set()
     for path in (ROOT / "kvnode/cli").rglob("*.py"):
         module = ".".join(path.relative_to(ROOT).with_suffix("").parts)

@@ -81,7 +81,6 @@ def parse(line: str) -> str:
     words = shlex.split(re.split(" [<>|]", line)[0])
     name = " ".join(words[:2]) if " ".join(words[:2]) in ALL else words[0]
     args = ALL[name].parse(name, words[len(name.split()) :])
-    assert not args.has_extra, line
     if isinstance(ALL[name], NodeCommand):
         load_config([word for word in args.positional if word != "--origin"], {})
     return name

@@ -1,0 +1,54 @@
+"""Keeps a command's credentials out of `ps`, and from the programs that it starts."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from kvnode.base.text.log_text import hide_flag_values, hide_passwords
+
+CREDENTIALS = "user", "password", "auth_jwt_token", "cert", "key", "curve_key"
+"""The flags that prove who the user is. A name for --user may be followed by its password."""
+_SECRET_FLAGS = (
+    "user", "password", "auth-jwt-token", "token", "new-user-password", "source-user",
+    "dest-user", "dest-password",
+)  # fmt: skip
+_PREFIXES = "KVNODE_", "ETCDCTL_"
+
+_withheld: dict[str, str] = {}
+
+
+def variable(flag: str) -> str | None:
+    """Returns the variable for a flag such as "command_timeout", or None if it is empty."""
+    names = (prefix + flag.upper() for prefix in _PREFIXES)
+    return next(filter(None, (os.getenv(name) or _withheld.get(name) for name in names)), None)
+
+
+@contextmanager
+def withholding_credentials() -> Iterator[None]:
+    """Takes the variables of CREDENTIALS out of the environment. Only `variable` finds them."""
+    names = (prefix + flag.upper() for prefix in _PREFIXES for flag in CREDENTIALS)
+    taken = {name: os.environ.pop(name) for name in names if name in os.environ}
+    _withheld.update(taken)
+    try:
+        yield
+    finally:
+        os.environ.update(taken)
+        for name in taken:
+            del _withheld[name]
+
+
+def hide_secret_arguments() -> None:
+    """Hides passwords and tokens in the command line that `ps` shows to every user."""
+    shown = list(map(hide_passwords, hide_flag_values(sys.argv, _SECRET_FLAGS)))
+    if shown == sys.argv:
+        return
+    import setproctitle
+
+    os.environ["SPT_NOENV"] = "1"  # otherwise it overwrites /proc/self/environ, which `exec` reads
+    name = setproctitle.getthreadtitle()
+    setproctitle.setproctitle(os.fsencode(" ".join(shown)).decode(errors="replace"))
+    setproctitle.setthreadtitle(name)  # so that `pgrep kvnode` still finds it
+    del os.environ["SPT_NOENV"]
