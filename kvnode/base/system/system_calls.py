@@ -16,6 +16,7 @@ REFUSALS = (errno.ENOSYS, errno.EPERM, errno.EACCES, errno.EOPNOTSUPP)
 """The errors of a call that the kernel lacks, or that a sandbox forbids."""
 
 PR_SET_PDEATHSIG = 1
+PR_SET_CHILD_SUBREAPER = 36
 _MFD_CLOEXEC = 1
 _ERRNO_MAX = 4095
 

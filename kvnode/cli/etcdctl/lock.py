@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
+import socket
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
-from typing import Any
 
+from kvnode.base.system.utf8_mode import PYTHON
+from kvnode.cli.etcdctl import lock_guard
+from kvnode.cli.etcdctl.lock_guard import RESULT, UPDATE, forwarded_signals
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, number, positional, switch
 from kvnode.cli.global_flags import client_command, connect, output
 from kvnode.cli.output.responses import Output
+from kvnode.client.blocking import Lock
 from kvnode.client.client import Client
 
+_EXIT_SIGNAL = 128  # plus the signal's number, as in a shell
+_UPDATE_SECONDS = 0.1  # how late the guard learns of a renewal, or that the key was deleted
 _LOST = "its key was deleted, or its lease was not renewed in time; another program may hold it now"
 
 
@@ -27,22 +35,23 @@ def lock(args: Args) -> None:
     kvnode lock jobs -- ./nightly.sh --all
 
     COMMAND gets ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Its exit status is passed on.
-    If the lock is lost, COMMAND gets SIGTERM and the exit status is 1.
+    Signals such as SIGTERM are forwarded to it, and the lock is held until it has ended.
+
+    If the lock is lost or about to expire, or if kvnode is killed, COMMAND gets SIGTERM. A tenth of
+    the TTL later, all its processes get SIGKILL. The exit status is then 1.
     """
     if not args.positional:
         raise Fault("lock takes a lock name argument and an optional command to execute", EXIT_ARGS)
     name, *command = args.positional
     out = output(args, unsupported=["table"])
     lost = threading.Event()
-    _on_termination(signal.default_int_handler)  # so that the key is deleted
+    _interrupt_on_termination()
     with (
         connect(args) as client,
         client.lock(os.fsencode(name), ttl=args.ttl, on_lost=lambda _: lost.set()) as held,
     ):
         if command:
-            _execute(
-                command, lost, ETCD_LOCK_KEY=os.fsdecode(held.key), ETCD_LOCK_REV=str(held.revision)
-            )
+            _execute(command, held, grace_seconds=max(args.ttl, 1) / 10)
         else:
             _show_key(out, client, held.key)
             _hold(lost, "session expired")
@@ -68,7 +77,7 @@ def elect(args: Args) -> None:
         raise Fault("no proposal argument but -l not set", EXIT_ARGS)
     out = output(args, unsupported=["table"])
     lost = threading.Event()
-    _on_termination(signal.default_int_handler)  # so that the key is deleted
+    _interrupt_on_termination()
     with connect(args) as client:
         election = client.election(name)
         if args.listen:
@@ -81,32 +90,52 @@ def elect(args: Args) -> None:
             _hold(lost, "elect: session expired")
 
 
-def _on_termination(handler: Any) -> None:
-    """Sets the handler for SIGTERM, and for SIGHUP unless it is ignored, as under nohup."""
-    signal.signal(signal.SIGTERM, handler)
+def _interrupt_on_termination() -> None:
+    """Treats SIGTERM like Ctrl-C, so that the key is deleted. So is SIGHUP, unless under nohup."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
-        signal.signal(signal.SIGHUP, handler)
+        signal.signal(signal.SIGHUP, signal.default_int_handler)
 
 
-def _execute(command: list[str], lost: threading.Event, **variables: str) -> None:
-    """Runs a command until it exits. Ctrl-C is left to the command, so the lock stays held."""
-    signal.signal(signal.SIGINT, lambda *_: None)
-    # SIGTERM ends this process, but the command may go on. Deleting the key would let the next
-    # holder start beside it at once. So this process dies without a cleanup, and the lock lasts
-    # until its TTL ends.
-    _on_termination(signal.SIG_DFL)
-    sys.stdout.flush()
+def _execute(command: list[str], held: Lock, grace_seconds: float) -> None:
+    """Runs a command under `lock_guard`, and keeps the guard informed until it is done."""
 
-    def end_if_lost() -> None:
-        lost.wait()
-        process.terminate()
+    def update(received: int = 0, _: object = None) -> None:
+        if channel.fileno() >= 0:  # a signal may also arrive while the lock is released
+            with suppress(ConnectionError):
+                held_until = time.monotonic() + held._inner._seconds_left
+                channel.sendall(UPDATE.pack(held_until, received))
 
-    with subprocess.Popen(command, env=os.environ | variables) as process:
-        threading.Thread(target=end_if_lost, daemon=True).start()
-    if lost.is_set():
+    variables = {"ETCD_LOCK_KEY": os.fsdecode(held.key), "ETCD_LOCK_REV": str(held.revision)}
+    channel, other_end = socket.socketpair()
+    with channel:
+        update()
+        for forwarded in forwarded_signals():
+            signal.signal(forwarded, update)
+        with other_end:
+            arguments = str(other_end.fileno()), str(grace_seconds), *command
+            guard = subprocess.Popen(
+                [*PYTHON, "-P", "-m", lock_guard.__name__, *arguments],
+                env=os.environ | variables,
+                pass_fds=[other_end.fileno()],
+            )
+        while not select.select([channel], [], [], _UPDATE_SECONDS)[0]:
+            update()
+        result = b""
+        with suppress(ConnectionError):
+            result = channel.recv(RESULT.size, socket.MSG_WAITALL)
+    guard.wait()
+    if not result:
+        raise Fault("the command was killed, because the process that guards it has died")
+    errno, status, was_lost = RESULT.unpack(result)
+    if errno:
+        raise OSError(errno, os.strerror(errno), command[0])
+    if was_lost or not held.held:
         raise Fault("the lock was lost while the command ran", hint=_LOST)
-    if process.returncode:
-        raise Fault(f"exit status {process.returncode}", process.returncode)
+    if status < 0:
+        raise Fault(f"signal: {signal.strsignal(-status)}", _EXIT_SIGNAL - status)
+    if status:
+        raise Fault(f"exit status {status}", status)
 
 
 def _show_key(out: Output, client: Client, key: bytes) -> None:

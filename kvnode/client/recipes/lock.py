@@ -103,6 +103,12 @@ class AsyncLock(ClientPart, WithoutTruth):
         return self.revision != 0 and self._lease is not None and self._lease.alive
 
     @property
+    def _seconds_left(self) -> float:
+        """How long `held` stays true without a renewal. It is negative after a loss."""
+        assert self._lease is not None
+        return self._lease._alive_until - self._link.loop.time()
+
+    @property
     def condition(self) -> Condition:
         """A transaction condition that is true while the lock is held. Errors: LockLostError."""
         if not self.locked() or self._has_reported_loss:

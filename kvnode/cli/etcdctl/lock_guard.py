@@ -1,0 +1,157 @@
+"""The process between `kvnode lock` and its command, which ends the command before the lock ends.
+
+`lock` can't do that itself, because it may be killed or frozen. The kernel can kill the command
+with its parent, but not the programs that a script has started. So this *guard* starts the command,
+and adopts its orphans. All of them stay in `lock`'s process group, so the terminal and job control
+work as usual. Only Linux lets a process adopt orphans. Elsewhere it guards just the command.
+
+    python -m kvnode.cli.etcdctl.lock_guard DESCRIPTOR GRACE_SECONDS COMMAND...
+
+Over the socket DESCRIPTOR, `lock` sends an UPDATE before the start, at short intervals, and for
+each signal. The guard replies with one RESULT when it is done.
+
+Invariants:
+  1. The command gets SIGTERM once `lock` has died, or the lock is certain to last only for the
+     grace period. After that period, all its processes get SIGKILL.
+  2. If the command ends after a signal, its orphans get SIGTERM, and the guard waits for them. A
+     command that ends by itself may leave a daemon behind.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import select
+import signal
+import socket
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+
+from kvnode.base.system.system_calls import PR_SET_CHILD_SUBREAPER, PR_SET_PDEATHSIG, call
+from kvnode.cli.secrets import hide_secret_arguments
+
+UPDATE = struct.Struct("dB")
+"""Until when the lock is certain to last, by `time.monotonic`, and a signal to forward or 0."""
+RESULT = struct.Struct("ii?")
+"""The errno of a failed start, the exit status (negative for a signal), and whether it was lost."""
+_KEYBOARD = signal.SIGINT, signal.SIGQUIT
+
+
+def forwarded_signals() -> list[signal.Signals]:
+    """Returns the signals for the command, without those that are ignored, as under nohup."""
+    numbers = *_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2
+    return [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
+
+
+class _Guard:
+    def __init__(self, channel: socket.socket, grace_seconds: float) -> None:
+        self.channel = channel
+        self.grace_seconds = grace_seconds
+        self.held_until, _ = UPDATE.unpack(channel.recv(UPDATE.size, socket.MSG_WAITALL))
+        self.kill_at: float | None = None
+        """It is set once the lock is lost."""
+        self.status: int | None = None
+        self.was_signalled = False
+        self.own_signals, self.wakeup = socket.socketpair()
+        self.inputs = [self.own_signals, channel]
+        self.keystrokes: list[int] = []
+        """The signals from the terminal that `lock` has yet to report. The command got them too."""
+
+    def run(self, command: list[str]) -> bytes:
+        """Runs the command, and returns the RESULT."""
+        self.wakeup.setblocking(False)
+        signal.set_wakeup_fd(self.wakeup.fileno())
+        for number in signal.SIGCHLD, *forwarded_signals():
+            signal.signal(number, lambda *_: None)
+        _prctl(PR_SET_CHILD_SUBREAPER, 1)
+        try:
+            self.process = subprocess.Popen(
+                command, preexec_fn=lambda: _prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+            )
+        except OSError as error:
+            return RESULT.pack(error.errno, 0, False)
+        terminated: set[int] = set()
+        while self.reap():
+            now = time.monotonic()
+            stop_at = self.held_until - self.grace_seconds
+            if self.kill_at is None and now >= stop_at:
+                self.kill_at = now + self.grace_seconds
+            if self.kill_at is not None and now >= self.kill_at:
+                _send(self.children(), signal.SIGKILL)  # their children are adopted, and come next
+            elif self.kill_at is not None or self.status is not None:
+                new = self.children() - terminated
+                _send(new, signal.SIGTERM)
+                terminated |= new
+            due = stop_at if self.kill_at is None else self.kill_at
+            self.wait(due - now if due > now else None)
+        return RESULT.pack(0, self.status, self.kill_at is not None)
+
+    def wait(self, seconds: float | None) -> None:
+        """Waits for a signal or an UPDATE, and handles it."""
+        ready, _, _ = select.select(self.inputs, [], [], seconds)
+        with suppress(BlockingIOError):
+            for number in self.own_signals.recv(4096, socket.MSG_DONTWAIT):
+                self.was_signalled |= number != signal.SIGCHLD
+                if number in _KEYBOARD:
+                    self.keystrokes.append(number)
+        if self.channel not in ready:
+            return
+        update = self.channel.recv(UPDATE.size, socket.MSG_WAITALL)
+        if not update:
+            self.inputs.remove(self.channel)
+            self.held_until = -math.inf
+            return
+        self.held_until, number = UPDATE.unpack(update)
+        if number in self.keystrokes:
+            self.keystrokes.remove(number)
+        elif number:
+            self.was_signalled = True
+            _send([self.process.pid] if self.status is None else self.children(), number)
+
+    def reap(self) -> bool:
+        """Collects the children that have exited. Returns whether any must still be waited for."""
+        try:
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] == self.process.pid:
+                    self.status = self.process.returncode = os.waitstatus_to_exitcode(ended[1])
+        except ChildProcessError:
+            return False
+        is_stopping = self.was_signalled or self.kill_at is not None
+        return self.status is None or self.status < 0 or is_stopping
+
+    def children(self) -> set[int]:
+        """Returns the command and the orphans. Until they are reaped, no pid can be reused."""
+        found = {self.process.pid} if self.status is None else set()
+        for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+            with suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
+                if b"\nPPid:\t%d\n" % os.getpid() in file.read():
+                    found.add(int(pid))
+        return found
+
+
+def _send(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with suppress(OSError):  # it may have become another user's
+            os.kill(pid, number)
+
+
+def _prctl(option: int, value: int) -> None:
+    with suppress(AttributeError, OSError):  # macOS lacks the call, and a sandbox may refuse it
+        call("prctl", option, value, 0, 0, 0)
+
+
+def main() -> None:
+    hide_secret_arguments()
+    descriptor, grace_seconds, *command = sys.argv[1:]
+    with socket.socket(fileno=int(descriptor)) as channel:
+        result = _Guard(channel, float(grace_seconds)).run(command)
+        with suppress(ConnectionError):  # `lock` may be dead
+            channel.sendall(result)
+
+
+if __name__ == "__main__":
+    main()
