@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.api.http.application import Application
 from kvnode.api.http.asgi import http_scope
-from tests.unit.api.http.http_site import FakeSite
+from tests.unit.api.http.http_site import FakeSite, Served, serve
 
 pytestmark = pytest.mark.full
 
@@ -87,3 +87,25 @@ def test_which_origins_may_call(
 
     assert status() == status("http://another.example") == (None if is_allowed else 403)
     assert status("*") is status(origin) is None
+
+
+def test_a_foreign_page_can_read_only_the_probes_and_the_version() -> None:
+    async def case(site: FakeSite, served: Served) -> None:
+        async def ask(method: str, path: str, origin: str) -> tuple[int, str | None]:
+            status, headers, _ = await served.ask(method, path, origin=origin)
+            assert headers["vary"] == "Origin"
+            return status, headers.get("access-control-allow-origin")
+
+        page = "http://page.example"
+        for method in "POST", "OPTIONS":
+            for path in "/v3/kv/range", "/v3beta/kv/deleterange":
+                assert await ask(method, path, page) == (403, None)
+        # Without this preflight, a browser sends no gRPC call over TLS.
+        assert await ask("OPTIONS", "/etcdserverpb.KV/Put", page) == (200, None)
+        for path in "/metrics", "/debug/vars":
+            assert await ask("GET", path, page) == (200, None)
+            assert await ask("GET", path, "http://localhost:3000") == (200, "*")
+        for path in "/version", "/livez":
+            assert await ask("OPTIONS", path, page) == (200, "*")
+
+    serve(case)

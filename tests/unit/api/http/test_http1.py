@@ -481,28 +481,6 @@ def test_origin_and_host_checks() -> None:
     serve(case, FakeSite(cors=("http://a",), host_whitelist=("good",)))
 
 
-def test_a_foreign_page_can_read_only_the_probes_and_the_version() -> None:
-    async def case(site: FakeSite, served: Served) -> None:
-        async def ask(method: str, path: str, origin: str) -> tuple[int, str | None]:
-            status, headers, _ = await served.ask(method, path, origin=origin)
-            assert headers["vary"] == "Origin"
-            return status, headers.get("access-control-allow-origin")
-
-        page = "http://page.example"
-        for method in "POST", "OPTIONS":
-            for path in "/v3/kv/range", "/v3beta/kv/deleterange":
-                assert await ask(method, path, page) == (403, None)
-        # Without this preflight, a browser sends no gRPC call over TLS.
-        assert await ask("OPTIONS", "/etcdserverpb.KV/Put", page) == (200, None)
-        for path in "/metrics", "/debug/vars":
-            assert await ask("GET", path, page) == (200, None)
-            assert await ask("GET", path, "http://localhost:3000") == (200, "*")
-        for path in "/version", "/livez":
-            assert await ask("OPTIONS", path, page) == (200, "*")
-
-    serve(case)
-
-
 def test_metrics_listeners_serve_no_client_requests() -> None:
     async def case(site: FakeSite, served: Served) -> None:
         assert (await served.ask("GET", "/metrics"))[2] == b"# HELP up x\n"
