@@ -38,7 +38,7 @@ def lock(args: Args) -> None:
     Signals such as SIGTERM are forwarded to it, and the lock is held until it has ended.
 
     If the lock is lost or about to expire, or if kvnode is killed, COMMAND gets SIGTERM. A tenth of
-    the TTL later, all its processes get SIGKILL. The exit status is then 1.
+    the TTL later, all its processes get SIGKILL. A lost lock gives the exit status 1.
     """
     if not args.positional:
         raise Fault("lock takes a lock name argument and an optional command to execute", EXIT_ARGS)
@@ -91,7 +91,7 @@ def elect(args: Args) -> None:
 
 
 def _interrupt_on_termination() -> None:
-    """Treats SIGTERM like Ctrl-C, so that the key is deleted. So is SIGHUP, unless under nohup."""
+    """Treats SIGTERM and SIGHUP like Ctrl-C, so that the key is deleted. nohup is respected."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         signal.signal(signal.SIGHUP, signal.default_int_handler)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 from pathlib import Path
@@ -70,10 +71,10 @@ def test_ps_shows_no_password(node: Node, tmp_path: Path, line: str) -> None:
             return subprocess.run(["ps", "ww", *options], capture_output=True, text=True).stdout
 
         try:
-            name = ps("-o", "comm=", str(process.pid))
-            wait_until(lambda: "s3cret" not in ps(str(process.pid)), seconds=30)
-            assert process.poll() is None and node.endpoint in ps(str(process.pid))
-            assert ps("-o", "comm=", str(process.pid)) == name
+            wait_until(lambda: re.search(r"\(hidden\)|:\*\*\*@", ps(str(process.pid))), seconds=30)
+            assert "s3cret" not in ps(str(process.pid)) and node.endpoint in ps(str(process.pid))
+            name = Path(KVNODE[0]).name
+            wait_until(lambda: ps("-o", "comm=", str(process.pid)).strip() == name, seconds=30)
             if line.startswith("lock"):
                 wait_until((tmp_path / "started").exists)
                 assert "s3cret" not in ps("--ppid", str(process.pid))
