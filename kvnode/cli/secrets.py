@@ -1,4 +1,4 @@
-"""Keeps a command's credentials out of `ps`, and from the programs that it starts."""
+"""Keeps a command's credentials out of the process list, and from the programs that it starts."""
 
 from __future__ import annotations
 
