@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING
 
 from kvnode.base.errors import CallerError
 from kvnode.cli.fault import EXIT_ARGS, Fault
 from kvnode.cli.flags import Args, Flag
 from kvnode.cli.output.stdio import report
+from kvnode.cli.secrets import variable
 
 if TYPE_CHECKING:
     from kvnode.backup.files.archive import Archive
@@ -85,7 +85,7 @@ def open_archive(args: Args) -> Archive:
     recipients = getattr(args, ENCRYPT_TO.name, "")
     identities = ""
     if hasattr(args, IDENTITY.name):
-        identities = args.identity or os.getenv("KVNODE_IDENTITY", "")
+        identities = args.identity or variable(IDENTITY.name) or ""
     try:
         keys = AgeKeys(
             recipients=recipients.split(",") if recipients else (),

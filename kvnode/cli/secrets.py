@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from kvnode.base.text.log_text import hide_flag_values, hide_passwords
 
-CREDENTIALS = "user", "password", "auth_jwt_token", "cert", "key", "curve_key"
+CREDENTIALS = "user", "password", "auth_jwt_token", "cert", "key", "curve_key", "identity"
 """The flags that prove who the user is. A name for --user may be followed by its password."""
 _SECRET_FLAGS = (
     "user", "password", "auth-jwt-token", "token", "new-user-password", "source-user",

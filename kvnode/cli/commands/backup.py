@@ -46,6 +46,7 @@ from kvnode.cli.global_flags import (
     connect_with,
     endpoints,
     warn_if_unavailable,
+    with_endpoints,
 )
 from kvnode.cli.output.progress_bar import PROGRESS_FLAGS, ProgressBar, progress_bar, wants_bar
 from kvnode.cli.output.stdio import report, write_line
@@ -428,7 +429,7 @@ def verify(args: Args) -> int:
 def _compare_with_cluster(args: Args, lineages: Lineages, name: str) -> None:
     from kvnode.restore_check import compare
 
-    with connect(args, args.against, _CALL_SECONDS) as client:
+    with connect(with_endpoints(args, args.against), timeout=_CALL_SECONDS) as client:
         result = compare(lineages, name, client)
     write_line(
         f"{result.lineage}: revision {result.revision} is restored, and its {result.keys} "

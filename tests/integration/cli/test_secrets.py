@@ -33,7 +33,7 @@ DUMP = "sh -c 'env > part && mv part seen'"
     ids=["exec", "lock", "watch", "reload", "render's check", "register's check"],
 )
 def test_no_program_inherits_credentials(node: Node, tmp_path: Path, line: str) -> None:
-    names = "USER", "PASSWORD", "AUTH_JWT_TOKEN", "CERT", "KEY", "CURVE_KEY"
+    names = "USER", "PASSWORD", "AUTH_JWT_TOKEN", "CERT", "KEY", "CURVE_KEY", "IDENTITY"
     secrets = {f"{tool}_{name}": "s3cret" for tool in ("KVNODE", "ETCDCTL") for name in names}
     kept = {"KVNODE_ENDPOINTS": node.endpoint, "DB_PASSWORD": "own"}
     unused = "--token=", "--cert=", "--key=", "--curve-key="

@@ -237,7 +237,7 @@ def test_each_extra_is_enough_for_its_commands(dist: Path, tmp_path: Path, extra
             installed.check_ui()
     if not extra:
         packages = {path.name.partition("-")[0] for path in tmp_path.glob(".venv/**/*.dist-info")}
-        assert packages == {"kvnode", "dnspython", "pyzmq"}
+        assert packages == {"kvnode", "dnspython", "pyzmq", "setproctitle"}
         for command, needed in NEED_AN_EXTRA.items():
             done = installed.run("kvnode", *command.split())
             assert done.returncode == 1 and f"kvnode-*.whl)[{needed}]" in done.stdout, done
