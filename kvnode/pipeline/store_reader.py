@@ -5,10 +5,11 @@ The store is a cluster, or an `Excerpt`: the keys of one prefix, loaded from a b
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import chain
 from typing import Generic, TypeVar
 
 from kvnode.base.codes import Code
@@ -114,24 +115,47 @@ class StoreReader(Generic[_Store]):
             yield page
             yield from pages
 
-    def pages_around(self, keys: list[bytes]) -> Iterator[list[KeyValue]]:
-        """Yields pages that contain those of the sorted `keys` that exist.
+    def pages_around(
+        self, keys: list[bytes], ranges: Mapping[bytes, bytes] = {}
+    ) -> Iterator[list[KeyValue]]:
+        """Yields pages that contain those of the sorted `keys` that exist, and all of `ranges`.
 
-        A page is a whole range, so it may also contain other keys. Only `keys` must be readable.
+        ranges: the end of each range by its start. They must not overlap.
+
+        A page is a whole range, so it may also contain other keys. Those need not be readable.
         """
-        while keys:
-            end = keys[-1] + b"\0" if len(keys) > 1 else b""
+        starts = keys
+        if ranges:
+            starts, end = [], b""
+            for key in sorted(chain(keys, ranges)):
+                if key >= end:  # the previous range doesn't include it
+                    starts.append(key)
+                    end = ranges.get(key, key)
+        return self._pages_from(starts, ranges)
+
+    def _pages_from(
+        self, starts: list[bytes], ends: Mapping[bytes, bytes]
+    ) -> Iterator[list[KeyValue]]:
+        """Each of the sorted `starts` is a single key, unless it is in `ends`."""
+        while starts:
+            end = ends.get(starts[-1], starts[-1] + b"\0" if len(starts) > 1 else b"")
             try:
-                page = self._pager.first_page(keys[0], end)
+                page = self._pager.first_page(starts[0], end)
             except RequestError as error:
-                if error.code != Code.PERMISSION_DENIED or len(keys) == 1:
+                if error.code != Code.PERMISSION_DENIED or len(starts) == 1:
                     raise
                 # A forbidden key may lie between ours. Halve the range until it is left out.
-                yield from self.pages_around(keys[: len(keys) // 2])
-                keys = keys[len(keys) // 2 :]
+                yield from self._pages_from(starts[: len(starts) // 2], ends)
+                starts = starts[len(starts) // 2 :]
                 continue
             yield page.kvs
-            keys = keys[bisect_right(keys, page.kvs[-1].key) :] if page.more else []
+            if not page.more:
+                return
+            unread = page.kvs[-1].key + b"\0"
+            done = bisect_left(starts, unread)
+            if unread < ends.get(starts[done - 1], b""):  # the page has ended inside a range
+                yield from self.pages(unread, ends[starts[done - 1]])
+            starts = starts[done:]
 
     def find(self, keys: list[bytes]) -> dict[bytes, KeyValue]:
         """Returns those of the sorted `keys` that exist."""

@@ -381,5 +381,5 @@ def _kept_field(kept: int | None) -> dict[str, int]:
 
 
 def _counts_text(summary: Summary, kept: int | None = 0) -> str:
-    others = other_keys_text(f"{summary.deleted:,} deleted", kept)
+    others = other_keys_text(summary.deleted, "deleted", kept)
     return f"{summary.added:,} added, {summary.changed:,} changed{others}"

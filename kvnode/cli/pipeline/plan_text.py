@@ -13,24 +13,23 @@ def last_change_text(stamp: Stamp | None) -> str:
     return f"  (last changed {stamp_text.by_text(stamp)})" if stamp else ""
 
 
-def other_keys_text(deleted: str, kept: int | None) -> str:
-    """Returns the count of the keys that the source lacks, after a comma, or "" if it is unknown.
+def other_keys_text(deleted: int, verb: str, kept: int | None) -> str:
+    """Returns the counts of the keys that the source lacks, each after a comma.
 
-    deleted: the text for the deletions, such as "3 to delete".
-    kept: how many such keys stay, because --prune is not given. If any do, they are named instead.
+    verb: the text after the number of deletions, such as "to delete".
+    kept: how many such keys stay, because --prune is not given, or None if that is unknown.
         "0 to delete" would not tell the user that a setting removed from a file is still stored.
     """
-    if kept is None:
-        return ""
-    if not kept:
-        return f", {deleted}"
-    return f", {kept:,} other {'key' if kept == 1 else 'keys'} kept (no --prune)"
+    text = f", {deleted:,} {verb}" if deleted or kept == 0 else ""
+    if kept:
+        text += f", {kept:,} other {'key' if kept == 1 else 'keys'} kept (no --prune)"
+    return text
 
 
 def plan_text(plan: Plan) -> str:
     """Returns the counts of a plan, as one line."""
     summary = plan.summary
-    others = other_keys_text(f"{summary.deleted:,} to delete", plan.kept)
+    others = other_keys_text(summary.deleted, "to delete", plan.kept)
     return (
         f"{summary.added:,} to add, {summary.changed:,} to change{others}, "
         f"{plan.unchanged:,} unchanged; compared at revision {plan.revision}"

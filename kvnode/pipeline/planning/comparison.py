@@ -1,6 +1,6 @@
 """Compares a source with its target at one revision.
 
-The *compared keys* are the keys of the source and, with prune, the keys that prune would delete.
+The *compared keys* are the keys of the source, and the other keys that the import would delete.
 Besides the changes, a comparison produces guards: they let the store check that no compared key
 has changed, without a list of all of them. docs/reference/protocol.md defines guards.
 
@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain, groupby
 
 from kvnode.base.limits import PIPELINE_GUARD_BYTES, PIPELINE_REQUESTS_MAX
@@ -25,6 +25,7 @@ from kvnode.client.messages import RangeGuard, prefix_range
 from kvnode.client.results import KeyValue
 from kvnode.pipeline.changes import Change, Summary, count_changes
 from kvnode.pipeline.keys import Exclusions, printable
+from kvnode.pipeline.planning.list_items import ListItems
 from kvnode.pipeline.source.collector import Record
 from kvnode.pipeline.spool import Spool
 from kvnode.pipeline.store_reader import AnyReader, StoreReader
@@ -47,6 +48,16 @@ class Target:
     exclusions: Exclusions
     prune: bool
     skip_existing: bool
+    list_items: ListItems = field(default_factory=ListItems)
+
+    @property
+    def deletes(self) -> bool:
+        """Whether a key may be deleted because the source lacks it."""
+        return self.prune or bool(self.list_items)
+
+    def owns(self, key: bytes) -> bool:
+        """Returns whether a key is deleted if the source lacks it, unless it is protected."""
+        return self.prune or (bool(self.list_items) and key in self.list_items)
 
 
 def existence_guards(changes: list[Change]) -> list[RangeGuard]:
@@ -64,14 +75,17 @@ def _sections(records: Spool[Record], target: Target, reader: AnyReader) -> Iter
     """Yields at least one section. With prune, their ranges cover the whole prefix."""
     start, end = prefix_range(target.prefix)
     for page in records.pages():
+        page_end = page[-1].key + b"\0"
         if target.prune:
-            page_end = page[-1].key + b"\0"
             yield page, reader.pages(start, page_end)
-            start = page_end
         else:
-            yield page, reader.pages_around([record.key for record in page])
+            items = target.list_items.ranges(start, page_end)
+            yield page, reader.pages_around([record.key for record in page], items)
+        start = page_end
     if target.prune:
         yield [], reader.pages(start, end)
+    elif items := target.list_items.ranges(start, None):
+        yield [], reader.pages_around([], items)
     elif not records.item_count:
         yield [], reader.pages_around([start])  # an empty source still gets a revision
 
@@ -118,6 +132,11 @@ class Comparison:
         self.cluster_id = reader.cluster_id
         self.unchanged = records.item_count - self.summary.added - self.summary.changed
 
+    @property
+    def existing(self) -> int:
+        """The number of compared keys that the store has."""
+        return self.unchanged + self.summary.changed + self.summary.deleted
+
     def stored_keys(self) -> Iterator[KeyValue]:
         """Reads the compared keys that exist once more, in order and with their stamps.
 
@@ -128,10 +147,10 @@ class Comparison:
         for records, pages in _read_ahead(_sections(self._records, target, reader)):
             in_source = {record.key for record in records}
             for stored in chain.from_iterable(pages):
-                is_prunable = (
-                    target.prune and not stored.lease and stored.key not in target.exclusions
-                )
-                if stored.key in in_source or is_prunable:
+                key = stored.key
+                if key in in_source or (
+                    target.owns(key) and not stored.lease and key not in target.exclusions
+                ):
                     yield stored
 
     def written_records(self) -> Iterator[Record]:
@@ -163,7 +182,7 @@ class Comparison:
                 while record is not None and record.key < key:
                     changes.append(Change(record.key, record.value))
                     record = next(remaining, None)
-                protected = stored.lease or key in exclusions  # prune never deletes these
+                protected = stored.lease or key in exclusions  # these are never deleted
                 if protected:
                     target.exclusions.note_match(key)
                 else:
@@ -178,7 +197,7 @@ class Comparison:
                     if stored.lease:
                         self._warn(key, _STAYS_LEASED if target.skip_existing else _LOSES_LEASE)
                     record = next(remaining, None)
-                elif target.prune and not protected:
+                elif not protected and target.owns(key):
                     changes.append(Change(key, None, stored.value, stored.mod_revision))
                 else:
                     foreign.add(key)
@@ -200,7 +219,7 @@ class Comparison:
                     self._warn(change.key, _EXCLUDED)
 
     def _guard_runs(self, keys: list[bytes], foreign: set[bytes]) -> None:
-        """Guards each run of neighbouring keys that are in the source.
+        """Guards each run of neighbouring compared keys.
 
         Without prune, the store's other keys are *foreign*, and may change freely. If it has a, b,
         c and d, and c is foreign, the runs are a to b, and d.

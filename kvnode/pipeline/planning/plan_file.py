@@ -29,6 +29,7 @@ import msgspec
 from kvnode.pipeline.errors import PipelineError
 from kvnode.pipeline.keys import Exclusions
 from kvnode.pipeline.planning.comparison import Target
+from kvnode.pipeline.planning.list_items import ListItems
 from kvnode.pipeline.planning.reviewed_state import (
     LastWrite,
     ReviewedKey,
@@ -51,6 +52,7 @@ class _PlanHead(msgspec.Struct, forbid_unknown_fields=True):
     prune: bool
     skip_existing: bool
     store_id: int | None = None  # since version 2
+    lists: list[bytes] = []  # since version 3
 
 
 class _Page(msgspec.Struct, forbid_unknown_fields=True):
@@ -83,6 +85,7 @@ def write_plan(path: PathName, target: Target, review: ReviewedState) -> None:
         prune=target.prune,
         skip_existing=target.skip_existing,
         store_id=review.store_id,
+        lists=target.list_items.lists,
     )
     lines = chain([head], map(_Page, review.keys.pages()))
     with private_file(path) as raw, GzipFile("", "wb", compresslevel=1, fileobj=raw) as file:
@@ -112,7 +115,7 @@ def read_plan(path: PathName) -> tuple[Target, ReviewedState]:
     except (BadGzipFile, EOFError, zlib.error, msgspec.DecodeError, UnicodeError, OverflowError):
         raise corrupted from None
     exclusions = Exclusions(head.prefix, head.exclude)
-    target = Target(head.prefix, exclusions, head.prune, head.skip_existing)
+    target = Target(head.prefix, exclusions, head.prune, head.skip_existing, ListItems(head.lists))
     return target, ReviewedState(head.cluster_id, head.store_id, head.revision, keys)
 
 

@@ -53,6 +53,7 @@ from kvnode.pipeline.planning.deletion_limits import (
     check_empty_source,
     check_limit,
 )
+from kvnode.pipeline.planning.list_items import ListItems
 from kvnode.pipeline.planning.plan_file import read_plan, write_plan
 from kvnode.pipeline.planning.reversal import Reversal, Revisions, read_steps
 from kvnode.pipeline.planning.reviewed_state import ReviewedState, review_of
@@ -99,8 +100,9 @@ def plan(
         pass `Files` with a `key_template`.
     prefix: the folder that the keys go to. A missing final slash is added.
     prune: delete the keys under the prefix that the source lacks, except leased keys. `apply`
-        refuses to delete a key that a file may have held, if that file gave no keys.
-    exclude: patterns of keys that prune leaves alone, such as "team/**". Those in a source
+        refuses to delete a key that a file may have held, if that file gave no keys. The former
+        items of a numbered list are deleted in the same way, also without `prune`.
+    exclude: patterns of keys that are never deleted, such as "team/**". Those in a source
         directory's .kvnode.yml are added.
     skip_existing: keep the value of each key that exists.
     override: later files are layers over earlier ones. The later value wins, and null removes.
@@ -139,9 +141,12 @@ def plan(
     )
     if exact and isinstance(source, Mapping):
         contents = _with_stored_numbers(contents, client, prefix, revision)
-    if prune and contents.exclude:  # without a prune, they could only cause warnings
+    # A skipped record may have been a list's item.
+    owns_items = not (prune or skip_existing or contents.problems)
+    list_items = ListItems(contents.lists if owns_items else ())
+    if (prune or list_items) and contents.exclude:  # otherwise they could only cause warnings
         exclusions = Exclusions(prefix, dict.fromkeys(exclusions.as_given + contents.exclude))
-    target = Target(prefix, exclusions, prune, skip_existing)
+    target = Target(prefix, exclusions, prune, skip_existing, list_items)
     return Plan(client, contents, target, revision, progress)
 
 
@@ -497,7 +502,7 @@ class Plan:
         unmatched = self._target.exclusions.warnings(from_files=self._contents.exclude)
         if not unmatched or self.source_revision or self._comparison_type is Reversal:
             return unmatched
-        if not self._target.prune:  # the prefix's other keys were not read
+        if not self._target.deletes:  # the prefix's other keys were not read
             return ["--exclude has no effect without --prune; to leave out files, use --ignore"]
         # A prune may protect a folder that is still empty. That matters only if keys are at risk.
         return unmatched if self.summary.deleted else []
@@ -506,7 +511,7 @@ class Plan:
         if self._target.prune or self._comparison_type is Reversal:
             return 0
         stored = maybe_count(self._client, self.prefix, self.revision)
-        return None if stored is None else stored - self.unchanged - self.summary.changed
+        return None if stored is None else stored - self._comparison.existing
 
     def _stamps(self, keys: list[bytes]) -> dict[int, Stamp | None]:
         """Returns the stamps of the sorted keys, by revision."""
@@ -572,9 +577,10 @@ class Plan:
         limit = safeguards.max_deletes
         deleted = deleted_before + comparison.summary.deleted
         existing = self._contents.records.item_count
-        if self._target.prune:
-            existing = deleted_before + comparison.prunable
-        if deleted and self._target.prune and not self._review:
+        if self._target.deletes:
+            compared = comparison.prunable if self._target.prune else comparison.existing
+            existing = deleted_before + compared
+        if deleted and self._target.deletes and not self._review:
             if not self._contents.records.item_count:
                 # A nightly job always allows empty parts, so that flag alone confirms nothing.
                 needs_limit = limit is None and not self._is_rollback

@@ -15,7 +15,7 @@ from tests.support.servers.node import CLI
 
 
 def test_a_removed_setting_is_counted(store: StoreUnderTest) -> None:
-    store.put({"/p/l/0": "a", "/p/l/1": "b", "/p/l/2": "c", "/p2/x": ""})
+    store.put({"/p/l/0": "a", "/p/l/1": "b", "/p/gone": "c", "/p2/x": ""})
     Path("a.yml").write_text("l: [a, c]\nnew: 1")
     source = "a.yml --lists numbered --prefix /p"
     kept = ", 1 other key kept (no --prune), "
